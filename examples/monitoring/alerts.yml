@@ -1,5 +1,6 @@
 # Alert rules for Prometheus. Severity `page`: clients are affected now or soon. `ticket`: can wait for the morning.
 # Check: promtool check rules alerts.yml. Test: promtool test rules alerts_test.yml
+# For links in `runbook`, replace "docs/" with the address of your copy of the manual, and ".md" with ".html".
 
 groups:
   - name: keepalive_py
@@ -61,7 +62,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "the backup {{ $labels.instance }} does not respond, or could not serve"
-          runbook: "docs/problems.md#vrrp_unfit"
+          runbook: "docs/runbook.md#the-backup-of-a-pair-could-not-take-over"
           description: "Run keepalive-ctl status for evidence and remedy, or keepalive-ctl doctor."
 
       - alert: BalancerDown
@@ -135,10 +136,12 @@ groups:
           summary: "{{ $labels.service }} uses its sorry server on {{ $labels.instance }}"
           runbook: "docs/problems.md#no_server"
 
+      # A scrape with servers=false has only the counts of a service, and a node before 0.7 only the rows of servers.
       - alert: HalfOfAPoolDown
         expr: >-
-          count by (instance, service) (keepalive_server_up == 0)
-          > on (instance, service) count by (instance, service) (keepalive_server_up) / 2
+          (count by (instance, service) (keepalive_server_up == 0)
+            > on (instance, service) count by (instance, service) (keepalive_server_up) / 2
+            or max by (instance, service) (keepalive_service_servers_down > keepalive_service_servers / 2))
           unless on (instance) keepalive:standby
         for: 5m
         labels: {severity: page}
@@ -159,7 +162,8 @@ groups:
 
       - alert: NoServerGetsConnections
         expr: >-
-          count by (instance, service) (keepalive_server_up)
+          count by (instance, service) (
+            keepalive_server_up or (keepalive_service_served == 0 and keepalive_service_servers > 0))
           unless on (instance, service) keepalive_server_weight > 0
           unless on (instance, service) keepalive_service_quorum_up == 0
           unless on (instance) keepalive:standby
@@ -211,7 +215,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "another program changed the IPVS table of {{ $labels.instance }}; it was repaired"
-          runbook: "docs/problems.md#table_drifted"
+          runbook: "docs/operations.md#when-another-program-changes-the-table"
 
       - alert: ConfigReloadFailed
         expr: keepalive_config_last_reload_successful == 0
@@ -275,7 +279,7 @@ groups:
         labels: {severity: ticket}
         annotations:
           summary: "{{ $labels.vip }} is not announced on {{ $labels.instance }} ({{ $labels.state }})"
-          runbook: "docs/problems.md#address_withheld"
+          runbook: "docs/runbook.md#an-address-is-not-announced"
 
       - alert: AddressAnnouncedNowhere
         expr: >-
@@ -285,7 +289,7 @@ groups:
         labels: {severity: page}
         annotations:
           summary: "no node announces {{ $labels.vip }}"
-          runbook: "docs/problems.md#address_withheld"
+          runbook: "docs/runbook.md#an-address-is-not-announced"
 
       - alert: UplinkDown
         expr: keepalive_uplink_up == 0

@@ -46,6 +46,30 @@ tests:
               runbook: "docs/runbook.md#find-out-why-a-server-is-down"
               description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
 
+  - name: the alerts of a pool need no rows of single servers
+    interval: 1m
+    input_series:
+      - {series: 'keepalive_service_quorum_up{instance="lb1", service="web"}', values: "1x20"}
+      - {series: 'keepalive_service_servers{instance="lb1", service="web"}', values: "3x20"}
+      - {series: 'keepalive_service_servers_down{instance="lb1", service="web"}', values: "1x8 2x12"}
+      - {series: 'keepalive_service_served{instance="lb1", service="web"}', values: "1x8 0x12"}
+    alert_rule_test:
+      - {eval_time: 8m, alertname: HalfOfAPoolDown}
+      - {eval_time: 8m, alertname: NoServerGetsConnections}
+      - eval_time: 15m
+        alertname: HalfOfAPoolDown
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, service: web}
+            exp_annotations: {runbook: "docs/runbook.md#find-out-why-a-server-is-down", summary: "2 servers of web are down on lb1"}
+      - eval_time: 15m
+        alertname: NoServerGetsConnections
+        exp_alerts:
+          - exp_labels: {severity: page, instance: lb1, service: web}
+            exp_annotations:
+              summary: "no server of web on lb1 gets connections"
+              runbook: "docs/runbook.md#a-server-is-up-but-gets-no-connections"
+              description: "All are drained, disabled or have weight 0. Run keepalive-ctl overrides for author and reason."
+
   - name: two of three servers down are more than half, one is not
     interval: 1m
     input_series:
@@ -114,7 +138,7 @@ tests:
         alertname: AddressAnnouncedNowhere
         exp_alerts:
           - exp_labels: {severity: page, vip: 192.0.2.11}
-            exp_annotations: {runbook: "docs/problems.md#address_withheld", summary: "no node announces 192.0.2.11"}
+            exp_annotations: {runbook: "docs/runbook.md#an-address-is-not-announced", summary: "no node announces 192.0.2.11"}
 
   - name: client addresses that do not arrive behind FULLNAT
     interval: 30s

@@ -68,6 +68,9 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     # virtual servers
     "service_info": (GAUGE, "Always 1; the label has the `name` of the virtual server. Absent without one."),
     "service_quorum_up": (GAUGE, "Whether the virtual server has its quorum."),
+    "service_served": (GAUGE, "Whether a real server or the sorry server gets new connections."),
+    "service_servers": (GAUGE, "Real servers, without those that are leaving."),
+    "service_servers_down": (GAUGE, "Real servers that are down, without those that are leaving."),
     "service_alive_weight": (GAUGE, "Total weight of the real servers that are up."),
     "service_limit": (GAUGE, "Value of max_connections or max_connection_rate, by that keyword."),
     "service_limit_dropped_packets_total": (COUNTER, "First packets of connections that the limit dropped."),
@@ -401,6 +404,9 @@ def service_metrics(out: Exposition, row: Json) -> None:
         if row.get("service_name"):
             out.add("service_info", 1, f"{labels},{labelled(name=row['service_name'])}")
         out.add("service_quorum_up", row["quorum_up"], labels)
+        out.add("service_served", row["served"], labels)
+        out.add("service_servers", row["server_count"], labels)
+        out.add("service_servers_down", row["down_count"], labels)
         out.add("service_alive_weight", row["alive_weight"], labels)
         out.add("service_quorum", row["quorum"], labels)
         out.add("service_suspended", row["suspended"], labels)

@@ -163,6 +163,7 @@ def virtual_server(service: ServiceState, context: SnapshotContext) -> Json:
         "quorum": vs.quorum,
         "hysteresis": vs.hysteresis,
         "alive_weight": service.alive_weight,
+        **count_servers(service),
         "age_seconds": round(context.now - service.since, 3),
         "changed_at": context.unix_time(service.since),
         "suspended": service.suspended,
@@ -183,6 +184,7 @@ def measured_service(service: ServiceState, context: SnapshotContext, *, servers
         **pool_of(service),
         "quorum": vs.quorum,
         "alive_weight": service.alive_weight,
+        **count_servers(service),
         "suspended": service.suspended,
         "guards": guards_of(service) if vs.depool_threshold or vs.damping_half_life else None,
         "limits": limits_of(vs, context),
@@ -201,6 +203,12 @@ def limits_of(vs: VirtualServer, context: SnapshotContext) -> Mapping[str, Any]:
 def pool_of(service: ServiceState) -> Json:
     """Return whether it has its quorum, which servers are to serve, and whether any does."""
     return {"quorum_up": service.quorum_up, "tier": tier_of(service).value, "served": is_served(service)}
+
+
+def count_servers(service: ServiceState) -> Json:
+    """Leave out those that are leaving, because they are expected to stop."""
+    alive = [server.alive for server in service.servers if not server.rs.is_leaving]
+    return {"server_count": len(alive), "down_count": alive.count(False)}
 
 
 def guards_of(service: ServiceState) -> Json:

@@ -151,6 +151,21 @@ async def test_the_rows_of_single_servers_can_be_left_out(start):
     assert len(found) < len(everything)
 
 
+async def test_the_state_of_a_pool_needs_no_rows_of_servers(start):
+    rig = await start(virtual_server(A, B))
+
+    async def pool():
+        found = samples(b"".join(await rig.runtime.backend.metrics(servers=False)))
+        names = ("service_servers", "service_servers_down", "service_served")
+        return [found[key(name, service="[10.0.0.1]:tcp:80")] for name in names]
+
+    assert await pool() == [2, 0, 1]
+    await rig.fails(A)
+    assert await pool() == [2, 1, 1]
+    await rig.fails(B)
+    assert await pool() == [2, 2, 0]
+
+
 async def test_late_checks_are_a_problem(start, monkeypatch):
     rig = await start(virtual_server(A))
     assert not [each for each in await measured(rig) if ("kind", "checks_late") in each[1]]
