@@ -1,4 +1,4 @@
-"""What the daemon remembers for the doctor, as conntrack forgets a closed connection in seconds. Pure."""
+"""What the daemon remembers for the doctor, as conntrack forgets a closed connection in a minute. Pure."""
 
 from __future__ import annotations
 

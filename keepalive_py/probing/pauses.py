@@ -1,4 +1,8 @@
-"""Times in which this process did not run, so that a check is not blamed for them."""
+"""Times in which this process did not run, so that a check is not blamed for them.
+
+A failure is discarded if the process has lost a second during that run, or half of the time before a timeout.
+From the third such failure in a row, it counts if the process was running for at least half of that run.
+"""
 
 from __future__ import annotations
 

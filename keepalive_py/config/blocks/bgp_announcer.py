@@ -295,7 +295,7 @@ class BgpAnnouncer:
         "drain_interface",
         Interface(),
         default="kadrain",
-        doc="Interface for draining addresses, announced with GRACEFUL_SHUTDOWN (RFC 8326).",
+        doc="Interface for draining and last-resort addresses, announced with GRACEFUL_SHUTDOWN (RFC 8326).",
     )
     not_announced_interface: str = keyword(
         "not_announced_interface",

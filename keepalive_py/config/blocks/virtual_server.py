@@ -390,7 +390,7 @@ class VirtualServer(
         default=None,
         unit="s",
         since="ours",
-        doc="Time for which a server keeps its connections after it has left a DNS or registered pool. "
+        doc="Time for which a server from DNS or etcd keeps its connections after it has left or failed. "
         "Without it 300 s, and 2 s for UDP.",
     )
     sorry_server: SorryServer | None = None

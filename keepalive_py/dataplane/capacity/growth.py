@@ -4,6 +4,9 @@ The table has two settings, which all network namespaces share. Raising its limi
 nothing. Changing its hash buckets (`nf_conntrack_buckets`) stops all packets while the kernel moves every
 entry. So the buckets are chosen once, for the largest size and while the table is small, and later only the
 limit rises. Neither is ever lowered.
+
+The buckets are chosen when the table first has 50,000 entries or is half full, and left alone in a table with
+more than 150,000.
 """
 
 from __future__ import annotations

@@ -1,4 +1,10 @@
-"""Tells the rules which services are crowded, so that no client passes without a place."""
+"""Tells the rules which services are crowded, so that no client passes without a place.
+
+The kernel frees a place only 0.1 s after the close, and up to 1 s after it with a limit above 10,000. So
+while many connections close, a burst can exceed the limit until the daemon counts, which it does four times a
+second. The excess then shrinks as connections end. During an overload, and for about a second after it,
+closed connections count until their places are free.
+"""
 
 from __future__ import annotations
 
