@@ -92,3 +92,11 @@ def test_keepalived_cuts_random_texts_into_the_same_lines(tmp_path: Path) -> Non
         compared += 1
         assert ours == theirs, f"seed {seed}: {text!r}"
     assert compared > 20
+
+
+def test_keepalived_has_each_keyword_that_the_reference_says_it_has():
+    program = Path(shutil.which("keepalived")).read_bytes()
+    reference = (Path(__file__).parents[2] / "docs/reference.md").read_text()
+    keywords = re.findall(r"(?m)^\| `(\w+)`.*\| yes \|", reference)
+    assert len(keywords) > 200
+    assert [keyword for keyword in keywords if f"{keyword}\0".encode() not in program] == []

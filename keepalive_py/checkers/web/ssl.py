@@ -32,7 +32,7 @@ class SslUrl(Url):
     """One `url` block of SSL_GET."""
 
     tls_compliant: bool | None = keyword(
-        "tls_compliant", Switch(), default=None, doc="Send close_notify for this url."
+        "tls_compliant", Switch(), default=None, since="after 2.2.7", doc="Send close_notify for this url."
     )
 
 
@@ -45,7 +45,11 @@ class SslGet(HttpCheckConfig):
     MESSAGES: ClassVar = HttpMessages("SSL_CHECK")
 
     tls_compliant: bool = keyword(
-        "tls_compliant", Switch(), default=False, doc="Send close_notify before closing the connection."
+        "tls_compliant",
+        Switch(),
+        default=False,
+        since="after 2.2.7",
+        doc="Send close_notify before closing the connection.",
     )
     tls_verify: bool = keyword(
         "tls_verify",

@@ -113,7 +113,11 @@ class VrrpSettings:
         "vrrp_higher_prio_send_advert", Switch(), default=False, doc="Default of higher_prio_send_advert."
     )
     vrrp_owner_ignore_adverts: bool = keyword(
-        "vrrp_owner_ignore_adverts", Switch(), default=False, doc="Default of owner_ignore_adverts."
+        "vrrp_owner_ignore_adverts",
+        Switch(),
+        default=False,
+        since="after 2.2.7",
+        doc="Default of owner_ignore_adverts.",
     )
     vrrp_skip_check_adv_addr: bool = keyword(
         "vrrp_skip_check_adv_addr",
@@ -130,6 +134,7 @@ class VrrpSettings:
         "v3_checksum_as_v2",
         Flag(),
         default=False,
+        since="after 2.2.7",
         doc="Default of v3_checksum_as_v2 for all VRRP instances.",
     )
     vrrp_startup_delay: float = keyword(
@@ -141,7 +146,7 @@ class VrrpSettings:
     )
     vrrp_delay_after_boot: float = keyword(
         "vrrp_delay_after_boot", Seconds(0, 4294), default=0.0, unit="s", on_missing=OnMissingValue.QUIET,
-        doc="Time after the boot of the host before VRRP starts.",
+        since="after 2.2.7", doc="Time after the boot of the host before VRRP starts.",
     )  # fmt: skip
     vrrp_notify_priority_changes: bool = keyword(
         "vrrp_notify_priority_changes", Switch(), default=False, doc="Default of notify_priority_changes."
