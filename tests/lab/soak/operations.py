@@ -123,8 +123,10 @@ def change_local_addresses(turn):
     for is_back in (False, True) if turn.n == WITNESS else (False,):
         if is_back:
             turn.site.wait(lambda: not turn.site.problems(turn.n), "the new routes")
-        text, four, eight = turn.node.path(OWN).read_text(), f"-10.200.{turn.n}.4", f"-10.200.{turn.n}.8"
-        turn.node.write(OWN, text.replace(four, eight) if four in text else text.replace(eight, four))
+        text, usual, more = turn.node.path(OWN).read_text(), f"-10.200.{turn.n}.15", f"-10.200.{turn.n}.19"
+        edited = text.replace(usual, more) if usual in text else text.replace(more, usual)
+        assert edited != text, "docs/first-cluster.md has other local addresses"
+        turn.node.write(OWN, edited)
         turn.ctl("reload")
         turn.wait_problem("export_mismatch")
         turn.node.shell("keepalive-ctl render bird >/etc/bird/bird.conf && birdc configure")
