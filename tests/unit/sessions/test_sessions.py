@@ -15,7 +15,7 @@ from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.sessions import model
 from keepalive_py.sessions.model import Filter, Session
-from keepalive_py.sessions.proc import parse, parse_services
+from keepalive_py.sessions.proc import parse, parse_services, parse_with_origin
 
 PROC = """\
 Pro FromIP   FPrt ToIP     TPrt DestIP   DPrt State       Expires PEName PEData
@@ -51,6 +51,18 @@ def entry(client: str, virtual: str, server: str, local: str, protocol: int = 6)
         + attribute(7, struct.pack(">I", 116))
         + state
     )
+
+
+@pytest.mark.parametrize(("heading", "local"), [("", ""), ("LocalIP LPrt", "0AC80001 1388")])
+def test_sessions_are_chosen_by_their_origin(heading, local):
+    lines = [
+        f"Pro FromIP FPrt ToIP TPrt {heading} DestIP DPrt State Origin Expires",
+        f"TCP 0A010002 0001 0A630001 0050 {local} 0A02000B 0051 ESTABLISHED LOCAL 9",
+        f"TCP 0A010002 0002 0A630001 0050 {local} 0A02000B 0051 ESTABLISHED SYNC 9",
+    ]
+    for origin, client_port in (("LOCAL", 1), ("SYNC", 2)):
+        (found,) = parse_with_origin(lines, origin)
+        assert (found.client_port, found.server_port, found.state) == (client_port, 81, "ESTABLISHED")
 
 
 def test_the_lines_of_ip_vs_conn_become_sessions() -> None:
