@@ -158,6 +158,8 @@ class Writer:
         if self.is_old:  # it keeps an address that is there twice
             for line in [line for line in lines if line.startswith("virtual_ipaddress ")][1:]:
                 lines.remove(line)
+            # With an interval it drops the repeats of gratuitous packets, which 2.4.3 sends.
+            lines = [line for line in lines if not re.match("garp_group|vrrp_g(arp|na)_interval", line)]
         return lines + [line for line in OBSOLETE.get(path.rpartition("/")[2], ()) if self.slips()]
 
     def block(self, head: str, lines: Iterable[str], inner: Iterable[str] = ()) -> str:
