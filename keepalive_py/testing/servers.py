@@ -122,6 +122,8 @@ class Server:
         that this kind of server does not have."""
         behaviour = word(behaviour, BEHAVIOURS)
         self._check_behaviour(behaviour)
+        if behaviour in ("refuse", "blackhole"):
+            await self._stop_accepting()
         old, self.behaviour, self.delay = self.behaviour, behaviour, delay
         if behaviour == "refuse":
             self._stop_listening()
@@ -168,6 +170,14 @@ class Server:
         """Bind a free port without listening, so that it refuses connections and nothing else gets it."""
         self._reserved = self._bind()
         return int(self._reserved.getsockname()[1])
+
+    async def _stop_accepting(self) -> None:
+        """Let the accepted connections get their transports, which takes one iteration of the loop.
+
+        If the listener closes first, asyncio leaves them open until the next garbage collection."""
+        if self._listener is not None:
+            self._listener.get_loop().remove_reader(self._sockets[0])
+            await asyncio.sleep(0)
 
     def _stop_listening(self) -> None:
         for listener in self._sockets:
@@ -234,7 +244,7 @@ class Server:
             await writer.start_tls(self.tls)
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        is_reset = self.behaviour == "reset" or (self.behaviour == "flap" and self.hits % 2 == 0)
+        is_reset = self.behaviour in ("reset", "refuse") or (self.behaviour == "flap" and self.hits % 2 == 0)
         if is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
             sock = writer.get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)

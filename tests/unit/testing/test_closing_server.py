@@ -1,0 +1,34 @@
+"""A client that connects just before a server stops serving is not left waiting."""
+
+import asyncio
+import contextlib
+import gc
+import socket
+
+import pytest
+
+from keepalive_py.testing.servers import Server
+
+
+@pytest.fixture
+def no_collection():
+    """The garbage collector would close a forgotten socket at some time."""
+    gc.disable()
+    yield
+    gc.enable()
+
+
+@pytest.mark.parametrize("iterations", range(7))
+@pytest.mark.parametrize("kind", ["tcp", "http"])
+async def test_refuse_ends_a_connection_at_each_stage_of_its_accept(kind, iterations, no_collection):
+    server = Server(kind=kind)
+    await server.serve()
+    with socket.create_connection((server.address, server.port)) as client:
+        client.setblocking(False)
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        await server.refuse()
+
+        with contextlib.suppress(ConnectionResetError):
+            assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 2) == b""
+    await server.aclose()
