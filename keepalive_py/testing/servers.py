@@ -118,15 +118,14 @@ class Server:
         await self.set_behaviour("slow", delay)
 
     async def set_behaviour(self, behaviour: str, delay: float = 0.0) -> None:
-        """Change the behaviour. Open connections stay open, except on `refuse`. Raises ValueError for one
-        that this kind of server does not have."""
+        """Change the behaviour. Open connections stay open, except on `refuse` and `blackhole`. Raises
+        ValueError for one that this kind of server does not have."""
         behaviour = word(behaviour, BEHAVIOURS)
         self._check_behaviour(behaviour)
-        if behaviour in ("refuse", "blackhole"):
-            await self._stop_accepting()
         old, self.behaviour, self.delay = self.behaviour, behaviour, delay
         if behaviour == "refuse":
             self._stop_listening()
+            await asyncio.sleep(0)  # until the listener is closed
         elif behaviour == "blackhole":
             if old != "blackhole":
                 self._fill_backlog()
@@ -171,14 +170,6 @@ class Server:
         self._reserved = self._bind()
         return int(self._reserved.getsockname()[1])
 
-    async def _stop_accepting(self) -> None:
-        """Let the accepted connections get their transports, which takes one iteration of the loop.
-
-        If the listener closes first, asyncio leaves them open until the next garbage collection."""
-        if self._listener is not None:
-            self._listener.get_loop().remove_reader(self._sockets[0])
-            await asyncio.sleep(0)
-
     def _stop_listening(self) -> None:
         for listener in self._sockets:
             # A child that is being forked may have a copy, so that close() alone is not enough.
@@ -188,7 +179,10 @@ class Server:
 
     def _stop_serving(self) -> None:
         if self._listener:
-            self._listener.close()
+            # An accepted socket gets its transport in the next iteration of the loop. If the listener closes
+            # before that, asyncio leaves the socket open until the next garbage collection.
+            self._listener.get_loop().remove_reader(self._sockets.pop(0))
+            asyncio.get_running_loop().call_soon(self._listener.close)
             self._listener = None
         for listener in self._sockets:
             listener.close()

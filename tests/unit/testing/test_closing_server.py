@@ -32,3 +32,23 @@ async def test_refuse_ends_a_connection_at_each_stage_of_its_accept(kind, iterat
         with contextlib.suppress(ConnectionResetError):
             assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 2) == b""
     await server.aclose()
+
+
+@pytest.mark.parametrize("behaviour", ["refuse", "blackhole"])
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_a_server_serves_after_a_change_that_nobody_has_waited_for(behaviour, is_cancelled):
+    server = Server()
+    await server.serve()
+    change = asyncio.create_task(server.set_behaviour(behaviour))
+    await asyncio.sleep(0)
+    if is_cancelled:
+        change.cancel()
+    await server.serve()
+    await asyncio.wait([change])
+
+    async with asyncio.timeout(2):
+        reader, writer = await asyncio.open_connection(server.address, server.port)
+        writer.write(b"hello\n")
+        assert await reader.read(100)
+    writer.close()
+    await server.aclose()
