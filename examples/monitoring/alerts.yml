@@ -105,7 +105,7 @@ groups:
         annotations:
           summary: "{{ $labels.service }} has no quorum on {{ $labels.instance }}"
           runbook: "docs/runbook.md#find-out-why-a-server-is-down"
-          description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
+          description: "Run keepalive-ctl status to find the servers, and keepalive-ctl why SERVER for the reason."
 
       # The windows are short, so a scan has left them before the alert fires. A scanner also leaves handshakes
       # unfinished, so those count only at a service that had clients lately. Scrape every 30 s or more often.
@@ -284,7 +284,11 @@ groups:
       - alert: AddressAnnouncedNowhere
         expr: >-
           count by (vip) (keepalive_vip_state)
-          unless on (vip) count by (vip) (keepalive_vip_state{state=~"announced|last_resort|draining"} == 1)
+          unless on (vip) (
+            keepalive_vip_state{state=~"announced|last_resort|draining"} == 1
+            unless on (instance) max by (instance) (keepalive_bgp_session_established) == 0
+            unless on (instance) keepalive_problem{kind="routing_daemon_silent"} > 0
+          )
         for: 1m
         labels: {severity: page}
         annotations:

@@ -44,7 +44,7 @@ tests:
             exp_annotations:
               summary: "web has no quorum on lb1"
               runbook: "docs/runbook.md#find-out-why-a-server-is-down"
-              description: "Run keepalive-ctl services to find the servers, and keepalive-ctl why SERVER for the reason."
+              description: "Run keepalive-ctl status to find the servers, and keepalive-ctl why SERVER for the reason."
 
   - name: the alerts of a pool need no rows of single servers
     interval: 1m
@@ -139,6 +139,24 @@ tests:
         exp_alerts:
           - exp_labels: {severity: page, vip: 192.0.2.11}
             exp_annotations: {runbook: "docs/runbook.md#an-address-is-not-announced", summary: "no node announces 192.0.2.11"}
+
+  - name: a node without a BGP session announces nothing
+    interval: 30s
+    input_series:
+      - {series: 'keepalive_vip_state{instance="lb1", vip="192.0.2.10", state="announced"}', values: "1x20"}
+      - {series: 'keepalive_vip_state{instance="lb2", vip="192.0.2.10", state="announced"}', values: "1x20"}
+      - {series: 'keepalive_problem{instance="lb1", kind="routing_daemon_silent", severity="warning"}', values: "1x20"}
+      - {series: 'keepalive_bgp_session_established{instance="lb2", session="left"}', values: "0x20"}
+      - {series: 'keepalive_bgp_session_established{instance="lb2", session="right"}', values: "1x8 0x11"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: AddressAnnouncedNowhere
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: AddressAnnouncedNowhere
+        exp_alerts:
+          - exp_labels: {severity: page, vip: 192.0.2.10}
+            exp_annotations: {runbook: "docs/runbook.md#an-address-is-not-announced", summary: "no node announces 192.0.2.10"}
 
   - name: client addresses that do not arrive behind FULLNAT
     interval: 30s

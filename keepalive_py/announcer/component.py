@@ -165,6 +165,7 @@ class Announcer(Component):
                     obstacle=obstacle,
                     export=export,
                     is_undecided=self.task.vips.is_undecided(address),
+                    is_unconfirmed=state in VISIBLE and self.task.routing.is_unconfirmed(address),
                 )
 
     def unmanaged_exports(self) -> set[Address]:

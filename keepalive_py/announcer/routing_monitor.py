@@ -99,6 +99,18 @@ class RoutingMonitor:
                 return Export(ExportState.NOT_VERIFIED, f"{self.name} still exports the network {network}")
         return Export(ExportState.WITHDRAWN)
 
+    def is_unconfirmed(self, address: Address) -> bool:
+        """Return whether the routing daemon should show a route to an announced address, and does not."""
+        if self.client is None:
+            return False
+        if not self._is_readable:
+            return True
+        if not self.sessions and not self._block.peers:  # its file may use another protocol, such as OSPF
+            return False
+        if any(address in routes for routes in self.exports.values()):
+            return False
+        return not any(address in network for network in self._exported_networks)
+
     def configure(self, block: BgpAnnouncer) -> None:
         self._block = block
         self._monitor.timeout = block.confirm_time

@@ -83,7 +83,9 @@ class NodeDescription:
         }
 
     def _addresses_in(self, *states: AddressState) -> list[str]:
-        return sorted({str(held.address) for held in self._addresses() if held.state in states})
+        """Return only addresses with a route, because other nodes rely on them when they leave."""
+        confirmed = (held for held in self._addresses() if not held.is_unconfirmed)
+        return sorted({str(held.address) for held in confirmed if held.state in states})
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all servers. Nodes with the same one can be compared."""

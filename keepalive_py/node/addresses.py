@@ -44,7 +44,8 @@ class HeldAddress:
     """`is_exclusive`: one node serves it at a time. `obstacle` is why this node could not serve it, whatever
     drains and delays make of its state; "" if it could, or if that is not known yet. `export` is set
     while a routing daemon should not export it. `is_undecided`: it keeps its state only until the first
-    verdicts on its services."""
+    verdicts on its services. `is_unconfirmed`: it is announced, but the routing daemon exports it to no peer
+    or does not answer."""
 
     address: Address
     state: AddressState
@@ -52,6 +53,7 @@ class HeldAddress:
     obstacle: str = ""
     export: Export | None = None
     is_undecided: bool = False
+    is_unconfirmed: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
@@ -196,3 +197,32 @@ async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(
     assert await lb.reload(other)
     await lb.advance(5)
     await lb.expect_announced("192.0.2.11")
+
+
+@pytest.mark.parametrize(
+    ("exports", "is_unconfirmed"),
+    [
+        ({"left": [], "right": [ip_address(VIP)]}, False),
+        ({"left": [ip_network("192.0.2.0/24")]}, False),
+        ({}, False),  # a file without BGP
+        ({"left": [ip_address("192.0.2.11"), ip_network("2001:db8::/64")]}, True),
+    ],
+)
+async def test_any_exported_route_to_an_address_confirms_it(
+    mock_daemon, tmp_path, monkeypatch, exports, is_unconfirmed
+):
+    class Exporting(bird.Client):
+        async def sessions(self):
+            return [Session(name, None, True) for name in exports]
+
+        async def exported(self, sessions):
+            return {name: frozenset(routes) for name, routes in exports.items()}
+
+    monkeypatch.setattr(bird, "Client", Exporting)
+    config = CONFIG.format(directory=tmp_path).replace(
+        "announce_after 0", f"announce_after 0\n routing_daemon bird {tmp_path}/bird.ctl"
+    )
+    lb = await mock_daemon(config)
+    await lb.advance(5)
+    await lb.expect_announced(VIP)
+    assert [held.is_unconfirmed for held in lb.announcer.addresses()] == [is_unconfirmed]
