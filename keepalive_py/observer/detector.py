@@ -64,7 +64,8 @@ from keepalive_py.observer.targets import Members, Target
 SYNS_PER_PROBE: Final = 12
 # The time over which the SYNs of a probe are spread. All probes of an examination must end before a client
 # repeats its SYN, which it does after a second. With DR and TUN we are quicker, because each client fails
-# until the ejection.
+# until the ejection. A slow server counts as silent if it takes twice this time more than three of its last
+# round trips.
 PROBE_TIME: Final = 0.225
 DIRECT_PROBE_TIME: Final = 0.1
 # For how long we wait for another server to pass, beyond two of its round trips.

@@ -14,7 +14,7 @@ INTRODUCTION = """\
 An alert or `keepalive-ctl status --json` names the kind of a [problem](diagnosis.md#problems). This page says
 what each kind means, what clients get meanwhile, and which command to run first on that node.
 `keepalive-ctl status` always shows the evidence and a remedy, and the `SERVER`, `NAME` or `FILE` for the
-command. A problem ends by itself when its cause does.
+command. Most problems end by themselves when their cause does.
 """
 
 
