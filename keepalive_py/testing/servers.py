@@ -238,8 +238,9 @@ class Server:
             await writer.start_tls(self.tls)
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        is_reset = self.behaviour in ("reset", "refuse") or (self.behaviour == "flap" and self.hits % 2 == 0)
-        if is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
+        has_stopped = self.behaviour in ("refuse", "blackhole")  # since the accept
+        is_reset = self.behaviour == "reset" or (self.behaviour == "flap" and self.hits % 2 == 0)
+        if has_stopped or is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
             sock = writer.get_extra_info("socket")
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, NO_LINGER)
             writer.transport.abort()

@@ -18,16 +18,20 @@ def no_collection():
     gc.enable()
 
 
-@pytest.mark.parametrize("iterations", range(7))
+# A blackhole keeps silent to a client that it has not accepted yet.
+STAGES = [("refuse", stage) for stage in range(7)] + [("blackhole", stage) for stage in range(2, 7)]
+
+
+@pytest.mark.parametrize(("behaviour", "iterations"), STAGES)
 @pytest.mark.parametrize("kind", ["tcp", "http"])
-async def test_refuse_ends_a_connection_at_each_stage_of_its_accept(kind, iterations, no_collection):
+async def test_a_connection_ends_at_each_stage_of_its_accept(kind, behaviour, iterations, no_collection):
     server = Server(kind=kind)
     await server.serve()
     with socket.create_connection((server.address, server.port)) as client:
         client.setblocking(False)
         for _ in range(iterations):
             await asyncio.sleep(0)
-        await server.refuse()
+        await server.set_behaviour(behaviour)
 
         with contextlib.suppress(ConnectionResetError):
             assert await asyncio.wait_for(asyncio.get_running_loop().sock_recv(client, 1), 2) == b""
