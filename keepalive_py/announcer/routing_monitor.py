@@ -105,8 +105,6 @@ class RoutingMonitor:
             return False
         if not self._is_readable:
             return True
-        if not self.sessions and not self._block.peers:  # its file may use another protocol, such as OSPF
-            return False
         if any(address in routes for routes in self.exports.values()):
             return False
         return not any(address in network for network in self._exported_networks)

@@ -241,7 +241,12 @@ class Membership:
         can serve one of these addresses."""
         self._lock.check_free(self._lock.outage)
         peers = [
-            Peer(name, frozenset(node.get("addresses", ())), frozenset(node.get("standby", ())))
+            Peer(
+                name,
+                serving=frozenset(node.get("addresses", ())),
+                standby=frozenset(node.get("standby", ())),
+                unconfirmed=frozenset(node.get("unconfirmed", ())),
+            )
             for name, node in self._nodes.by_name.items()
             if name != self.node
         ]

@@ -71,6 +71,7 @@ class NodeDescription:
             "refused": bool(configuration.refusal),
             "addresses": self._addresses_in(AddressState.SERVING),
             "standby": self._addresses_in(AddressState.STANDBY, AddressState.LAST_RESORT),
+            "unconfirmed": sorted({str(held.address) for held in self._addresses() if held.is_unconfirmed}),
             ADDRESS_FIELD: self._replication_address(),
             "servers": total,
             "pool": await self._pool_digest(configuration.digest),
@@ -83,9 +84,7 @@ class NodeDescription:
         }
 
     def _addresses_in(self, *states: AddressState) -> list[str]:
-        """Return only addresses with a route, because other nodes rely on them when they leave."""
-        confirmed = (held for held in self._addresses() if not held.is_unconfirmed)
-        return sorted({str(held.address) for held in confirmed if held.state in states})
+        return sorted({str(held.address) for held in self._addresses() if held.state in states})
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all servers. Nodes with the same one can be compared."""
@@ -152,7 +151,7 @@ def progress_of(node: Json) -> Progress:
 
 
 def parse_node(_name: str, value: Json) -> Json:
-    lists = ("addresses", "standby", "down", "drained", "version_remarks")
+    lists = ("addresses", "standby", "unconfirmed", "down", "drained", "version_remarks")
     names = [name for field in lists for name in typed(value.get(field, []), list)]
     for text in (*names, value.get("pool", "")):
         typed(text, str)

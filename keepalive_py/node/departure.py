@@ -12,16 +12,19 @@ __all__ = ["Peer", "departure_obstacle"]
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another node, with the addresses that it serves and those that it can take over."""
+    """Another node, with the addresses that it serves and those that it can take over. For
+    the `unconfirmed` ones among them, its routing daemon shows no route."""
 
     name: str
     serving: frozenset[str] = frozenset()
     standby: frozenset[str] = frozenset()
+    unconfirmed: frozenset[str] = frozenset()
 
 
 def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
     """Return why this node must stay, or "". Each address that it serves needs `minimum` other nodes. A
-    node that is only the last resort can replace another such node, but not a better one."""
+    node that is only the last resort can replace another such node, but not a better one. The same holds
+    for a node whose route is unconfirmed, as all are where the routing daemons do not use BGP."""
     for held in addresses:
         if held.state not in (AddressState.SERVING, AddressState.LAST_RESORT):
             continue
@@ -31,6 +34,7 @@ def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], 
             peer.name
             for peer in peers
             if address in peer.serving or (counts_standby and address in peer.standby)
+            if held.is_unconfirmed or address not in peer.unconfirmed
         ]
         if len(others) < minimum:
             verb = "can be taken over" if held.is_exclusive else "is announced"

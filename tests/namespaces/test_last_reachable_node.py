@@ -1,5 +1,6 @@
 """A node does not leave its clients to one that the switch has no route to."""
 
+import json
 import subprocess
 
 import pytest
@@ -47,6 +48,7 @@ def tell_switch(site, command):
 def expect_to_stay(site):
     site.wait_next_hops(1)
     wait_may_stop(site, False)
+    assert site.vip in json.loads(ctl(site, "cluster status --json").stdout)["nodes"]["node2"]["unconfirmed"]
     drain = ctl(site, "drain --node --lock-timeout 1s")
     assert drain.returncode == 1
     assert "is announced by no other node" in drain.stderr

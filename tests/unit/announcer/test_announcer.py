@@ -204,7 +204,7 @@ async def test_an_internal_error_during_a_withdrawal_does_not_stop_a_reload(
     [
         ({"left": [], "right": [ip_address(VIP)]}, False),
         ({"left": [ip_network("192.0.2.0/24")]}, False),
-        ({}, False),  # a file without BGP
+        ({}, True),
         ({"left": [ip_address("192.0.2.11"), ip_network("2001:db8::/64")]}, True),
     ],
 )

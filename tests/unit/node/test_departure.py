@@ -38,3 +38,10 @@ def test_the_last_resort_can_be_replaced_by_its_like():
 )
 def test_an_address_without_traffic_keeps_no_node(state):
     assert departure_obstacle([HeldAddress(parse_address(VIP), state)], [], 1) == ""
+
+
+def test_a_node_with_an_unconfirmed_route_replaces_only_another_such_node():
+    peers = [Peer("b", serving=frozenset([VIP]), unconfirmed=frozenset([VIP]))]
+    unconfirmed = HeldAddress(parse_address(VIP), AddressState.SERVING, is_unconfirmed=True)
+    assert "by no other node" in departure_obstacle([BY_BGP], peers, 1)
+    assert departure_obstacle([unconfirmed], peers, 1) == ""
