@@ -23,7 +23,7 @@ def etcd(tmp_path: Path, request: pytest.FixtureRequest) -> Iterator[Etcd]:
         etcd.wait_ready()
         yield etcd
     finally:
-        etcd.stop()
+        etcd.close()
 
 
 @pytest.fixture

@@ -75,7 +75,7 @@ def test_orders_and_connections_stay(release, tmp_path):
     etcd, installation = Etcd(tmp_path), Installation(tmp_path / "venv", release)
     with ExitStack() as stack:
         etcd.start()
-        stack.callback(etcd.stop)
+        stack.callback(etcd.close)
         etcd.wait_ready()
         nodes = [Node(name, tmp_path, etcd, installation, stack) for name in ("old1", "old2")]
         wait(lambda: [node.versions() for node in nodes], [[False, False]] * 2)

@@ -312,6 +312,14 @@ class Soak:
             "threads": len(list((process / "task").iterdir())),
         }
 
+    def size_at_rest(self) -> dict[str, int]:
+        """The smallest of each figure: the watcher's reload follows an edit, and has tasks of its own."""
+        sizes = []
+        for _ in range(10):
+            time.sleep(0.3)
+            sizes.append(self.size())
+        return {name: min(size[name] for size in sizes) for name in sizes[0]}
+
 
 def lines_of(path: Path) -> int:
     return path.read_text().count("\n")
@@ -344,14 +352,14 @@ def test_edits_without_end(soak: Soak) -> None:
         began = time.monotonic()
         for _ in range(SETTLING):
             soak.step()
-        before = soak.size()
+        before = soak.size_at_rest()
         kilobytes = []  # ten times on the way
         while time.monotonic() < began + SECONDS or len(soak.done) < LEAST_EDITS:
             soak.step()
             assert stream.alive(), soak.told()
             if time.monotonic() >= began + SECONDS * (len(kilobytes) + 1) / 10:
                 kilobytes.append(soak.size()["kilobytes"])
-        after = soak.size()
+        after = soak.size_at_rest()
         traffic.wait_connections(20)
     took = time.monotonic() - began
     print(f"seed {SEED}: {len(soak.done)} edits in {took:.0f} s, {len(traffic.attempts)} connections")

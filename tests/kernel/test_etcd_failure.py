@@ -68,7 +68,7 @@ def etcd(tmp_path: Path) -> Iterator[Etcd]:
         etcd.wait_ready()
         yield etcd
     finally:
-        etcd.stop()
+        etcd.close()
 
 
 @pytest.fixture

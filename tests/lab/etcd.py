@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import subprocess
 from pathlib import Path
@@ -41,9 +42,12 @@ class Etcd:
 
     def wait_ready(self) -> None:
         """Wait until the members have a leader."""
-        eventually(
-            lambda: self.control("endpoint", "health").returncode == 0, within=START_TIMEOUT, what="etcd"
-        )
+        eventually(self._is_ready, within=START_TIMEOUT, what="etcd")
+
+    def _is_ready(self) -> bool:
+        for number, process in self._processes.items():
+            assert process.poll() is None, (self.directory / f"etcd{number}.log").read_text()
+        return self.control("endpoint", "health").returncode == 0
 
     def kill(self, number: int) -> None:
         process = self._processes.pop(number)
@@ -56,6 +60,12 @@ class Etcd:
     def stop(self) -> None:
         for number in list(self._processes):
             self.kill(number)
+
+    def close(self) -> None:
+        """Also delete the data. Each member reserves 128 MB, and the test kernel has 1 GB for all files."""
+        self.stop()
+        for number in range(len(self.urls)):
+            shutil.rmtree(self.data(number), ignore_errors=True)
 
     def control(self, *words: str) -> subprocess.CompletedProcess[str]:
         """Run etcdctl."""

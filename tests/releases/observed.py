@@ -176,7 +176,7 @@ class Observation:
             create_certificate(self.directory)
             (self.directory / "shared.conf").write_text("# shared\n")
             self.etcd.start()
-            self.stack.callback(self.etcd.stop)
+            self.stack.callback(self.etcd.close)
             self.etcd.wait_ready()
         self.write_config(5)
         command = [
