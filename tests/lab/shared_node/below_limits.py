@@ -22,6 +22,7 @@ from lab.shared_node.twins import CHECK_PORT, ECHO, HANG_UP, NODES, PORT, Server
 SHARE = 0.79  # of each limit, which the clients use
 PATIENCE = 22.0  # s; a SYN is repeated after the removal of a silent server, also on a busy machine
 COPY_TIME = 1.5  # s after which a connection has a copy
+SWEEP_TIME = 0.5  # s within which the kernel frees the place of a connection that has ended
 LATECOMERS = 4  # clients that come while a silent server is still in the pool
 FLOOD_STEPS = 30  # of 0.1 s each
 ROUTES = ((1,), (2,), NODES)
@@ -176,6 +177,7 @@ class Player:
     async def _lossy_link(self):
         """A client's last data is lost, and so arrives after both FINs. The next crowd has losses too."""
         await self._ask_all(HANG_UP)
+        await asyncio.sleep(SWEEP_TIME)  # only then could the late data take the places again
         for connection in self._crowd:
             with contextlib.suppress(OSError), losing(connection):
                 connection.send(b".")
