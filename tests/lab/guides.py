@@ -16,7 +16,9 @@ STEP = re.compile(r"(?ms)^```(diff)?\n(.*?)^```|^    (\w+)# ([^\n]*)\n((?:    (?
 FILE = "/etc/keepalived/keepalived.conf"
 ADDRESSES = {"node1": 1, "node2": 2, "server1": 11, "server2": 12, "server3": 13}
 # What differs in each run: version, process, digests, dates, and ages with the counter in front of them.
-VARIABLE = re.compile(r"\S+\.post\S+|pid \d+|digest \w+|since \S+ \S+|(\d+ +)?\b([\d.]+ ?[sm]\b ?)+")
+VARIABLE = re.compile(
+    r"(?<=keepalive-py )\d\S+|pid \d+|digest \w+|since \S+ \S+|(\d+ +)?\b([\d.]+ ?[sm]\b ?)+"
+)
 
 
 @contextlib.contextmanager
