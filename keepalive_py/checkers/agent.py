@@ -54,6 +54,8 @@ IGNORED_PREFIX: Final = "maxconn:"
 class AgentCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "AGENT_CHECK"
     SUMMARY: ClassVar[str] = "Ask an agent on the server for its state and weight."
+    EXAMPLE: ClassVar[str] = "connect_port 9999"
+    GUIDE: ClassVar[str] = "[Let a server choose its weight](pools.md#let-a-server-choose-its-weight)"
     SINCE: ClassVar[str] = "ours"
     DEFAULTS: ClassVar = {"retry": 0}
 

@@ -37,6 +37,8 @@ class BfdMessages(CheckMessages):
 class BfdCheck(CheckConfig):
     KIND: ClassVar[str] = "BFD_CHECK"
     SUMMARY: ClassVar[str] = "Follow the state of a BFD session."
+    EXAMPLE: ClassVar[str] = "name neighbour"
+    GUIDE: ClassVar[str] = "[BFD](bfd.md)"
     NAMES_A_BLOCK: ClassVar[bool] = True
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = BfdMessages()

@@ -69,7 +69,8 @@ class DnsMessages(CheckMessages):
 class DnsCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "DNS_CHECK"
     SUMMARY: ClassVar[str] = "Send a DNS query."
-    TESTS_UDP: ClassVar[bool] = True
+    EXAMPLE: ClassVar[str] = "connect_port 53; type A; name www.example.org"
+    OVER_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = DnsMessages()
     DEFAULTS: ClassVar = {"retry": 3, "delay_before_retry": SameAs("delay_loop")}
 

@@ -62,6 +62,9 @@ def _step(name: str, value: Any, draft: Draft) -> Step:
 class ExpectCheck(TlsCheckConfig):
     KIND: ClassVar[str] = "EXPECT_CHECK"
     SUMMARY: ClassVar[str] = "Send texts over TCP or TLS, and expect replies."
+    EXAMPLE: ClassVar[str] = 'connect_port 143; expect "* OK"'
+    GUIDE: ClassVar[str] = "[Send and expect](checks.md#send-and-expect)"
+    SPEAKS: ClassVar[str] = "tcp"
     EXTRA_KEYWORDS: ClassVar = tuple(
         extra_keyword(
             name, kind, into="steps", repeated=True, secret=name == "send",

@@ -93,6 +93,7 @@ class FileCheck(CheckConfig):
 
     KIND: ClassVar[str] = "FILE_CHECK"
     SUMMARY: ClassVar[str] = "Follow the number in a track_file."
+    EXAMPLE: ClassVar[str] = "track_file maintenance"
     NAMES_A_BLOCK: ClassVar[bool] = True
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = FileMessages()

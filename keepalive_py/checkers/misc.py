@@ -74,6 +74,7 @@ class MiscCheck(CheckConfig):
 
     KIND: ClassVar[str] = "MISC_CHECK"
     SUMMARY: ClassVar[str] = "Run a command."
+    EXAMPLE: ClassVar[str] = 'misc_path "/bin/ping -c1 10.0.0.11"; misc_timeout 3'
     TESTS_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = MiscMessages()
     BEHAVIOUR: ClassVar = CheckBehaviour(reports_first_success=True)

@@ -23,6 +23,8 @@ class PingCheck(NetworkCheckConfig):
 
     KIND: ClassVar[str] = "PING_CHECK"
     SUMMARY: ClassVar[str] = "Send an ICMP echo request."
+    EXAMPLE: ClassVar[str] = "connect_timeout 2"
+    SPEAKS: ClassVar[str] = "tcp"
     MESSAGES: ClassVar = ConnectionMessages("ICMP", "ICMP CHECK", "ICMP CHECK")
     PORTLESS: ClassVar[bool] = True
 

@@ -26,6 +26,7 @@ MAX_REPLY_BYTES: Final = 512
 class RedisCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "REDIS_CHECK"
     SUMMARY: ClassVar[str] = "Send PING to a Redis server."
+    EXAMPLE: ClassVar[str] = "connect_port 6379"
     SINCE: ClassVar[str] = "ours"
 
     username: str = keyword(

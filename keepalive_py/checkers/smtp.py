@@ -82,6 +82,7 @@ class SmtpMessages(CheckMessages):
 class SmtpCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "SMTP_CHECK"
     SUMMARY: ClassVar[str] = "Greet a mail server."
+    EXAMPLE: ClassVar[str] = "connect_port 25; helo_name lb1.example.org"
     MESSAGES: ClassVar = SmtpMessages()
     BEHAVIOUR: ClassVar = CheckBehaviour(rules=RETRYING_WHILE_DOWN, retries_used_at_start=False)
 

@@ -24,6 +24,7 @@ class TcpCheck(NetworkCheckConfig):
 
     KIND: ClassVar[str] = "TCP_CHECK"
     SUMMARY: ClassVar[str] = "Open a TCP connection."
+    EXAMPLE: ClassVar[str] = "connect_timeout 3"
     MESSAGES: ClassVar = ConnectionMessages("TCP", "TCP_CHECK", "TCP CHECK")
 
     half_open: bool = keyword(

@@ -35,6 +35,11 @@ ADDRESSES: Final = re.compile(rb"[0-9A-Fa-f:.]{2,45}")
 class ToaCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "TOA_CHECK"
     SUMMARY: ClassVar[str] = "Test that the server sees the client's address."
+    EXAMPLE: ClassVar[str] = "connect_port 6604"
+    GUIDE: ClassVar[str] = (
+        "[Find real servers that log the wrong client](toa.md#find-real-servers-that-log-the-wrong-client)"
+    )
+    SPEAKS: ClassVar[str] = "http"
     SINCE: ClassVar[str] = "ours"
 
     layout: str = keyword(

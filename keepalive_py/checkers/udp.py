@@ -39,7 +39,8 @@ IN_DOUBT: Final = Unknown(
 class UdpCheck(NetworkCheckConfig):
     KIND: ClassVar[str] = "UDP_CHECK"
     SUMMARY: ClassVar[str] = "Send a UDP datagram."
-    TESTS_UDP: ClassVar[bool] = True
+    EXAMPLE: ClassVar[str] = "connect_port 7; payload 70696e67; require_reply"
+    OVER_UDP: ClassVar[bool] = True
     MESSAGES: ClassVar = ConnectionMessages("UDP", "UDP_CHECK", "UDP CHECK")
 
     payload: bytes = keyword(

@@ -19,7 +19,7 @@ from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.pools.members import pools_of
 from keepalive_py.testing.application import ApplicationServer
-from keepalive_py.testing.dialogues import Answer
+from keepalive_py.testing.dialogues import DIALOGUES, Answer
 from keepalive_py.testing.names import table_name
 from keepalive_py.testing.sandbox import Sandbox, inside
 from keepalive_py.testing.servers import DatagramServer, Server
@@ -27,14 +27,6 @@ from keepalive_py.testing.spellings import canonical, unknown
 
 __all__ = ["Backend", "BackendChoice", "Backends"]
 
-# The kind of server for each kind of check. Of several checks with one target the first in this table
-# decides.
-SERVER_KINDS: Final = {
-    "HTTP_GET": "http", "SSL_GET": "http", "TOA_CHECK": "http", "SMTP_CHECK": "smtp", "REDIS_CHECK": "redis",
-    "AGENT_CHECK": "agent", "PYTHON_CHECK": "http", "MYSQL_CHECK": "http", "PGSQL_CHECK": "http",
-    "LDAP_CHECK": "http", "GRPC_CHECK": "http", "EXPECT_CHECK": "tcp", "TCP_CHECK": "tcp", "DNS_CHECK": "dns",
-    "UDP_CHECK": "udp", "PING_CHECK": "tcp",
-}  # fmt: skip
 DATAGRAM_KINDS: Final = ("dns", "udp")
 SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit
 
@@ -115,9 +107,8 @@ class Backends:
 
     async def configure(self, config: Config, sandbox: Sandbox) -> None:
         """Start the backends that `config` needs. Those that exist keep their behaviour."""
-        order = list(SERVER_KINDS)
         with inside(None):
-            for server, check in sorted(self._checks(config), key=lambda pair: order.index(pair[1].KIND)):
+            for server, check in sorted(self._checks(config), key=lambda pair: _precedence(pair[1])):
                 target = target_of(check)
                 if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
                     continue
@@ -147,7 +138,7 @@ class Backends:
         )
 
     async def _create(self, check: NetworkCheckConfig, named: BackendChoice | None) -> Backend:
-        kind, name = SERVER_KINDS[check.KIND], str(check.target)
+        kind, name = server_kind(type(check)), str(check.target)
         choice = self._common if named is None else named
         is_datagram = kind in DATAGRAM_KINDS
         if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
@@ -236,8 +227,32 @@ def _may_join(pool: DnsPool, name: str) -> bool:
     return address is not None and pool.allows(address)
 
 
+def is_spoken(protocol: str) -> bool:
+    """Tell whether a scripted server speaks a protocol. Of any other, a test scripts only the outcome."""
+    return protocol in DIALOGUES or protocol in DATAGRAM_KINDS
+
+
+def server_kind(check: type[NetworkCheckConfig]) -> str:
+    """Return the kind of scripted server that a kind of check gets by default."""
+    if is_spoken(check.server_protocol()):
+        return check.server_protocol()
+    return "udp" if check.OVER_UDP else "http"
+
+
+def _precedence(check: NetworkCheckConfig) -> int:
+    """Of several checks with one target, the one that asks most of its server decides the kind."""
+    protocol = check.server_protocol()
+    if check.KIND == "PING_CHECK":
+        return 4
+    if protocol in ("tcp", "udp"):
+        return 3
+    if not is_spoken(protocol):
+        return 2
+    return 0 if protocol == "http" else 1
+
+
 def target_of(check: NetworkCheckConfig) -> Target:
-    return Target(check.target, SERVER_KINDS[check.KIND] in DATAGRAM_KINDS)
+    return Target(check.target, check.OVER_UDP)
 
 
 def _names(server: Endpoint, check: NetworkCheckConfig) -> tuple[str, ...]:

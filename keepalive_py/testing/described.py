@@ -10,6 +10,7 @@ from typing import Final
 
 from aiohttp import web
 
+from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
@@ -22,7 +23,9 @@ from keepalive_py.testing.backends import (
     BackendChoice,
     Backends,
     Target,
+    is_spoken,
     raise_descriptor_limit,
+    server_kind,
     target_of,
 )
 from keepalive_py.testing.dialogues import Answer
@@ -32,12 +35,20 @@ from keepalive_py.testing.spellings import canonical, choose
 
 __all__ = ["DescribedBackends", "DescribedServer", "create_backends"]
 
-# The kind of scripted server for each protocol. Those of the last line are compared, and not spoken.
-KINDS: Final = {
-    "http": "http", "tcp": "lines", "smtp": "smtp", "redis": "redis", "agent": "agent",
-    "dns": "dns", "udp": "udp",
-    "mysql": "opaque", "pgsql": "opaque", "ldap": "opaque", "grpc": "opaque",
-}  # fmt: skip
+
+def _server_kinds() -> dict[str, str]:
+    """Return the kind of scripted server for the protocol of each kind of check."""
+    kinds = {"http": "http", "tcp": "lines"}
+    for checker in REGISTRY.values():
+        check = checker.config
+        if issubclass(check, NetworkCheckConfig) and not check.PORTLESS:
+            protocol = check.server_protocol()
+            is_opaque = not is_spoken(protocol) and not check.OVER_UDP
+            kinds.setdefault(protocol, "opaque" if is_opaque else server_kind(check))
+    return kinds
+
+
+KINDS: Final = _server_kinds()
 NO_NAME: Final = "unnamed.invalid"
 
 Page = str | bytes | int | Answer
@@ -75,7 +86,7 @@ class DescribedServer:
             endpoint = Endpoint(parse_address(address.strip("[]")), int(port))
         except ValueError:
             raise ValueError(f"{self.endpoint} is not as 10.0.0.1:80 or [2001:db8::1]:80") from None
-        return Target(endpoint, self.protocol in DATAGRAM_KINDS)
+        return Target(endpoint, KINDS[self.protocol] in DATAGRAM_KINDS)
 
 
 class DescribedBackends(Backends):

@@ -23,7 +23,7 @@ from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.testing.backends import Backend, Backends
+from keepalive_py.testing.backends import Backend, Backends, is_spoken
 from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.programs import Programs
 from keepalive_py.testing.sandbox import Sandbox
@@ -70,6 +70,9 @@ class Redirection:
         """`memories` has the arguments of the checker, with and without conditions on the content."""
         assert checker.probe is not None
         backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
+        if backend is not None and isinstance(check, NetworkCheckConfig) and _lacks_dialogue(check, backend):
+            self._sandbox.allow_check(backend.server.address, backend.server.port)
+            return (yield from _follow(backend, self._backends.blackhole, check))
         has_content = backend is None or backend.has_content
         if has_content not in memories:
             adapted = check if backend is None else _adapt(check, backend)
@@ -174,6 +177,25 @@ def _adapt(check: Any, backend: Backend) -> Any:
 def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
     server = blackhole if blackhole and backend.server.behaviour == "blackhole" else backend.server
     return Endpoint(parse_address(server.address), server.port)
+
+
+def _lacks_dialogue(check: NetworkCheckConfig, backend: Backend) -> bool:
+    """Tell whether a backend only stands for the server of a check, and does not speak its protocol."""
+    protocol = check.server_protocol()
+    if is_spoken(protocol) or isinstance(check, CalledCheck):
+        return False
+    return backend.is_ours or backend.protocol == protocol
+
+
+def _follow(backend: Backend, blackhole: Server | None, check: NetworkCheckConfig) -> Probe:
+    """Give the verdict that the behaviour of a backend stands for."""
+    target = _target_of(backend, blackhole)
+    if check.OVER_UDP:
+        yield op.OpenDatagram(target)
+    else:
+        yield op.Connect(target, check.connect_timeout)
+    verdict: Verdict = yield from _ask(backend, check.connect_timeout)
+    return verdict
 
 
 def _ask(backend: Backend, timeout: float) -> Steps:

@@ -95,6 +95,8 @@ class CalledCheck(TlsCheckConfig):
 class LoginCheck(CalledCheck):
     """A check whose function is in `python_checks.clients`. Its keywords are the options of that function."""
 
+    GUIDE: ClassVar[str] = "[Databases, LDAP and gRPC](checks.md#databases-ldap-and-grpc)"
+
     username: str = keyword("username", Text(), default="", doc="Name for the login.")
     password: Secret | None = keyword(
         "password", Text(), default=None, secret=True, doc="Password for the login."

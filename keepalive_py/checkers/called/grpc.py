@@ -14,6 +14,7 @@ from keepalive_py.dataclasses import dataclass
 class GrpcCheck(LoginCheck):
     KIND: ClassVar[str] = "GRPC_CHECK"
     SUMMARY: ClassVar[str] = "Ask the health service of a gRPC server."
+    EXAMPLE: ClassVar[str] = "connect_port 50051; service shop"
     EXTRA: ClassVar[str] = "grpc"
 
     service: str = keyword(

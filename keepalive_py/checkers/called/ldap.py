@@ -14,6 +14,7 @@ from keepalive_py.dataclasses import dataclass
 class LdapCheck(LoginCheck):
     KIND: ClassVar[str] = "LDAP_CHECK"
     SUMMARY: ClassVar[str] = "Bind to an LDAP server, and read an entry."
+    EXAMPLE: ClassVar[str] = "connect_port 389; base dc=example,dc=org"
     EXTRA: ClassVar[str] = "ldap"
 
     base: str = keyword(

@@ -14,6 +14,9 @@ from keepalive_py.dataclasses import dataclass
 class MysqlCheck(DatabaseCheck):
     KIND: ClassVar[str] = "MYSQL_CHECK"
     SUMMARY: ClassVar[str] = "Log in to MySQL or MariaDB, and run a query."
+    EXAMPLE: ClassVar[str] = (
+        "connect_port 3306; username check; password_file /etc/keepalive_py/check.password"
+    )
     EXTRA: ClassVar[str] = "mysql"
 
     role: str | None = keyword(

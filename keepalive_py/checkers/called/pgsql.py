@@ -14,6 +14,9 @@ from keepalive_py.dataclasses import dataclass
 class PgsqlCheck(DatabaseCheck):
     KIND: ClassVar[str] = "PGSQL_CHECK"
     SUMMARY: ClassVar[str] = "Log in to PostgreSQL, and run a query."
+    EXAMPLE: ClassVar[str] = (
+        "connect_port 5432; username check; password_file /etc/keepalive_py/check.password"
+    )
     EXTRA: ClassVar[str] = "pgsql"
 
     role: str | None = keyword(

@@ -59,6 +59,8 @@ def _options_keyword(name: str, kind: OptionLine, doc: str) -> Any:
 class PythonCheck(CalledCheck):
     KIND: ClassVar[str] = "PYTHON_CHECK"
     SUMMARY: ClassVar[str] = "Call a Python function."
+    EXAMPLE: ClassVar[str] = "call /etc/keepalived/checks.py:is_ready"
+    GUIDE: ClassVar[str] = "[Checks in Python](python-checks.md)"
     TESTS_UDP: ClassVar[bool] = True
     PORTLESS: ClassVar[bool] = True
     WITHOUT: ClassVar = ("tls", "tls_verify", "tls_ca", "sni_name")

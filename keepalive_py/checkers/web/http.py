@@ -303,6 +303,8 @@ class HttpGet(HttpCheckConfig):
 
     KIND: ClassVar[str] = "HTTP_GET"
     SUMMARY: ClassVar[str] = "Request pages by HTTP."
+    EXAMPLE: ClassVar[str] = "virtualhost www.example.org; url {; path /health; }"
+    SPEAKS: ClassVar[str] = "http"
     MESSAGES: ClassVar = HttpMessages("HTTP_CHECK")
 
     urls: tuple[Url, ...] = keyword(

@@ -42,6 +42,9 @@ class SslGet(HttpCheckConfig):
 
     KIND: ClassVar[str] = "SSL_GET"
     SUMMARY: ClassVar[str] = "Request pages by HTTPS."
+    EXAMPLE: ClassVar[str] = "virtualhost www.example.org; enable_sni; url {; path /health; }"
+    GUIDE: ClassVar[str] = "[TLS](checks.md#tls)"
+    SPEAKS: ClassVar[str] = "http"
     MESSAGES: ClassVar = HttpMessages("SSL_CHECK")
 
     tls_compliant: bool = keyword(

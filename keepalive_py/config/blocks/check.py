@@ -87,12 +87,15 @@ class CheckConfig:
 
     KIND: ClassVar[str] = ""
     SUMMARY: ClassVar[str] = "A health check."  # its row in the reference
+    EXAMPLE: ClassVar[str] = ""  # typical lines of its block for the reference, with `; ` between them
+    GUIDE: ClassVar[str] = "[Checks](checks.md#examples)"  # a link, relative to docs/
     SINCE: ClassVar[str] = ""  # as of a keyword: "ours" if keepalived does not have this check
     DEFAULTS: ClassVar[Mapping[str, Any]] = {"warmup": SameAs("delay_loop")}
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (guards.FALL,)
     WITHOUT: ClassVar[tuple[str, ...]] = ()
     PORTLESS: ClassVar[bool] = False  # a network check that needs no port
-    TESTS_UDP: ClassVar[bool] = False  # suits a UDP service; for `config lint`
+    OVER_UDP: ClassVar[bool] = False  # a network check that sends datagrams
+    TESTS_UDP: ClassVar[bool] = False  # suits a UDP service without that; for `config lint`
     NAMES_A_BLOCK: ClassVar[bool] = False  # means something else if a block above it changes
     IN_WORKER: ClassVar[bool] = False  # a Python function, which `python_checks` calls
     MESSAGES: ClassVar[Any] = None
@@ -215,6 +218,7 @@ class ServicePath(NamedTuple):
 class NetworkCheckConfig(CheckConfig):
     """A check over the network. `target` is the resolved connect_ip and connect_port."""
 
+    SPEAKS: ClassVar[str] = ""  # the protocol of its server, if that is not in `KIND`
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
             "connect_ip",
@@ -252,6 +256,11 @@ class NetworkCheckConfig(CheckConfig):
         "fwmark", Integer(0, UINT32, lenient=True), default=0, doc="Firewall mark of the check's packets."
     )
     service_path: ServicePath | None = None  # from check_via_service, for DR and TUN
+
+    @classmethod
+    def server_protocol(cls) -> str:
+        """Return the protocol of its server, such as `redis` for REDIS_CHECK. The test kit mocks that."""
+        return cls.SPEAKS or cls.KIND.removesuffix("_CHECK").lower()
 
     def ticket(self) -> bytes:
         """Return the name by which the check asks the relay for its `service_path`, the same in each

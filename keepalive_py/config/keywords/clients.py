@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 NAMES: Final = ("observe_clients", "redispatch", "check_via_service")
 DIRECT: Final = (Forwarding.DR, Forwarding.TUN)
-NOT_RELAYED: Final = ("UDP_CHECK", "DNS_CHECK", "PING_CHECK", "AGENT_CHECK")  # an agent is not the service
+NOT_RELAYED: Final = ("PING_CHECK", "AGENT_CHECK")  # an agent is not the service
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -100,6 +100,7 @@ def _with_paths(rs: RealServer, endpoint: Endpoint | None, group: VirtualServerG
 def _is_relayed(check: NetworkCheckConfig, rs: RealServer) -> bool:
     return (
         rs.forwarding in DIRECT
+        and not check.OVER_UDP
         and check.KIND not in NOT_RELAYED
         and check.target.address == rs.endpoint.address
     )

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
+from keepalive_py.config.blocks.check import CheckConfig
+
 
 class Example(NamedTuple):
     """A typical use of a block."""
@@ -27,14 +29,12 @@ class Example(NamedTuple):
         return "\n".join(indented)
 
 
-_CHECKS: Final = "[Checks](checks.md#examples)"
-_LOGINS: Final = "[Databases, LDAP and gRPC](checks.md#databases-ldap-and-grpc)"
+_CHECKS: Final = CheckConfig.GUIDE
 _PAIR: Final = "[A pair of nodes](vrrp.md)"
 _TRACKERS: Final = "[Give way when something fails](vrrp.md#give-way-when-something-fails)"
 _AUTHENTICATION: Final = "[Authentication](vrrp.md#authentication)"
 _BGP: Final = "[Announce virtual addresses by BGP](bgp.md#configure-the-announcer)"
 _TOA: Final = "[The client's address](toa.md)"
-_PASSWORD: Final = "password_file /etc/keepalive_py/check.password"
 _CERTIFICATE: Final = "certificate /etc/keepalive_py/node.pem; key /etc/keepalive_py/node.key"
 
 # For the keywords that the kinds of checks share.
@@ -44,7 +44,7 @@ EXAMPLE_OF_ANY_CHECK: Final = Example(
 )
 EXAMPLE_OF_NETWORK_CHECK: Final = Example(_CHECKS, "TCP_CHECK {; connect_port 8081; connect_timeout 2; }")
 
-# By the name of the block.
+# By the name of the block. A kind of check has its example in its class.
 EXAMPLES: Final = {
     "global_defs": Example(
         "[Running the daemon](operations.md)", "global_defs {; router_id lb1; enable_script_security; }"
@@ -60,40 +60,8 @@ EXAMPLES: Final = {
         "[Servers from DNS](discovery.md)",
         "dns_pool shop.service.consul 8080 {; allowed_network 10.3.0.0/16; TCP_CHECK {; }; }",
     ),
-    "TCP_CHECK": Example(_CHECKS, "TCP_CHECK {; connect_timeout 3; }"),
-    "HTTP_GET": Example(_CHECKS, "HTTP_GET {; virtualhost www.example.org; url {; path /health; }; }"),
-    "SSL_GET": Example(
-        "[TLS](checks.md#tls)",
-        "SSL_GET {; virtualhost www.example.org; enable_sni; url {; path /health; }; }",
-    ),
     "url": Example(_CHECKS, "url {; path /health; status_code 200 204; }"),
-    "MISC_CHECK": Example(_CHECKS, 'MISC_CHECK {; misc_path "/bin/ping -c1 10.0.0.11"; misc_timeout 3; }'),
-    "SMTP_CHECK": Example(_CHECKS, "SMTP_CHECK {; connect_port 25; helo_name lb1.example.org; }"),
     "host": Example(_CHECKS, "host {; connect_ip 10.0.0.11; connect_port 587; }"),
-    "DNS_CHECK": Example(_CHECKS, "DNS_CHECK {; connect_port 53; type A; name www.example.org; }"),
-    "UDP_CHECK": Example(_CHECKS, "UDP_CHECK {; connect_port 7; payload 70696e67; require_reply; }"),
-    "PING_CHECK": Example(_CHECKS, "PING_CHECK {; connect_timeout 2; }"),
-    "FILE_CHECK": Example(_CHECKS, "FILE_CHECK {; track_file maintenance; }"),
-    "BFD_CHECK": Example("[BFD](bfd.md)", "BFD_CHECK {; name neighbour; }"),
-    "TOA_CHECK": Example(
-        "[Find real servers that log the wrong client](toa.md#find-real-servers-that-log-the-wrong-client)",
-        "TOA_CHECK {; connect_port 6604; }",
-    ),
-    "AGENT_CHECK": Example(
-        "[Let a server choose its weight](pools.md#let-a-server-choose-its-weight)",
-        "AGENT_CHECK {; connect_port 9999; }",
-    ),
-    "REDIS_CHECK": Example(_CHECKS, "REDIS_CHECK {; connect_port 6379; }"),
-    "EXPECT_CHECK": Example(
-        "[Send and expect](checks.md#send-and-expect)", 'EXPECT_CHECK {; connect_port 143; expect "* OK"; }'
-    ),
-    "PYTHON_CHECK": Example(
-        "[Checks in Python](python-checks.md)", "PYTHON_CHECK {; call /etc/keepalived/checks.py:is_ready; }"
-    ),
-    "MYSQL_CHECK": Example(_LOGINS, f"MYSQL_CHECK {{; connect_port 3306; username check; {_PASSWORD}; }}"),
-    "PGSQL_CHECK": Example(_LOGINS, f"PGSQL_CHECK {{; connect_port 5432; username check; {_PASSWORD}; }}"),
-    "LDAP_CHECK": Example(_LOGINS, "LDAP_CHECK {; connect_port 389; base dc=example,dc=org; }"),
-    "GRPC_CHECK": Example(_LOGINS, "GRPC_CHECK {; connect_port 50051; service shop; }"),
     "track_file": Example(_TRACKERS, "track_file maintenance {; file /run/maintenance; init_file 0; }"),
     "bfd_instance": Example(
         "[BFD](bfd.md)", "bfd_instance neighbour {; neighbor_ip 10.0.0.2; min_rx 100; min_tx 100; }"
@@ -152,3 +120,9 @@ EXAMPLES: Final = {
         "[Share overrides and maintenance](etcd.md)", "cluster {; name web; endpoint http://10.0.0.1:2379; }"
     ),
 }
+
+
+def example_of(name: str, block: type) -> Example:
+    if issubclass(block, CheckConfig):
+        return Example(block.GUIDE, f"{block.KIND} {{; {block.EXAMPLE}; }}")
+    return EXAMPLES[name]

@@ -120,7 +120,7 @@ def _udp_unchecked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     if vs.protocol is not Protocol.UDP or vs.fwmark is not None:
         return
     for rs in vs.real_servers:
-        if rs.checks and not any(check.TESTS_UDP for check in rs.checks):
+        if rs.checks and not any(check.OVER_UDP or check.TESTS_UDP for check in rs.checks):
             kinds = {check.KIND for check in rs.checks}
             yield _doubt(
                 "udp-checked-by-tcp",

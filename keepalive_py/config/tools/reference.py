@@ -19,8 +19,8 @@ from keepalive_py.config.schema.value_types import Block, Choice, Flag, Integer,
 from keepalive_py.config.tools.block_examples import (
     EXAMPLE_OF_ANY_CHECK,
     EXAMPLE_OF_NETWORK_CHECK,
-    EXAMPLES,
     Example,
+    example_of,
 )
 
 __all__ = ["reference", "row", "status"]
@@ -55,7 +55,13 @@ def reference(language: Language) -> str:
     """Build the page with all keywords, one table for each kind of block."""
     lines = [OPENING, "## The top level", "", *_table(_unique(language.top))]
     for title, grammar, since in _grammars(language.top):
-        lines += ["", f"## {title}", "", *_show(EXAMPLES[grammar.title]), *_about(grammar.block)]
+        lines += [
+            "",
+            f"## {title}",
+            "",
+            *_show(example_of(grammar.title, grammar.block)),
+            *_about(grammar.block),
+        ]
         lines += _table(_own(grammar), since)
     for block, title in KINDS_OF_CHECKS:
         lines += ["", f"## {title}", "", *_show(SHARED_EXAMPLES[block]), *_table(_declared(block))]

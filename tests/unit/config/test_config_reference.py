@@ -11,14 +11,23 @@ from keepalive_py.config.build import language, load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.declarations import keywords_of
-from keepalive_py.config.tools.block_examples import EXAMPLES
+from keepalive_py.config.tools.block_examples import EXAMPLES as EXAMPLES_OF_BLOCKS
+from keepalive_py.config.tools.block_examples import example_of
 from keepalive_py.config.tools.reference import SHARED_EXAMPLES, reference
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference.md"
+EXAMPLES = EXAMPLES_OF_BLOCKS | {kind: example_of(kind, checker.config) for kind, checker in REGISTRY.items()}
 
 
 def test_the_reference_is_current():
-    assert PAGE.read_text(encoding="utf-8") == reference(language(REGISTRY))
+    assert PAGE.read_text(encoding="utf-8") == reference(language(REGISTRY)), f"run: python {__file__}"
+
+
+@pytest.mark.parametrize("kind", REGISTRY)
+def test_a_kind_of_check_declares_its_summary_and_example(kind):
+    declared = vars(REGISTRY[kind].config)
+    for name in ("KIND", "SUMMARY", "EXAMPLE"):
+        assert declared.get(name), f"give the class of {kind} its own {name}"
 
 
 def test_every_keyword_says_what_it_is_for():

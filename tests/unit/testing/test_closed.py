@@ -37,7 +37,6 @@ from keepalive_py.node.component import Node
 from keepalive_py.system import log
 from keepalive_py.system.atomic_write import make_fifo, write_atomic
 from keepalive_py.testing import run_daemon, self_signed
-from keepalive_py.testing.backends import SERVER_KINDS
 from keepalive_py.testing.host import SimulatedHost
 from keepalive_py.testing.sandbox import Sandbox
 
@@ -92,9 +91,7 @@ def test_the_simulated_host_overrides_every_way_to_the_real_one():
     assert ways - vars(SimulatedHost).keys() == set()
 
 
-def test_each_kind_of_check_and_each_operation_is_known_to_the_backends():
-    kinds = {kind for kind, checker in REGISTRY.items() if issubclass(checker.config, NetworkCheckConfig)}
-    assert kinds == SERVER_KINDS.keys()
+def test_each_operation_is_known_to_the_backends():
     named = set(re.findall(r"\bop\.(\w+)", (PACKAGE / "testing/redirection.py").read_text()))
     passed_on = {"GetSource", "Warn"}  # they use the open connection, or only the log
     assert {each.__name__ for each in Operation.__args__} - named == passed_on

@@ -8,7 +8,8 @@ import time
 import pytest
 from aiohttp import web
 
-from keepalive_py.testing import Answer, self_signed
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.testing import Answer, DescribedServer, described, self_signed
 
 SERVER = "10.0.0.1:80"
 URL = "url {\n path /health\n status_code 200\n}"
@@ -199,3 +200,18 @@ async def test_mistakes_of_the_test_are_named(start, mock_daemon):
         await start(service(), backends={SERVER: "http"})
     with pytest.raises(RuntimeError, match="set their results"):
         (await mock_daemon(service())).backend(SERVER)
+
+
+@pytest.mark.parametrize("is_described", [False, True])
+@pytest.mark.parametrize("kind", ["REDIS_CHECK", "DNS_CHECK"])
+async def test_a_check_of_a_protocol_without_a_dialogue_follows_the_behaviour_of_its_backend(
+    start, monkeypatch, kind, is_described
+):
+    monkeypatch.setattr(REGISTRY[kind].config, "SPEAKS", "novel")
+    monkeypatch.setattr(described, "KINDS", described._server_kinds())
+    options = {"servers": [DescribedServer(SERVER, "novel")]} if is_described else {}
+    lb = await start(service(kind, ""), **options)
+    assert await is_up(lb)
+    await lb.backend(SERVER).set_behaviour("fail")
+    await lb.advance(20)
+    assert not await is_up(lb)
