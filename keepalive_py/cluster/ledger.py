@@ -21,13 +21,14 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
 
-__all__ = ["DELETED_BY", "RECORDS", "Change", "Ledger", "Part"]
+__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "Ledger", "Part"]
 
 RECORDS: Final = "orders/"  # prefix of the keys
 HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
 RECORD: Final = Format(RECORDS, 1)
 FILE: Final = Format("cluster_orders.json", 1)
 DELETED_BY: Final = "deleted_by"  # a value with this field stands for a deletion by that operator
+COVERED: Final = "covered"  # a value with this field has further orders in it, which may outlast it
 LEASE_SLACK: Final = 60.0  # seconds from the end of an order until etcd deletes its key
 MAX_ATTEMPTS: Final = 5
 COLLECT_INTERVAL: Final = 3600.0  # seconds
@@ -279,8 +280,12 @@ def times_of(value: str | None) -> tuple[float, float]:
     """Return `created_at` and `expires_at` of a value; 0 for what it does not tell."""
     with contextlib.suppress(Unreadable):
         if value:
-            return RECORD.decode(value, lambda json: (_time(json, "created_at"), _time(json, "expires_at")))
+            return RECORD.decode(value, _times)
     return 0.0, 0.0
+
+
+def _times(value: Json) -> tuple[float, float]:
+    return _time(value, "created_at"), 0.0 if COVERED in value else _time(value, "expires_at")
 
 
 def _time(value: Json, field: str) -> float:

@@ -103,6 +103,7 @@ class Membership:
             self._roster.run,
             ledger.run,
             partial(self._lock.run, ledger),
+            partial(self._overrides.run, ledger),
             partial(self._registrations.follow, client),
         )
         self._follower = Follower(client, ledger, followed, self._position, self._on_read, writers)
@@ -221,8 +222,8 @@ class Membership:
         """Apply overrides on all nodes. Returns when this one has applied them."""
         await _answered(self._overrides.put(self._ledger, overrides), LOCAL_HINT)
 
-    async def delete_overrides(self, keys: Iterable[Key], by: str) -> None:
-        await _answered(self._overrides.delete(self._ledger, keys, by), LOCAL_HINT)
+    async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
+        await _answered(self._overrides.delete(self._ledger, keys, by, reason), LOCAL_HINT)
 
     def drain_obstacle(self, drain: str) -> str:
         """Return why the other nodes may still have connections to the server of a drain, or ""."""

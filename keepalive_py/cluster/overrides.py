@@ -2,25 +2,34 @@
 
 The key is `overrides/SERVER` or `overrides/SERVER@SERVICE`, as `keepalive-ctl overrides --json` names them.
 The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `by_team`, `reason`,
-`created_at` and `expires_at` (Unix time).
+`keep_others`, `created_at` and `expires_at` (Unix time).
+
+If a target has several overrides, the value is the prevailing one, which earlier releases obey. Its field
+`covered` lists the others, and `deleted_last_by` names the operator who has just ended one of them.
 """
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import time
-from collections.abc import Iterable, Mapping
-from typing import Final, Protocol
+from collections.abc import Iterable, Mapping, Sequence
+from functools import partial
+from typing import Final, NamedTuple, Protocol
 
-from keepalive_py.cluster.etcd import Item
+from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.ledger import DELETED_BY, Change, Ledger
-from keepalive_py.health.override import Key, Override, Overrides, from_json
-from keepalive_py.system.stored import Format, Json
+from keepalive_py.cluster.ledger import COVERED, DELETED_BY, Change, Ledger
+from keepalive_py.cluster.write_failures import WriteFailures
+from keepalive_py.health.override import Key, Override, Overrides, by_precedence, from_json, with_override
+from keepalive_py.node.drains import CLOCK_INTERVAL
+from keepalive_py.system.stored import Format, Json, Unreadable, typed
 
 __all__ = ["OVERRIDES", "ClusterOverrides", "OverrideTable"]
 
 OVERRIDES: Final = "overrides/"  # prefix of the keys
 VALUE: Final = Format(OVERRIDES, 1)
+DELETED_LAST_BY: Final = "deleted_last_by"
 UNKNOWN_AUTHOR: Final = "the cluster"
 
 
@@ -29,46 +38,81 @@ class OverrideTable(Protocol):
 
     overrides: Overrides
 
-    async def put(self, *overrides: Override) -> bool: ...
-    async def delete(self, keys: Iterable[Key], by: str) -> list[Override]: ...
+    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool: ...
+
+
+class Value(NamedTuple):
+    """The overrides of one key, with the prevailing one first, and who has deleted those that are gone."""
+
+    overrides: Sequence[Override] = ()
+    deleted_by: str = UNKNOWN_AUTHOR
+
+    def active(self) -> list[Override]:
+        now = time.time()
+        return [override for override in self.overrides if override.is_active(now)]
 
 
 class ClusterOverrides:
     """Applies the keys to the overrides of this node, and writes those of its operators."""
 
     def __init__(self, table: OverrideTable) -> None:
-        self.keys = Keys(VALUE, parse_override)
+        self.keys = Keys(VALUE, parse_value)
         self._table = table
+        self._rewrite_at: dict[str, float] = {}  # by name: when an override that covers others expires
+        self._changed = asyncio.Event()
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
-        present = self._table.overrides.by_key
-        wanted: dict[Key, Override] = {}
-        deleted: dict[str, list[Key]] = {}
+        present = self._table.overrides
+        values: dict[Key, Value] = {}
         if is_complete:
             self.keys.unreadable.clear()
+            self._rewrite_at.clear()
+            values = dict.fromkeys(present.by_key, Value())
         for name, item in items.items():
-            value = self.keys.read(name, item.value)
-            if isinstance(value, Override) and value.is_active(time.time()):
-                wanted[value.key] = value
-            elif name not in self.keys.unreadable:
-                deleted.setdefault(value if isinstance(value, str) else UNKNOWN_AUTHOR, []).append(
-                    key_of(name)
-                )
-        if is_complete:
-            known = set(map(key_of, items))
-            deleted.setdefault(UNKNOWN_AUTHOR, []).extend(key for key in present if key not in known)
-        changed = [override for key, override in wanted.items() if _replaces(override, present.get(key))]
-        if changed:
-            await self._table.put(*changed)
-        for author, keys in deleted.items():
-            if shared := [key for key in keys if key in present and present[key].cluster]:
-                await self._table.delete(shared, author)
+            value = self.keys.read(name, item.value) or Value()
+            self._note_expiry(name, value)
+            if name in self.keys.unreadable:
+                values.pop(key_of(name), None)
+            else:
+                values[key_of(name)] = value
+        for author in dict.fromkeys(value.deleted_by for value in values.values()):
+            wanted = {
+                key: _merge(value.active(), present.all_of(key))
+                for key, value in values.items()
+                if value.deleted_by == author
+            }
+            if changed := {key: new for key, new in wanted.items() if set(new) != set(present.all_of(key))}:
+                await self._table.change(changed, author)
+
+    def _note_expiry(self, name: str, value: Value) -> None:
+        self._rewrite_at.pop(name, None)
+        if len(value.overrides) > 1 and value.overrides[0].expires_at:
+            self._rewrite_at[name] = value.overrides[0].expires_at
+            self._changed.set()
+
+    async def run(self, ledger: Ledger) -> None:
+        """Write the next override into a key whose prevailing one has expired, for earlier releases."""
+        with WriteFailures() as failures:
+            while True:
+                self._changed.clear()
+                due = [name for name, at in self._rewrite_at.items() if at <= time.time()]
+                try:
+                    for name in due:
+                        await ledger.change(OVERRIDES + name, partial(_without_expired, name))
+                except EtcdError as error:
+                    await failures.wait_after("an override", error)
+                    continue
+                failures.clear()
+                if self._rewrite_at:
+                    await asyncio.sleep(CLOCK_INTERVAL)
+                else:
+                    await self._changed.wait()
 
     def remember(self, ledger: Ledger, restored: Mapping[str, Item], seen_at: float) -> None:
         """Tell the ledger what this node knew at `seen_at` without a record. `restored` are all keys."""
-        for key, override in self._table.overrides.by_key.items():
-            if override.cluster:
-                ledger.remember(OVERRIDES + name_of(key), format_override(override))
+        for key in self._table.overrides.by_key:
+            if shared := [override for override in self._table.overrides.all_of(key) if override.cluster]:
+                ledger.remember(OVERRIDES + name_of(key), format_value(shared))
         for name in restored:
             if name.startswith(OVERRIDES):
                 ledger.remember_end(name, restored, seen_at)
@@ -76,23 +120,45 @@ class ClusterOverrides:
     async def put(self, ledger: Ledger, overrides: Iterable[Override]) -> None:
         """Raises EtcdError."""
         for override in overrides:
-            await _set(ledger, override.key, Change(format_override(override), override.created_at))
+            await ledger.change(OVERRIDES + name_of(override.key), partial(_with, override))
 
-    async def delete(self, ledger: Ledger, keys: Iterable[Key], by: str) -> None:
-        """Raises EtcdError."""
-        for key in keys:
-            await _set(ledger, key, Change(None, round(time.time(), 3), by))
-
-
-def _replaces(shared: Override, present: Override | None) -> bool:
-    """The node that has accepted a team's override does not know what an operator has set on this one."""
-    if present is not None and not present.cluster and shared.by_team:
-        return not present.is_locked_for_team(shared.by)
-    return present != shared
+    async def delete(self, ledger: Ledger, keys: Iterable[Key], by: str, reason: str) -> None:
+        """End the overrides with this reason. Raises EtcdError."""
+        for name in map(name_of, keys):
+            await ledger.change(OVERRIDES + name, partial(_without_reason, name, reason, by))
 
 
-async def _set(ledger: Ledger, key: Key, change: Change) -> None:
-    await ledger.change(OVERRIDES + name_of(key), lambda _: change)
+def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Override]:
+    """Return the cluster's overrides of a target, and the local ones that no new one of them replaces."""
+    new = [override for override in shared if override not in present]
+    local = [override for override in present if not override.cluster]
+    return [*shared, *(old for old in local if not any(override.replaces(old) for override in new))]
+
+
+def _read(name: str, text: str | None) -> Value:
+    """Return what a key has. A command replaces a value that is unreadable."""
+    with contextlib.suppress(Unreadable):
+        if text:
+            return VALUE.decode(text, partial(parse_value, name))
+    return Value()
+
+
+def _with(new: Override, text: str | None) -> Change:
+    present = _read(name_of(new.key), text).active()
+    return Change(format_value(with_override(present, new)), new.created_at)
+
+
+def _without_reason(name: str, reason: str, by: str, text: str | None) -> Change:
+    kept = [override for override in _read(name, text).active() if override.reason != reason]
+    return Change(format_value(kept, by) if kept else None, round(time.time(), 3), by)
+
+
+def _without_expired(name: str, text: str | None) -> Change | None:
+    value = _read(name, text)
+    active = value.active()
+    if len(active) == len(value.overrides):
+        return None  # another node was quicker
+    return Change(format_value(active) if active else None)
 
 
 def name_of(key: Key) -> str:
@@ -105,15 +171,31 @@ def key_of(name: str) -> Key:
     return service, server
 
 
-def format_override(override: Override) -> str:
+def format_value(overrides: Iterable[Override], deleted_by: str = "") -> str:
+    value, *covered = map(_as_json, by_precedence(overrides))
+    if covered:
+        value[COVERED] = covered
+    if deleted_by:
+        value[DELETED_LAST_BY] = deleted_by
+    return VALUE.encode(value)
+
+
+def _as_json(override: Override) -> Json:
     value = override.as_json()
-    return VALUE.encode({name: value[name] for name in value if name not in ("service", "server", "cluster")})
+    return {name: value[name] for name in value if name not in ("service", "server", "cluster")}
 
 
-def parse_override(name: str, value: Json) -> Override | str:
-    """Return the override, or the operator who deletes it. Raises ValueError."""
+def parse_value(name: str, value: Json) -> Value:
+    """Raises ValueError or TypeError."""
     if DELETED_BY in value:
-        return str(value[DELETED_BY])
+        return Value((), str(value[DELETED_BY]))
+    entries = [value, *typed(value.get(COVERED, []), list)]
+    overrides = [parse_override(name, typed(entry, dict)) for entry in entries]
+    return Value(overrides, str(value.get(DELETED_LAST_BY, UNKNOWN_AUTHOR)))
+
+
+def parse_override(name: str, value: Json) -> Override:
+    """Raises ValueError."""
     service, server = key_of(name)
     override = from_json({**value, "service": service, "server": server, "cluster": True})
     if override is None:

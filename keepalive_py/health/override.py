@@ -12,17 +12,22 @@ no notifications. An override never adds a server to the pool that is down.
 An override is for one virtual server or all of them, and for one port or every port. Of several, the
 strictest applies: DISABLE, DRAIN, weight 0, another weight. Among equals it is the most specific: virtual
 server and port, virtual server, port, address alone. A more specific one that is set later makes an
-exception, but not a team's to an operator's.
+exception, but not a team's to an operator's, nor a drain to an override with another reason.
+
+One target can have an override for each reason (`actors`). The strictest of them prevails, and covers the
+others until it ends.
 """
 
 from __future__ import annotations
 
 import enum
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.health.actors import end_of, replaces
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
 
@@ -44,7 +49,8 @@ MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot for
 class Override:
     """`service` is a virtual server's name, "" for all; `server` an address or ADDRESS:PORT. Times are
     seconds since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster.
-    `by_team`: a token that is limited to some services has set it."""
+    `by_team`: a token that is limited to some services has set it. `keep_others`: it replaces only an
+    override with the same reason."""
 
     action: Action
     server: str
@@ -56,6 +62,7 @@ class Override:
     expires_at: float = 0.0
     cluster: bool = False
     by_team: bool = False
+    keep_others: bool = False
 
     @property
     def key(self) -> Key:
@@ -72,8 +79,16 @@ class Override:
         """Tell whether an operator has taken the server out. Earlier releases stored only the name."""
         return bool(self.strictness) and not self.by_team and self.by != token
 
+    def replaces(self, present: Override) -> bool:
+        """Tell whether this override ends a present one for the same target."""
+        if self.by_team and present.is_locked_for_team(self.by):
+            return False
+        return replaces(self, present, keep_others=self.keep_others)
+
     def is_exception_to(self, broader: Override) -> bool:
         if self.by_team and not broader.by_team:
+            return False
+        if self.action is Action.DRAIN and not self.replaces(broader):
             return False
         return 0 < broader.created_at < self.created_at
 
@@ -111,6 +126,7 @@ def from_json(value: Any) -> Override | None:
             expires_at=_time(value.get("expires_at", 0)),
             cluster=value.get("cluster") is True,
             by_team=value.get("by_team") is True,
+            keep_others=value.get("keep_others") is True,
         )
     except (KeyError, TypeError, ValueError, OverflowError):
         return None
@@ -124,14 +140,61 @@ def _time(value: Any) -> float:
     return seconds
 
 
+def with_override(present: Iterable[Override], new: Override) -> list[Override]:
+    """Return the overrides that a target has after a new one."""
+    return [*(override for override in present if not new.replaces(override)), new]
+
+
+def by_precedence(overrides: Iterable[Override]) -> list[Override]:
+    """Sort the overrides of one target, with the prevailing one first. Among equally strict ones that is
+    the longest, so that no other has to take over. Among weights it is the newest."""
+
+    def rank(override: Override) -> tuple[int, float, float]:
+        end = end_of(override) if override.strictness else 0.0
+        return override.strictness, end, override.created_at
+
+    return sorted(overrides, key=rank, reverse=True)
+
+
 class Overrides:
-    """The current overrides, one for each key."""
+    """The current overrides. `by_key` has the prevailing one of each target, and iteration yields all."""
 
     def __init__(self) -> None:
         self.by_key: dict[Key, Override] = {}
+        self._covered: dict[Key, list[Override]] = {}
+
+    def __iter__(self) -> Iterator[Override]:
+        for key in self.by_key:
+            yield from self.all_of(key)
+
+    def all_of(self, key: Key) -> list[Override]:
+        """Return the overrides of a target, with the prevailing one first."""
+        return [self.by_key[key], *self._covered.get(key, ())] if key in self.by_key else []
+
+    def set(self, key: Key, overrides: Iterable[Override]) -> None:
+        """Give a target these overrides and no others."""
+        ordered = by_precedence(overrides)
+        if ordered:
+            self.by_key[key] = ordered[0]
+            self._covered[key] = ordered[1:]
+        elif key in self.by_key:
+            del self.by_key[key]
+            self._covered.pop(key, None)
 
     def put(self, override: Override) -> None:
-        self.by_key[override.key] = override
+        self.set(override.key, with_override(self.all_of(override.key), override))
+
+    def remove(self, override: Override) -> None:
+        self.set(override.key, [other for other in self.all_of(override.key) if other != override])
+
+    def after(self, new: Iterable[Override]) -> Overrides:
+        """Return a copy in which the new overrides are set."""
+        copy = Overrides()
+        copy.by_key = dict(self.by_key)
+        copy._covered = dict(self._covered)
+        for override in new:
+            copy.put(override)
+        return copy
 
     def of(self, vs: VirtualServer, endpoint: Endpoint) -> Override | None:
         """Return the override that applies to the server."""
@@ -152,15 +215,14 @@ class Overrides:
 
     def in_grace(self, at: float) -> list[Override]:
         """Return the drains that have not ended their flows of UDP yet."""
-        overrides = self.by_key.values()
-        return [each for each in overrides if each.action is Action.DRAIN and at < each.ends_flows_at]
+        return [each for each in self if each.action is Action.DRAIN and at < each.ends_flows_at]
 
     def expired(self, at: float) -> list[Override]:
-        return [override for override in self.by_key.values() if not override.is_active(at)]
+        return [override for override in self if not override.is_active(at)]
 
     def next_end(self) -> float | None:
         """Return the time at which the next one expires."""
-        times = (override.expires_at for override in self.by_key.values())
+        times = (override.expires_at for override in self)
         return min((time for time in times if time), default=None)
 
 

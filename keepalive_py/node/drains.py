@@ -3,6 +3,8 @@
 They are saved, so that a drained node is still drained after a reboot: in the daemon's state directory, or
 without one in that of the announcer. Drains that are found in the other place, or in the file that VRRP had
 for itself, are moved there.
+
+An address can have a drain for each reason. The longest prevails, and its entry in the file lists the others.
 """
 
 from __future__ import annotations
@@ -10,11 +12,12 @@ from __future__ import annotations
 import asyncio
 import math
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Any, Final
 
 from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.health.actors import end_of, replaces
 from keepalive_py.net import Address
 from keepalive_py.system import disk
 from keepalive_py.system.state_directory import StateDirectory
@@ -33,6 +36,7 @@ VRRP_FILE: Final = Format("vrrp-drain.json", 2)  # one drain, or {}
 ALL: Final = "all"  # stands for every address of the node
 # Marks the file in a daemon's own directory, which may be the default of another daemon's announcer.
 PRIVATE: Final = "private"
+COVERED: Final = "covered"
 # A stored deadline is a time of day, and has come when the clock first shows it. The clock may step, so no
 # timer waits for longer than these seconds before it looks again.
 CLOCK_INTERVAL: Final = 0.25
@@ -54,11 +58,16 @@ class Drain:
         return f"drained by {self.by or 'an operator'}" + (f": {self.reason}" if self.reason else "")
 
 
+ByName = Mapping[str, Sequence[Drain]]
+
+
 class Drains:
-    """The drains of this node by address, or `all`. `on_change` is called when one begins or ends."""
+    """The drains of this node by address, or `all`. `current` has the prevailing one of each.
+    `on_change` is called when one begins or ends."""
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None] = lambda: None) -> None:
         self.current: dict[str, Drain] = {}
+        self._all: ByName = {}
         self.directory = state
         self.has_failed = False  # to save the last change
         self._state = state
@@ -78,10 +87,17 @@ class Drains:
     def active(self, at: float) -> dict[str, Drain]:
         return {name: drain for name, drain in self.current.items() if drain.is_active(at)}
 
+    def all_of(self, name: str, at: float) -> list[Drain]:
+        """Return the drains of an address or of ALL, with the prevailing one first."""
+        return [drain for drain in self._all.get(name, ()) if drain.is_active(at)]
+
     def change(self, name: str, drain: Drain | None) -> None:
-        """Set or delete (None) the drain of an address or of ALL. It is saved soon, or by `save`."""
-        others = {other: kept for other, kept in self.current.items() if other != name}
-        self._use(others if drain is None else {**others, name: drain})
+        """Give an address or ALL this drain alone, or none."""
+        self.set(name, [] if drain is None else [drain])
+
+    def set(self, name: str, drains: Sequence[Drain]) -> None:
+        """Give an address or ALL these drains and no others. They are saved soon, or by `save`."""
+        self._use({**self._all, name: drains})
 
     async def load(self, announcer_directory: str = "") -> None:
         """Add the saved drains of the directories that were not read yet."""
@@ -90,7 +106,7 @@ class Drains:
             if not self._state and announcer and announcer.path != self.directory.path:
                 if self.current:
                     self._superseded.append((self.directory, FILE))
-                    self._use(self.current)
+                    self._use(self._all)
                 self.directory = announcer
             for directory in (self._state, announcer):
                 if directory and directory.path not in self._read:
@@ -102,15 +118,20 @@ class Drains:
                         self._late_restores.append(start_task(self._restore_late(reading), "saved drains"))
         await self.save()
 
-    async def _restore_late(self, reading: disk.Job[dict[str, Drain]]) -> None:
+    async def _restore_late(self, reading: disk.Job[ByName]) -> None:
         self._restore(await reading.result_whenever())
 
-    def _restore(self, saved: Mapping[str, Drain]) -> None:
+    def _restore(self, saved: ByName) -> None:
+        merged = dict(saved)
+        for name, drains in self._all.items():
+            older = merged.get(name, ())
+            kept = [old for old in older if not any(replaces(new, old, keep_others=False) for new in drains)]
+            merged[name] = [*drains, *kept]
         if saved:
-            self._use({**saved, **self.current})
+            self._use(merged)
 
-    def _read_files(self, directory: StateDirectory) -> dict[str, Drain]:
-        def parse(content: Json) -> list[tuple[str, Drain]]:
+    def _read_files(self, directory: StateDirectory) -> ByName:
+        def parse(content: Json) -> list[tuple[str, list[Drain]]]:
             is_foreign = content.pop(PRIVATE, False) and directory.path != self.directory.path
             return [] if is_foreign else parse_each(content.items(), _parse_entry)
 
@@ -119,7 +140,7 @@ class Drains:
             self._superseded.append((directory, FILE))
         if directory is self._state and (of_vrrp := directory.load(VRRP_FILE, _parse_drain)):
             self._superseded.append((directory, VRRP_FILE))
-            found = {ALL: of_vrrp, **found}
+            found = {ALL: [of_vrrp], **found}
         return found
 
     async def save(self) -> bool:
@@ -127,11 +148,11 @@ class Drains:
         async with self._lock:
             if self.directory and (self._is_dirty or self.has_failed):
                 self._is_dirty = False
-                self.has_failed = not await asyncio.to_thread(self._write_file, self.current)
+                self.has_failed = not await asyncio.to_thread(self._write_file, self._all)
         return bool(self.directory) and not self.has_failed
 
-    def _write_file(self, drains: Mapping[str, Drain]) -> bool:
-        content = {name: asdict(drain) for name, drain in drains.items()}
+    def _write_file(self, drains: ByName) -> bool:
+        content = {name: _format_entry(entry) for name, entry in drains.items()}
         if not self.directory.save(FILE, {**content, PRIVATE: bool(self._state)}):
             return False
         while self._superseded:
@@ -146,8 +167,10 @@ class Drains:
         if self._task is not None:
             await cancel_and_wait([self._task])
 
-    def _use(self, drains: dict[str, Drain]) -> None:
-        self.current, self._is_dirty = drains, True
+    def _use(self, drains: ByName) -> None:
+        self._all = {name: sorted(entry, key=end_of, reverse=True) for name, entry in drains.items() if entry}
+        self.current = {name: entry[0] for name, entry in self._all.items()}
+        self._is_dirty = True
         if self._task is None or self._task.done():
             self._task = start_loop(self._maintain, "drains")
         self._on_change()
@@ -155,17 +178,26 @@ class Drains:
     async def _maintain(self) -> None:
         """Save changes and end drains in time, until neither is left to do."""
         while True:
-            if (active := self.active(time.time())) != self.current:
+            active = {name: self.all_of(name, time.time()) for name in self._all}
+            if active != self._all:
                 self._use(active)
             await self.save()
             is_unsaved = self.has_failed or (self._is_dirty and self.directory)
-            if not is_unsaved and not any(drain.expires_at for drain in self.current.values()):
+            is_timed = any(drain.expires_at for entry in self._all.values() for drain in entry)
+            if not is_unsaved and not is_timed:
                 return
             await asyncio.sleep(CLOCK_INTERVAL)
 
 
-def _parse_entry(entry: tuple[str, Any]) -> tuple[str, Drain]:
-    return entry[0], _parse_drain(typed(entry[1], dict)) or Drain()
+def _format_entry(drains: Sequence[Drain]) -> Json:
+    prevailing, *covered = map(asdict, drains)
+    return {**prevailing, COVERED: covered} if covered else prevailing
+
+
+def _parse_entry(entry: tuple[str, Any]) -> tuple[str, list[Drain]]:
+    name, value = entry
+    values = [value, *typed(typed(value, dict).get(COVERED, []), list)]
+    return name, [_parse_drain(typed(each, dict)) or Drain() for each in values]
 
 
 def _parse_drain(value: Json) -> Drain | None:

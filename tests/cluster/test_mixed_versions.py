@@ -50,6 +50,19 @@ def operate(one, other, file, weight):
     wait(partial(weights, other), [weight, weight])
 
 
+def cover_an_override(new, old, weight):
+    """The old node knows one override for each server, and must get the prevailing one at all times."""
+    create = partial(new.post, "/v1/overrides", server="10.0.0.1")
+    create(action="weight", weight=9, reason="more memory")
+    create(action="drain", reason="deployment")
+    wait(partial(weights, old), [0, weight])
+    create(action="drain", reason="deployment", seconds=0.2)
+    wait(lambda: [row["reason"] for row in old.get("/v1/overrides")["overrides"]], ["more memory"])
+    wait(partial(weights, old), [9, weight])
+    old.delete("/v1/overrides", server="10.0.0.1")
+    wait(partial(weights, new), [weight, weight])
+
+
 @pytest.mark.parametrize("release", CLUSTER_RELEASES)
 async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
     files = {name: tmp_path / f"{name}.conf" for name in ("old", "new")}
@@ -66,6 +79,7 @@ async def test_each_node_follows_the_other(release, nodes, etcd, tmp_path):
         await asyncio.to_thread(wait, (tmp_path / "control").exists, True)
         await asyncio.to_thread(operate, old, new, files["old"], 2)
         await asyncio.to_thread(operate, new, old, files["new"], 3)
+        await asyncio.to_thread(cover_an_override, new, old, 3)
 
         etcd.control("put", f"{PREFIX}servers/web/10.0.0.9:80", SERVER.encode({"weight": 4}))
         await until((tmp_path / "state/registered/web.conf").exists)

@@ -151,3 +151,26 @@ async def test_a_full_etcd_still_ends_drains(nodes, etcd, capsys):
     etcd.control("alarm", "disarm").check_returncode()
     record = "/keepalive_py/web/orders/overrides/10.0.0.1"
     await until(lambda: '"value": null' in etcd.control("get", record).stdout)
+
+
+@pytest.mark.parametrize("where", [(), ("--local",)], ids=["shared", "local"])
+async def test_a_deployment_on_one_node_leaves_the_disable_of_another(
+    cluster: list[Node], where: tuple[str, ...]
+) -> None:
+    operator, deployment, _ = cluster
+    disabled = cluster[:1] if where else cluster
+    assert await operator.ctl("disable", "10.0.0.1", "--reason", "corrupt disk", *where) == 0
+    assert await deployment.ctl("drain", "10.0.0.1", "--reason", "deployment", "--wait", "60") == 0
+    assert await deployment.ctl("undrain", "10.0.0.1") == 0
+    overrides = [node.daemon.balancer.overrides.overrides for node in cluster]
+    await until(lambda: not any(each.reason == "deployment" for known in overrides for each in known))
+    await wait_tables(disabled, {B: 1}, within=0)
+    assert await operator.ctl("enable", "10.0.0.1") == 0
+    await wait_tables(cluster, {A: 1, B: 1})
+
+
+async def test_a_covered_override_has_no_lease_that_could_end_it(cluster: list[Node], etcd: Etcd) -> None:
+    assert await cluster[0].ctl("weight", "10.0.0.1", "5", "--reason", "small") == 0
+    assert await cluster[1].ctl("drain", "10.0.0.1", "--reason", "deployment", "--for", "1h") == 0
+    stored = etcd.control("get", "/keepalive_py/web/overrides/10.0.0.1", "--write-out", "fields").stdout
+    assert '"Lease" : 0\n' in stored

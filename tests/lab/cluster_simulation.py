@@ -219,10 +219,10 @@ class History:
             orders.append(command)
             self.world.note(f"{host.name}: {server} {command}")
             if command.value is None:
-                await membership.delete_overrides([("", server)], "root")
+                await membership.delete_overrides([("", server)], "root", "")
             else:
                 now = round(time.time(), 3)
-                override = Override(action=Action.DRAIN, server=server, reason=command.value, created_at=now)
+                override = Override(action=Action.DRAIN, server=server, by=command.value, created_at=now)
                 await membership.put_overrides([override])
             command.is_sure, self.seen[host.name, server] = True, index
             self._check_override(host, server, host.overrides.by_key.get(("", server)))
@@ -243,7 +243,7 @@ class History:
                 if command.value is None:
                     await self.client.delete(f"overrides/{server}")
                 else:
-                    value = json.dumps({"action": "drain", "reason": command.value})
+                    value = json.dumps({"action": "drain", "by": command.value})
                     await self.client.put(f"overrides/{server}", value)
                 command.is_sure = self.kind != "restore"
             self.busy.discard(server)
@@ -322,7 +322,7 @@ class History:
 
     def _check_override(self, host: Host, server: str, override: Override | None) -> None:
         orders, first = self.orders[server], self.seen.get((host.name, server), 0)
-        value = override.reason if override else None
+        value = override.by if override else None
         index = next((index for index in range(first, len(orders)) if orders[index].value == value), None)
         self.world.check(index is not None, f"order: {host.name} is back at {value} for {server}")
         if index is not None and value is not None and orders[index].is_sure:
@@ -354,7 +354,7 @@ class History:
             check(outage.node in out if outage else not out, f"maintenance: {outage} while {out} is drained")
         for server, orders in self.orders.items():
             overrides = (host.overrides.by_key.get(("", server)) for host in self.hosts)
-            values = {override.reason if override else None for override in overrides}
+            values = {override.by if override else None for override in overrides}
             allowed = {each.value for each in orders[last_sure(orders) :]}
             check(len(values) == 1 and values <= allowed, f"order: {server} ends as {values}, not {allowed}")
         self._check_versions()

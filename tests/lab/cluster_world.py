@@ -9,7 +9,7 @@ import math
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Collection, Coroutine, Iterable, Iterator, Mapping, Sequence
 from types import SimpleNamespace
 from typing import Any, TypeVar, cast
 from unittest import mock
@@ -202,17 +202,11 @@ class Host:
     async def describe(self) -> Json:
         return {"version": "simulated"}
 
-    async def put(self, *overrides: Override) -> bool:
-        for override in overrides:
-            self.overrides.put(override)
-            self._world.on_override(self, override.server, override)
+    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
+        for key, overrides in wanted.items():
+            self.overrides.set(key, overrides)
+            self._world.on_override(self, key[1], self.overrides.by_key.get(key))
         return True
-
-    async def delete(self, keys: Iterable[Key], by: str) -> list[Override]:
-        deleted = [self.overrides.by_key.pop(key) for key in keys]
-        for override in deleted:
-            self._world.on_override(self, override.server, None)
-        return deleted
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         self._use_pool(json.loads(pools.values.get("shop", "[]")))

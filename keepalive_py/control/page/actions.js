@@ -77,20 +77,26 @@ async function drain({ service, place, node, vip }) {
   toast(`${node ? "This node" : place} is draining.`);
 }
 
+function stillHolds(reply) {
+  const [other] = [...(reply.prevailing || []), ...(reply.kept || [])];
+  return other && `This still holds: ${other.action} by ${other.by || "unknown"}${other.reason ? `: ${other.reason}` : ""}.`;
+}
+
 async function undrainNode() {
-  await ask("DELETE", "/v1/overrides?node=true");
-  toast("This node announces its addresses again.");
+  const reply = await ask("DELETE", "/v1/overrides?node=true");
+  toast(stillHolds(reply) || "This node announces its addresses again.");
 }
 
 async function undrainAddress(vip) {
-  await ask("DELETE", `/v1/overrides?${new URLSearchParams({ vip })}`);
-  toast(`${vip} is announced again while its services are healthy.`);
+  const reply = await ask("DELETE", `/v1/overrides?${new URLSearchParams({ vip })}`);
+  toast(stillHolds(reply) || `${vip} is announced again while its services are healthy.`);
 }
 
 async function undrain(server, place) {
-  const { server: name, service } = server.override;
-  await ask("DELETE", `/v1/overrides?${new URLSearchParams({ server: name, ...(service ? { service } : {}) })}`);
-  toast(`${place} takes connections again.`);
+  const { server: name, service, reason, action } = server.override;
+  const query = { server: name, prefer: action, ...(service ? { service } : {}), ...(reason ? { reason } : {}) };
+  const reply = await ask("DELETE", `/v1/overrides?${new URLSearchParams(query)}`);
+  toast(stillHolds(reply) || `${place} takes connections again.`);
 }
 
 async function check(service, server, place) {

@@ -31,7 +31,27 @@ SECONDS: Final = Field(
     most=MAX_DURATION,
     doc="Remove the override after this time; 0: keep it.",
 )
-REASON: Final = Field(name="reason", default="", doc="Shown with the override.", example="disk is replaced")
+REASON: Final = Field(
+    name="reason",
+    default="",
+    doc="Shown with the override. It leaves overrides with other reasons in force.",
+    example="disk is replaced",
+)
+KEEP_OTHERS: Final = Field(
+    name="keep_others",
+    type="boolean",
+    default=False,
+    doc="Replace only an override with the same reason, even if this one or another has none.",
+)
+ONLY_REASON: Final = Field(
+    name="reason", default="", doc="Remove only the override with this reason.", example="disk is replaced"
+)
+PREFER: Final = Field(
+    name="prefer",
+    default="drain",
+    choices=ACTION.choices,
+    doc="If the server has several overrides and no `reason` is given, remove one with this action.",
+)
 FORCE: Final = Field(
     name="force",
     type="boolean",
@@ -83,10 +103,10 @@ OVERRIDES: Final = (
         method="POST",
         path="/v1/overrides",
         summary="Drain, disable or weight a real server; drain a virtual address or the node.",
-        answer="The new overrides, and whether they are applied and saved for a restart.",
+        answer="The new and the replaced overrides, and whether they are applied and saved for a restart.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
-        body=(ACTION, SERVER, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, FORCE, LOCAL, BEHALF),
+        body=(ACTION, SERVER, SERVICE, VIP, NODE, WEIGHT, SECONDS, REASON, KEEP_OTHERS, FORCE, LOCAL, BEHALF),
         handler=create,
         errors=(404, 409, 503, 504),
     ),
@@ -94,10 +114,10 @@ OVERRIDES: Final = (
         method="DELETE",
         path="/v1/overrides",
         summary="Remove the override of a server, an address or the node.",
-        answer="The removed overrides, and whether the removal is saved for a restart.",
+        answer="The removed and the kept overrides, and whether the removal is saved for a restart.",
         role=Role.OPERATOR,
         scope=Scope.SERVICES,
-        query=(SERVER, SERVICE, VIP, NODE, LOCAL),
+        query=(SERVER, SERVICE, VIP, NODE, LOCAL, ONLY_REASON, PREFER),
         handler=delete,
         errors=(404, 503, 504),
     ),

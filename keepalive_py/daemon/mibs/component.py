@@ -173,7 +173,8 @@ class SnmpComponent(Component):
         }  # fmt: skip
         requests, present = OverrideRequests(balancer, None), balancer.overrides.overrides.of(vs, endpoint)
         is_own_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
-        store, before = balancer.overrides, dict(balancer.overrides.overrides.by_key)
+        store = balancer.overrides
+        before = list(store.overrides)
         try:
             if is_own_weight and present is not None and present.by == BY:
                 await requests.delete(request, BY)
@@ -181,15 +182,17 @@ class SnmpComponent(Component):
                 await requests.create(request, BY)
         except ApiError as error:
             raise KeepaliveError(error.message) from None
-        after = store.overrides.by_key
-        added = after.keys() - before.keys()
-        replaced = [each for key, each in before.items() if key not in after or after[key].by == BY]
+        changed = {override.key for override in set(before) ^ set(store.overrides)}
 
         async def undo() -> None:
             """Restore the overrides themselves: a weight does not tell who set it, nor until when."""
-            await store.delete([key for key in added if key in after and after[key].by == BY], BY)
-            if changed := [each for each in replaced if after.get(each.key) is not each]:
-                await store.put(*changed)
+            wanted = {
+                key: [override for override in before if override.key == key]
+                for key in changed
+                if all(override.by == BY or override in before for override in store.overrides.all_of(key))
+            }
+            if wanted:
+                await store.change(wanted, BY)
 
         return undo
 

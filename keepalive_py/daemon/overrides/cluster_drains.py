@@ -41,7 +41,7 @@ class ClusterDrains(Component):
 
     def completed(self) -> list[str]:
         """Return the names of the drains that are known to be complete, and start to count the others."""
-        overrides = list(self._balancer.overrides.overrides.by_key.values())
+        overrides = list(self._balancer.overrides.overrides)
         if overrides != self._overrides:  # a server may have been back meanwhile
             self._overrides, self._complete = overrides, set()
         if self._pending() and (self._task is None or self._task.done()):

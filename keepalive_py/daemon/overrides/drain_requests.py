@@ -8,6 +8,8 @@ from typing import Any
 
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
+from keepalive_py.daemon.overrides.requests import no_such_reason
+from keepalive_py.health.actors import reason_to_end, replaces
 from keepalive_py.net import Address, parse_address
 from keepalive_py.node.addresses import ExportState
 from keepalive_py.node.component import Node
@@ -38,24 +40,40 @@ class DrainRequests:
         self._check_held(name)
         expires_at = now + request["seconds"] if request["seconds"] else 0.0
         drain = Drain(by, request["reason"], now, expires_at)
-        self._node.drains.change(name, drain)
+        present, keep_others = self._node.drains.all_of(name, now), bool(request.get("keep_others"))
+        replaced = [other for other in present if replaces(drain, other, keep_others=keep_others)]
+        self._node.drains.set(name, [*(other for other in present if other not in replaced), drain])
         reason = f": {drain.reason}" if drain.reason else ""
         self._event_log.record(
             "address_drained", f"{_describe(name)} drained by {by}{reason}", reason="operator", by=by
         )
-        return {"addresses": [_as_json(name, drain)], "persisted": await self._node.drains.save()}
+        return {
+            "addresses": [_as_json(name, drain)],
+            "replaced": [_as_json(name, other) for other in replaced],
+            "persisted": await self._node.drains.save(),
+        }
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
-        name, drains = _name(request), self._node.drains.current
-        if name not in drains:
+        """End the drain of one reason. Those of other reasons stay, and the answer names them."""
+        name = _name(request)
+        drains = self._node.drains.all_of(name, time.time())
+        if not drains:
             self._check_held(name)
             raise ApiError(404, "not-found", f"{_describe(name)} is not drained")
-        self._node.drains.change(name, None)
-        self._event_log.record(
-            "address_undrained", f"Drain of {_describe(name)} ended by {by}", reason="operator", by=by
-        )
+        reason = request.get("reason") or reason_to_end(drains, by)
+        deleted = [drain for drain in drains if drain.reason == reason]
+        kept = [drain for drain in drains if drain.reason != reason]
+        if not deleted:
+            raise no_such_reason(_describe(name), reason, [drain.reason for drain in kept])
+        self._node.drains.set(name, kept)
+        text = f"Drain of {_describe(name)} ended by {by}" + "".join(f"; still {drain}" for drain in kept)
+        self._event_log.record("address_undrained", text, reason="operator", by=by)
         await self._node.drains.save()
-        return {"deleted": [_as_json(name, drains[name])], "persisted": not self._node.drains.has_failed}
+        return {
+            "deleted": [_as_json(name, drain) for drain in deleted],
+            "kept": [_as_json(name, drain) for drain in kept],
+            "persisted": not self._node.drains.has_failed,
+        }
 
     def describe(self) -> list[Json]:
         states = {str(address): state.value for address, state in self._node.states().items()}
@@ -74,7 +92,8 @@ class DrainRequests:
                 "states": {vip: state for vip, state in states.items() if name in (vip, ALL)},
                 "exports": {vip: export for vip, export in exports.items() if name in (vip, ALL)},
             }
-            for name, drain in self._node.drains.active(time.time()).items()
+            for name in self._node.drains.current
+            for drain in self._node.drains.all_of(name, time.time())
         ]
 
     def _check_held(self, name: str) -> None:

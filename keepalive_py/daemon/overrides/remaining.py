@@ -50,7 +50,7 @@ async def count_remaining(
                         own if own.connections is None else Remaining(total.connections + own.connections)
                     )
         await time_slice.checkpoint()
-    return results
+    return [results[positions[override.key]] for override in overrides]
 
 
 def count_of_server(

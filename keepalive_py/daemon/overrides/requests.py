@@ -18,6 +18,7 @@ from keepalive_py.daemon.status.selection import Selector, is_server, parse_name
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
 from keepalive_py.dataplane.change_limits import broken_promise, impossible_override
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.health.actors import reason_to_end
 from keepalive_py.health.decision import decide
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Key, Override, Overrides, permitted_weight
@@ -25,7 +26,7 @@ from keepalive_py.health.service_state import ServiceState, Tier
 from keepalive_py.net import Endpoint
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["OverrideRequests", "target_of"]
+__all__ = ["OverrideRequests", "no_such_reason", "target_of"]
 
 SYNC_TIMEOUT: Final = 5.0  # seconds
 MAX_NAMED: Final = 5  # virtual servers in an error text
@@ -44,6 +45,12 @@ def target_of(request: Mapping[str, Any]) -> str:
     if request["service"] and targets[0] != "server":
         raise bad_request("bad-target", f"`service` belongs to a `server`, not to a {targets[0]}")
     return targets[0]
+
+
+def no_such_reason(target: str, reason: str, present: Iterable[str]) -> ApiError:
+    reasons = [f"`{other}`" if other else "no reason" for other in dict.fromkeys(present)]
+    text = f"{target} has no override with the reason `{reason}`"
+    return ApiError(404, "not-found", text, f"these stay: {_some_of(reasons)}")
 
 
 class OverrideRequests:
@@ -85,15 +92,17 @@ class OverrideRequests:
                 expires_at=round(now + seconds, 3) if seconds else 0.0,
                 cluster=self._membership is not None and not request["local"],
                 by_team=self._names is not None,
+                keep_others=bool(request.get("keep_others")),
             )
             for service, server in self._find_keys(str(request["service"]), str(request["server"]))
         ]
         for override in overrides:
             if reason := impossible_override(override, self._balancer.writer.dataplane.name):
                 raise bad_request("bad-value", reason)
+        present = [other for new in overrides for other in self._store.overrides.all_of(new.key)]
         if self._names is not None:
             self._refuse_shared(override.key for override in overrides)
-            self._refuse_locked((self._store.overrides.by_key.get(new.key) for new in overrides), by)
+            self._refuse_locked(present, by)
         prevailing = self._find_prevailing(overrides, by)
         if not request["force"]:
             self._refuse_to_empty(overrides)
@@ -105,37 +114,54 @@ class OverrideRequests:
             persisted = await self._store.put(*overrides)
         return {
             "overrides": [override.as_json() for override in overrides],
+            "replaced": [other.as_json() for other in present if overrides[0].replaces(other)],
             "prevailing": [override.as_json() for override in prevailing],
             "persisted": persisted,
             "applied": await self._wait_applied(),
         }
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
+        """End the overrides of one reason. Those of other reasons stay, and the answer names them."""
         keys = self._find_existing(str(request["service"]), str(request["server"]))
-        if self._names is not None:
-            self._refuse_shared(keys)
-            found = [self._store.overrides.by_key[key] for key in keys]
-            keys = [override.key for override in found if not override.is_locked_for_team(by)]
-            if not keys:
-                self._refuse_locked(found, by)
-        shared = [key for key in keys if self._store.overrides.by_key[key].cluster]
-        deleted = []
+        deleted = self._find_to_delete(keys, request, by)
+        shared = [override.key for override in deleted if override.cluster]
         if self._membership is not None and shared and not request["local"]:
-            deleted = [self._store.overrides.by_key[key] for key in shared]
-            await self._membership.delete_overrides(shared, by)
-        deleted += await self._store.delete(keys, by)
-        if not deleted:
-            known = self._store.overrides.by_key
-            own = self._spellings(Selector())
-            servers = [server for service, server in known if self._names is None or service in own]
-            raise not_found("override of", str(request["server"]), servers)
-        prevailing = dict.fromkeys(self._applying(self._store.overrides, deleted))
+            await self._membership.delete_overrides(shared, by, deleted[0].reason)
+        overrides = self._store.overrides
+        if left := [override for override in deleted if override in overrides.all_of(override.key)]:
+            await self._store.delete(left, by)
+        prevailing = dict.fromkeys(self._applying(overrides, deleted))
         return {
             "deleted": [override.as_json() for override in deleted],
+            "kept": [override.as_json() for key in keys for override in overrides.all_of(key)],
             "prevailing": [override.as_json() for override in prevailing],
             "applied": await self._wait_applied(),
             "persisted": not self._store.unsaved,
         }
+
+    def _find_to_delete(self, keys: Sequence[Key], request: Mapping[str, Any], by: str) -> list[Override]:
+        """Return at least one override of these targets; all have the same reason."""
+        found = [override for key in keys for override in self._store.overrides.all_of(key)]
+        if not found:
+            known = self._store.overrides.by_key
+            own = self._spellings(Selector())
+            servers = [server for service, server in known if self._names is None or service in own]
+            raise not_found("override of", str(request["server"]), servers)
+        if reason := request.get("reason"):
+            reasons = [override.reason for override in found]
+            if reason not in reasons:
+                raise no_such_reason(str(request["server"]), reason, reasons)
+            found = [override for override in found if override.reason == reason]
+        if self._names is not None:
+            self._refuse_shared(keys)
+            unlocked = [override for override in found if not override.is_locked_for_team(by)]
+            if not unlocked:
+                self._refuse_locked(found, by)
+            found = unlocked
+        action = Action(request.get("prefer") or "drain")
+        preferred = [override for override in found if override.action is action]
+        reason = reason_to_end(preferred or found, by)
+        return [override for override in found if override.reason == reason]
 
     async def describe(self, context: SnapshotContext, selector: Selector) -> list[Json]:
         """Return the overrides, each with the number of its servers and of their connections."""
@@ -149,15 +175,16 @@ class OverrideRequests:
         own = self._spellings(Selector())
         selected = [
             override
-            for key, override in overrides.by_key.items()
-            if key in counts
-            if self._names is None or counts[key]["servers"] or override.service in own
+            for override in overrides
+            if override.key in counts
+            if self._names is None or counts[override.key]["servers"] or override.service in own
             if not selector.server or _is_same(selector.server, override.server)
             if not selector.service or override.service in services
         ]
         return [
             {
                 **override.as_json(),
+                "covered": override != overrides.by_key.get(override.key),
                 "service_name": self._balancer.name_of(override.service),
                 **{name: counts[override.key][name] for name in names},
                 **({} if is_known else dict.fromkeys(COUNTED)),
@@ -188,7 +215,10 @@ class OverrideRequests:
         is_shared = override.cluster and override.action is Action.DRAIN
         if own.connections != 0 or not is_shared or self._membership is None:
             return own
-        obstacle = self._membership.drain_obstacle(drain_name(override))
+        # Nodes of earlier releases know only the first drain of a target, and it has the same connections.
+        others = self._store.overrides.all_of(override.key)
+        first = next((each for each in others if each.cluster and each.action is Action.DRAIN), override)
+        obstacle = self._membership.drain_obstacle(drain_name(first))
         return Remaining(None, f"none on this node, {obstacle}") if obstacle else own
 
     async def _count(
@@ -259,9 +289,9 @@ class OverrideRequests:
             if service in foreign:
                 raise out_of_scope(f"{service} also stands for a virtual server that is not this token's")
 
-    def _refuse_locked(self, present: Iterable[Override | None], by: str) -> None:
+    def _refuse_locked(self, present: Iterable[Override], by: str) -> None:
         """Raise ApiError if this is a team's request, and an operator has taken a server out by these."""
-        for override in filter(None, present) if self._names is not None else ():
+        for override in present if self._names is not None else ():
             if override.is_locked_for_team(by):
                 where = override.service or "all virtual servers"
                 raise out_of_scope(f"{override.by} has taken {override.server} out of {where}")
@@ -269,8 +299,7 @@ class OverrideRequests:
     def _find_prevailing(self, new: Sequence[Override], by: str) -> list[Override]:
         """Return the overrides that would hold against the new ones, which all want the same. Raise ApiError
         if they do everywhere, unless the servers are to be out: that must outlast a stricter override."""
-        after = Overrides()
-        after.by_key = {**self._store.overrides.by_key, **{override.key: override for override in new}}
+        after = self._store.overrides.after(new)
         applying = dict.fromkeys(self._applying(after, new))
         prevailing = [override for override in applying if override.wants() != new[0].wants()]
         if prevailing and len(prevailing) == len(applying) and not new[0].strictness:
@@ -294,8 +323,8 @@ class OverrideRequests:
 
     def _refuse_to_empty(self, new: Sequence[Override]) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""
-        present, after = self._store.overrides, Overrides()
-        after.by_key = {**present.by_key, **{override.key: override for override in new}}
+        present = self._store.overrides
+        after = present.after(new)
         emptied = [
             vs_name(service.vs)
             for service in self._narrow(self._services, [override.server for override in new])
@@ -313,8 +342,7 @@ class OverrideRequests:
     def _refuse_broken_promises(self, new: Sequence[Override]) -> None:
         """Raise ApiError if the dataplane would treat clients in another way than the action promises.
         For the clients of a server that is out of the table, such as a failed one, nothing changes."""
-        after = Overrides()
-        after.by_key = {**self._store.overrides.by_key, **{override.key: override for override in new}}
+        after = self._store.overrides.after(new)
         dataplane = self._balancer.writer.dataplane.name
         names_by_effect: dict[str, list[str]] = {}
         for service in self._narrow(self._balancer.services, [override.server for override in new]):

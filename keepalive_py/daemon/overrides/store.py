@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, ClassVar, Final
 
 from keepalive_py.component import Component
@@ -84,9 +84,14 @@ class OverrideStore(Component):
     def _restore(self, saved: Iterable[Override]) -> list[Override]:
         """Add the saved overrides that no newer one has replaced, and return them."""
         now = self._clock()
-        restored = [each for each in saved if each.is_active(now) and each.key not in self.overrides.by_key]
+        restored = [
+            override
+            for override in saved
+            if override.is_active(now)
+            if not any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
+        ]
         for override in restored:
-            self.overrides.put(override)
+            self.overrides.set(override.key, [override, *self.overrides.all_of(override.key)])
             log.info(f"Override restored: {_describe(override)}", server=override.server)
         self._schedule_expiry()
         return restored
@@ -127,21 +132,46 @@ class OverrideStore(Component):
 
     async def put(self, *overrides: Override) -> bool:
         """Apply these. Returns whether they are saved for a restart."""
-        for override in overrides:
-            self.overrides.put(override)
-            self._report("override_set", _describe(override), by=override.by, **_subject(override))
-        return await self._apply(overrides)
+        after = self.overrides.after(overrides)
+        return await self.change({override.key: after.all_of(override.key) for override in overrides}, "")
 
-    async def delete(self, keys: Iterable[Key], by: str) -> list[Override]:
-        """Delete these. Returns those that existed."""
-        overrides = self.overrides.by_key
-        deleted = [overrides.pop(key) for key in list(keys) if key in overrides]
-        for override in deleted:
-            text = f"Override deleted by {by}: {override.whom()} was {_state(override)}"
-            self._report("override_deleted", text, by=by, **_subject(override))
-        if deleted:
-            await self._apply(deleted)
-        return deleted
+    async def delete(self, overrides: Sequence[Override], by: str) -> None:
+        wanted = {
+            override.key: [other for other in self.overrides.all_of(override.key) if other not in overrides]
+            for override in overrides
+        }
+        await self.change(wanted, by)
+
+    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
+        """Give these targets exactly these overrides. `by` deletes those that go without a replacement.
+        Returns whether they are saved for a restart."""
+        changed: list[Override] = []
+        for key, overrides in wanted.items():
+            present = self.overrides.all_of(key)
+            added = [override for override in overrides if override not in present]
+            removed = [override for override in present if override not in overrides]
+            self.overrides.set(key, overrides)
+            self._report_change(added, removed, by)
+            changed += added + removed
+        return await self._apply(changed)
+
+    def _report_change(self, added: Sequence[Override], removed: Sequence[Override], by: str) -> None:
+        for new in added:
+            text = _describe(new)
+            for old in removed:
+                if new.replaces(old) and (old.by, old.reason) != (new.by, new.reason):
+                    text += f"; this replaces: {_describe(old)}"
+            self._report("override_set", text, by=new.by, **_subject(new))
+        for old in removed:
+            if not old.is_active(self._clock()):
+                self._report_expiry(old)
+            elif not any(new.replaces(old) for new in added):
+                text = f"Override deleted by {by}: {old.whom()} was {_state(old)}"
+                self._report("override_deleted", text, by=by, **_subject(old))
+
+    def _report_expiry(self, override: Override) -> None:
+        text = f"Override expired: {override.whom()} was {_state(override)}"
+        self._report("override_expired", text, **_subject(override))
 
     async def _apply(self, changed: Iterable[Override]) -> bool:
         self._on_change(changed)
@@ -178,9 +208,8 @@ class OverrideStore(Component):
     def _expire(self) -> None:
         expired = self.overrides.expired(self._clock())
         for override in expired:
-            del self.overrides.by_key[override.key]
-            text = f"Override expired: {override.whom()} was {_state(override)}"
-            self._report("override_expired", text, **_subject(override))
+            self.overrides.remove(override)
+            self._report_expiry(override)
         if expired:
             self._on_change(expired)
             self._save_soon()
@@ -191,7 +220,9 @@ class OverrideStore(Component):
     async def _save(self) -> bool:
         """Return whether the overrides are on the disk."""
         async with self._write_lock:
-            value = {"overrides": [override.as_json() for override in self.overrides.by_key.values()]}
+            # Earlier releases keep the last override of each target, so the prevailing one comes last.
+            targets = map(self.overrides.all_of, self.overrides.by_key)
+            value = {"overrides": [each.as_json() for overrides in targets for each in reversed(overrides)]}
             saved = self.is_persistent and await asyncio.to_thread(self._state.save, FILE, value)
         self._on_saved(successful=saved or not self.is_persistent)
         return saved

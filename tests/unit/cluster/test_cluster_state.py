@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import pytest
@@ -12,7 +12,7 @@ from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.keys import Keys
 from keepalive_py.cluster.maintenance import MaintenanceLock
 from keepalive_py.cluster.nodes import disagreements
-from keepalive_py.cluster.overrides import VALUE, ClusterOverrides, format_override, name_of, parse_override
+from keepalive_py.cluster.overrides import VALUE, ClusterOverrides, format_value, name_of, parse_value
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.health.override import Action, Key, Override, Overrides
 from keepalive_py.system.state_directory import StateDirectory
@@ -53,7 +53,9 @@ def test_an_override_is_read_as_it_was_written(service: str) -> None:
     override = Override(
         action=Action.WEIGHT, server="[2001:db8::1]:80", service=service, weight=3, by="anna", cluster=True
     )
-    assert Keys(VALUE, parse_override).read(name_of(override.key), format_override(override)) == override
+    assert Keys(VALUE, parse_value).read(name_of(override.key), format_value([override])).overrides == [
+        override
+    ]
 
 
 class Table:
@@ -65,15 +67,12 @@ class Table:
         for override in overrides:
             self.overrides.put(override)
 
-    async def put(self, *overrides: Override) -> bool:
-        for override in overrides:
-            self.overrides.put(override)
+    async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
+        for key, overrides in wanted.items():
+            self.overrides.set(key, overrides)
+            if not overrides:
+                self.deletions.append((key[1], by))
         return True
-
-    async def delete(self, keys: Iterable[Key], by: str) -> list[Override]:
-        keys = list(keys)
-        self.deletions += [(server, by) for _, server in keys]
-        return [self.overrides.by_key.pop(key) for key in keys]
 
 
 def drain(server: str, *, cluster: bool = True, expires_at: float = 0.0) -> Override:
@@ -81,7 +80,7 @@ def drain(server: str, *, cluster: bool = True, expires_at: float = 0.0) -> Over
 
 
 def items(*overrides: Override) -> dict[str, Item]:
-    return {name_of(override.key): Item(format_override(override), 1) for override in overrides}
+    return {name_of(override.key): Item(format_value([override]), 1) for override in overrides}
 
 
 async def test_a_complete_update_removes_what_is_gone_and_keeps_local_overrides() -> None:

@@ -246,3 +246,17 @@ async def test_what_happened(rig: Rig, ask: Ask) -> None:
     ]
     _, text = await ask("events", "--json", "--kind", "server_down")
     assert [json.loads(line)["kind"] for line in text.splitlines()] == ["server_down"]
+
+
+async def test_commands_name_the_overrides_that_they_leave_or_replace(ask: Ask) -> None:
+    await ask("disable", A, "--reason", "corrupt disk")
+    status, said = await ask("drain", A, "--reason", "deployment", "--wait", "10")
+    assert status == 0
+    assert f"but this still holds: {A}: disabled, by " in said
+    assert "drained (covered)" in (await ask("overrides"))[1]
+    assert (await ask("undrain", A, "--reason", "other"))[0] == 1
+    ended, kept = (await ask("enable", A))[1].splitlines()
+    assert ended == f"{A}: no longer disabled"
+    assert kept.startswith(f"but this still holds: {A}: drained, by ")
+    assert kept.endswith(": deployment")
+    assert f"this replaces: {A}: drained, by " in (await ask("weight", A, "3"))[1]

@@ -240,7 +240,9 @@ async def test_each_value_of_etcd_is_read(release, state):
         "first"
     ] * 2
     assert duration(maintenance.MaintenanceLock("lvs2").read(saved.pop("maintenance"))) == DRAIN
-    assert duration(parsed(overrides.ClusterOverrides(None), "overrides/", "127.0.0.12")) == DRAIN
+    assert (
+        duration(parsed(overrides.ClusterOverrides(None), "overrides/", "127.0.0.12").overrides[0]) == DRAIN
+    )
     assert parsed(nodes.Nodes(), "nodes/", "lvs1")["replication_address"] == "10.2.0.1"
     assert '"weight": 4' in parsed(registrations.Registrations(state, print), "servers/", "pool/10.2.0.60:80")
     for key in [key for key in saved if key.startswith(ledger.RECORDS)]:

@@ -13,7 +13,12 @@ from typing import Any, Final
 
 from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
 from keepalive_py.cli.commands import Command, examples, json_argument, print_json, repeat, watch_argument
-from keepalive_py.cli.commands.daemon.describe import override_action, override_target, seconds_left
+from keepalive_py.cli.commands.daemon.describe import (
+    override_action,
+    override_author,
+    override_target,
+    seconds_left,
+)
 from keepalive_py.cli.terminal import Cell, Colorizer, format_duration, pluralize, table
 from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES
 from keepalive_py.errors import KeepaliveError
@@ -65,7 +70,9 @@ def override_arguments(parser: argparse.ArgumentParser) -> None:
         metavar="TIME",
         help="remove the override after TIME: 90s, 30m, 2h (default: keep it)",
     )
-    parser.add_argument("--reason", metavar="TEXT", help="show TEXT with the override")
+    parser.add_argument(
+        "--reason", metavar="TEXT", help="show TEXT with the override, and keep overrides with other reasons"
+    )
     parser.add_argument(
         "--force",
         action="store_true",
@@ -112,6 +119,20 @@ def weight_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("weight", type=int, metavar="WEIGHT", help="weight while the server is in the pool")
     override_arguments(parser)
     examples(parser, "keepalive-ctl weight 10.0.0.5 10 --for 1h --reason 'warm caches first'")
+
+
+def reason_argument(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument("--reason", metavar="TEXT", help="end only the override that has this reason")
+
+
+def undrain_arguments(parser: argparse.ArgumentParser) -> None:
+    target_arguments(parser)
+    reason_argument(parser)
+
+
+def enable_arguments(parser: argparse.ArgumentParser) -> None:
+    server_arguments(parser)
+    reason_argument(parser)
 
 
 def list_arguments(parser: argparse.ArgumentParser) -> None:
@@ -182,6 +203,7 @@ def result_lines(reply: Row) -> Iterator[str]:
         left = seconds_left(override)
         ending = "until it is removed" if left is None else f"for {format_duration(left)}"
         yield f"{override_target(override)}{everywhere}: {override_action(override)}, {ending}"
+    yield from replaced_lines(reply)
     yield from prevailing_lines(reply)
     if not reply.get("persisted", True):
         yield "not saved, it ends with a restart: --state-directory is missing or not writable, see the log"
@@ -189,9 +211,23 @@ def result_lines(reply: Row) -> Iterator[str]:
         yield "not applied to IPVS yet, see the log of the daemon"
 
 
+def replaced_lines(reply: Row) -> Iterator[str]:
+    """Name the replaced overrides, unless the same author has given the same reason again."""
+    created = (*reply.get("overrides", ()), *reply.get("addresses", ()))
+    authors = set(map(override_author, created))
+    for other in reply.get("replaced", ()):
+        if override_author(other) not in authors:
+            yield f"this replaces: {summary(other)}"
+
+
 def prevailing_lines(reply: Row) -> Iterator[str]:
-    for other in reply.get("prevailing", ()):
-        yield f"but this still holds: {override_target(other)}: {override_action(other)}, by {other['by']}"
+    others = (*reply.get("prevailing", ()), *reply.get("kept", ()))
+    for text in dict.fromkeys(map(summary, others)):
+        yield f"but this still holds: {text}"
+
+
+def summary(override: Row) -> str:
+    return f"{override_target(override)}: {override_action(override)}, {override_author(override)}"
 
 
 def reach_lines(reply: Row, command: str, args: argparse.Namespace) -> Iterator[str]:
@@ -239,11 +275,12 @@ def wait_drained(
 def remaining_connections(client: Client, created: Sequence[Row]) -> tuple[int | None, str]:
     """Count the connections of the drained servers; None if that is not known. Raises KeepaliveError if a
     drain has ended."""
-    present = {(row["service"], row["server"]): row for row in client.get("/v1/overrides")["overrides"]}
+    rows = client.get("/v1/overrides")["overrides"]
+    present = {(row["service"], row["server"]): row for row in rows if row["action"] == "drain"}
     count = 0
     for drain in created:
         row = present.get((drain["service"], drain["server"]))
-        if row is None or row["action"] != "drain":
+        if row is None:
             raise KeepaliveError(f"{override_target(drain)} is no longer drained")
         own = row.get("remaining", row["active_connections"])  # an older daemon has only the latter
         if own is None:
@@ -275,8 +312,22 @@ def remaining(client: Client, args: argparse.Namespace) -> tuple[int, str]:
     return 0, "no longer announced"
 
 
-def delete(client: Client, args: argparse.Namespace) -> int:
-    reply = client.delete("/v1/overrides", **target_of(args))
+def undrain(client: Client, args: argparse.Namespace) -> int:
+    return show_deletion(client.delete("/v1/overrides", **target_of(args), reason=args.reason), args)
+
+
+def enable(client: Client, args: argparse.Namespace) -> int:
+    query = {**target_of(args), "reason": args.reason}
+    try:
+        reply = client.delete("/v1/overrides", **query, prefer="disable")
+    except RequestRejected as error:
+        if error.code != "unknown-parameter":
+            raise
+        reply = client.delete("/v1/overrides", **query)  # an older daemon has one override for each target
+    return show_deletion(reply, args)
+
+
+def show_deletion(reply: Row, args: argparse.Namespace) -> int:
     if args.json:
         print_json(reply)
         return 0
@@ -309,7 +360,7 @@ def cells(override: Row) -> list[Cell]:
     numbers = map(override.get, ("servers", "active_connections", "inactive_connections"))
     return [
         override_target(override),
-        ("yellow", override_action(override)),
+        ("yellow", override_action(override) + (" (covered)" if override.get("covered") else "")),
         override["by"],
         "-" if left is None else format_duration(left),
         *("-" if number is None else str(number) for number in numbers),
@@ -327,8 +378,8 @@ COMMANDS = (
     Command(
         "undrain",
         "end the drain or other override of a real server, a virtual address or the node",
-        target_arguments,
-        asking(delete),
+        undrain_arguments,
+        asking(undrain),
     ),
     Command(
         "disable",
@@ -339,8 +390,8 @@ COMMANDS = (
     Command(
         "enable",
         "put a disabled real server back, as `undrain SERVER` does",
-        server_arguments,
-        asking(delete),
+        enable_arguments,
+        asking(enable),
     ),
     Command("weight", "set the weight of a real server", weight_arguments, create("weight")),
     Command("overrides", "list overrides and the connections that remain", list_arguments, asking(show_all)),
