@@ -30,7 +30,7 @@ class PoolChange:
         if len(old) != len(new) or not have_same_settings(running, config):
             return None
         indexes = tuple(index for index, vs in enumerate(new) if vs is not old[index] and vs != old[index])
-        if any(_without_pool(old[index]) != _without_pool(new[index]) for index in indexes):
+        if any(without_pool(old[index]) != without_pool(new[index]) for index in indexes):
             return None
         return cls(config, indexes, _select(running, indexes), _select(config, indexes))
 
@@ -54,7 +54,7 @@ def _without_services(config: Config) -> Config:
     return replace(config, virtual_servers=(), global_defs=replace(config.global_defs, allow_empty=False))
 
 
-def _without_pool(vs: VirtualServer) -> VirtualServer:
+def without_pool(vs: VirtualServer) -> VirtualServer:
     """Leave out the real servers, and what the parser derives from their number."""
     return replace(vs, real_servers=(), allow_empty=False, quorum=1, hysteresis=0)
 

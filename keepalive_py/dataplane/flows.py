@@ -5,34 +5,20 @@ from __future__ import annotations
 import time
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable
-from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.kernel.codecs import conntrack, conntrack_changes
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
-from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Member, Owners, Path, is_translated, path_of
 
 MAX_REQUESTS: Final = 500  # of one send
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
 SCAN_PAUSE: Final = 20  # times its duration
 SAMPLE_SIZE: Final = 10_000  # entries
 QUICK_SAMPLE, SAMPLE_PAUSE = 0.03, 100  # the same for a sample
-
-Member = tuple[ServiceKey, Endpoint]  # a real server of a service
-Path = tuple[int, bytes, int, bytes, int]  # protocol, virtual address and port, server's address and port
-
-
-def _members(path: Path, marks: Iterable[ServiceKey]) -> list[Member]:
-    """Return the members to which a connection can belong, the most specific first. conntrack does not know
-    the mark of its packets."""
-    protocol, virtual, virtual_port, server, server_port = path
-    ends = [Endpoint(ip_address(virtual), port) for port in (virtual_port, 0)]
-    keys = [*(ServiceKey(end.family, Protocol(protocol), end) for end in ends), *marks]
-    ports = (server_port, 0) if server_port == virtual_port else (server_port,)
-    return [(key, Endpoint(ip_address(server), port)) for key in keys for port in ports]
 
 
 def _has(table: Table, member: Member) -> bool:
@@ -50,15 +36,12 @@ def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
     are. With a `sample_size`, the counts of a larger table are estimates."""
     found: Iterable[Session]
     found, scale = sessions.sample(sample_size) if sample_size else (sessions.tracked(), 1.0)
-    paths = Counter(
-        ((each.protocol, each.virtual, each.virtual_port, each.server, each.server_port), each.state)
-        for each in found
-    )
-    marks = [key for key in table if key.fwmark]
+    paths = Counter((path_of(each), each.state) for each in found)
+    owners = Owners.of_table(table)
     counts = Counter[tuple[Member, bool]]()
     for (path, state), number in paths.items():
-        if member := next((each for each in _members(path, marks) if _has(table, each)), None):
-            counts[as_in(table, member), state == "ESTABLISHED"] += round(number * scale)
+        if members := owners.members(path):
+            counts[as_in(table, members[0]), state == "ESTABLISHED"] += round(number * scale)
     return counts
 
 
@@ -89,16 +72,20 @@ class ConnectionCounts:
 def delete_stale(table: Table, removed: Collection[Member], added: Collection[ServiceKey]) -> None:
     """Delete the connections of servers that were removed and are not in `table` again. Also delete the flows
     of UDP that came before their service was added: they would stay untranslated while they have packets."""
-    marks = {key for key in (*table, *(key for key, _ in removed)) if key.fwmark}
+    servers = {key: set(entry.destinations) for key, entry in table.items()}
+    for key, server in removed:
+        servers.setdefault(key, set()).add(server)
+    for key in added:
+        servers.setdefault(key, set())
+    owners = Owners(servers)
     addresses = {server.address.packed for _, server in removed}
     addresses |= {key.endpoint.address.packed for key in added if key.endpoint}
 
     def is_stale(path: Path) -> bool:
-        members = _members(path, marks)
-        if path[1:3] == path[3:]:
-            return any(key in added for key, _ in members)
-        owner = next((each for each in members if each in removed or _has(table, each)), None)
-        return owner is not None and not _has(table, owner)
+        if not is_translated(path):
+            return any(key in added for key in owners.by_address(path))
+        members = owners.members(path)
+        return bool(members) and not any(_has(table, member) for member in members)
 
     verdicts: dict[Path, bool] = {}
     stale: list[conntrack.Flow] = []
@@ -106,7 +93,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         flow = conntrack.decode(view, 0, untranslated=True)
         if flow is None or flow.server not in addresses:
             continue
-        path = (flow.protocol, flow.virtual, flow.virtual_port, flow.server, flow.server_port)
+        path = path_of(flow)
         if path not in verdicts:
             verdicts[path] = is_stale(path)
         if verdicts[path]:

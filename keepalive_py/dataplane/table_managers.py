@@ -24,7 +24,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.claims import EVERYTHING, Claim
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
-from keepalive_py.sessions.proc import parse_keys
+from keepalive_py.sessions.proc import parse_services
 from keepalive_py.system import identity
 from keepalive_py.system.listeners import find_listener, is_trusted, trusted_peer
 
@@ -181,7 +181,7 @@ def _ask(mark: str) -> Claim:
 def _services_in_table() -> frozenset[str]:
     try:
         with (namespaces.thread_net() / "ip_vs").open() as lines:
-            return frozenset(map(str, parse_keys(lines)))
+            return frozenset(map(str, parse_services(lines).servers))
     except FileNotFoundError:
         return frozenset()
 

@@ -45,6 +45,7 @@ from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
+from keepalive_py.sessions.owners import Owners
 from keepalive_py.system import keeper
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
@@ -295,16 +296,17 @@ class Diagnosis(Component):
         if keeper.current().rush.is_on:
             return 0.0
         table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
-        results, cost = await self._in_thread(lambda: self._sample_connections(table, owned))
+        owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
+        results, cost = await self._in_thread(lambda: self._sample_connections(owners))
         self._count_handshakes(results, owned)
         await self._watch_refusals(table, owned)
         stuck: dict[tuple[bytes, int], list[Session]] = {}
         for session in self._tracker.stuck:
             stuck.setdefault((session.virtual, session.virtual_port), []).append(session)
         problems = (
-            _half_open_problem(key, sessions)
+            _half_open_problem(_tcp_key(address, port), sessions)
             for (address, port), sessions in stuck.items()
-            if len(sessions) >= MIN_STUCK and self._is_ours(key := _tcp_key(address, port), sessions[0])
+            if len(sessions) >= MIN_STUCK and owners.find(sessions[0])
         )
         self._set_problems("connections", merged((*problems, *self._refusals.problems())))
         return cost
@@ -329,19 +331,16 @@ class Diagnosis(Component):
             totals.setdefault(key, Counter())[result] += count
         self._handshake_results = totals
 
-    def _sample_connections(
-        self, table: Table, owned: frozenset[ServiceKey]
-    ) -> Counter[tuple[ServiceKey, Result]]:
+    def _sample_connections(self, owners: Owners) -> Counter[tuple[ServiceKey, Result]]:
         """Return the handshakes that have ended since the last sample, by service."""
         results = Counter[tuple[ServiceKey, Result]]()
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
             self._tracker.update(sample := read_sample(self._dataplane.name))
             self._clients.update(sample, time.monotonic())
-            by_mark = {key: table[key] for key in owned if key.endpoint is None and key in table}
             for session, result in self._handshake_counter.update(sample, time.monotonic()):
-                if key := _service_of(session, owned, by_mark):
-                    results[key, result] += 1
+                if keys := owners.find(session):
+                    results[keys[0], result] += 1
             if self._served is not None:
                 self._served.update(sample, time.monotonic())
             if sample and self._conditions is not None and self._conditions.forwarding_off:
@@ -353,13 +352,6 @@ class Diagnosis(Component):
                     }
         self._stamp = stamp
         return results
-
-    def _is_ours(self, key: ServiceKey, session: Session) -> bool:
-        mirror, server = self._writer.mirror, ip_address(session.server)
-        if key in mirror.owned or _tcp_key(session.virtual, 0) in mirror.owned:
-            return True
-        by_mark = (mirror.entries.get(each) for each in mirror.owned if each.endpoint is None)
-        return any(end.address == server for entry in by_mark if entry for end in entry.destinations)
 
 
 def _find_obstacles(
@@ -405,20 +397,6 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
 def _tcp_key(address: bytes, port: int) -> ServiceKey:
     endpoint = Endpoint(ip_address(address), port)
     return ServiceKey(endpoint.family, Protocol.TCP, endpoint)
-
-
-def _service_of(session: Session, owned: Collection[ServiceKey], by_mark: Table) -> ServiceKey | None:
-    """Return our service of a connection. One with a firewall mark is known only by its servers."""
-    for port in (session.virtual_port, 0):
-        if (key := _tcp_key(session.virtual, port)) in owned:
-            return key
-    if session.virtual == session.server:  # a health check, or a connection that is not balanced
-        return None
-    server = ip_address(session.server)
-    for key, entry in by_mark.items():
-        if any(endpoint.address == server for endpoint in entry.destinations):
-            return key
-    return None
 
 
 def _half_open_problem(key: ServiceKey, stuck: list[Session]) -> Problem:

@@ -58,12 +58,13 @@ from keepalive_py.diagnosis.watch import Connection, watch
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_tracer import Tracer
-from keepalive_py.net import Address, Endpoint, Family, Protocol
+from keepalive_py.net import Address, Endpoint, Family
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import CONNECTIONS
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Owners
 
 MAX_PROBED: Final = 128  # real servers of one run
 MAX_WATCHED: Final = 16  # services of one run
@@ -106,6 +107,7 @@ class Doctor:
         wait: float = 0, client: Address | None = None,
     ) -> None:  # fmt: skip
         self._config = config
+        self._owners = Owners.of_config(config)
         self._daemon = daemon
         self._timeout, self._wait, self._client = timeout, wait, client
         self._dataplane = daemon.dataplane if daemon else DPVS if agent_of(config) else in_use()
@@ -242,14 +244,18 @@ class Doctor:
             barred = {each: why for each in clients if (why := self._lists.barring(service.vs, each))}
             seen = [each for each in seen if each.client not in barred or each.is_complete]
             packed = address.packed if address else None
-            sessions = list(_sessions_of(service, by_address.get(packed, [])))
+            sessions = list(self._sessions_of(service, by_address.get(packed, [])))
             served = {ip_address(each.client) for each, _ in sessions if each.state not in UNPROVEN}
-            stuck = [(ip_address(each.client), server) for each, server in _sessions_of(service, half_open)]
+            stuck = [
+                (ip_address(each.client), server) for each, server in self._sessions_of(service, half_open)
+            ]
             if not seen:
                 with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall has it
-                    translations = _sessions_of(service, tracked.get(packed, []))
+                    translations = self._sessions_of(service, tracked.get(packed, []))
                     report.findings += suspects(checks, service, translations, has_served=bool(served))
-            new = {(ip_address(each.client), to) for each, to in _sessions_of(service, self._new.values())}
+            new = {
+                (ip_address(each.client), to) for each, to in self._sessions_of(service, self._new.values())
+            }
             if self._client:
                 new = {(client, server) for client, server in new if client == self._client}
             if may_answer_late(service, self._config.global_defs.expected_problems):
@@ -337,7 +343,7 @@ class Doctor:
             )
             self._listed_at = time.monotonic()
         sessions = [self._listed[end]] if end in self._listed else []
-        return next((server for _, server in _sessions_of(service, sessions)), None)
+        return next((server for _, server in self._sessions_of(service, sessions)), None)
 
     def _forwarding(self, checks: NodeChecks, service: Service, conditions: blockers.Conditions) -> Finding:
         if cut_off := blockers.unforwarded(service, conditions, checks.host.is_local):
@@ -465,6 +471,16 @@ class Doctor:
             self._stuck = [each for each in self._stuck if each[:5] not in overtaken]
             self._unordered -= {each[:5] for each in known.stuck}
 
+    def _sessions_of(self, service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
+        """Yield the connections of a service, each with its server."""
+        servers = {each.endpoint: each for each in reversed(service.servers)}
+        virtual = service.address and service.address.packed
+        for session in sessions:
+            if virtual in (None, session.virtual):
+                for key, endpoint in self._owners.members(session):
+                    if key == service.key and endpoint in servers:
+                        yield session, servers[endpoint]
+
     def _sample(self, dataplane: str = "") -> list[Session]:
         try:
             return read_sample(dataplane or self._dataplane) if self._table else []
@@ -477,12 +493,14 @@ class Doctor:
     ) -> Iterator[Finding]:
         has_answers = any(each.kind == "answers_lost" for each in seen)
         silent = {each.server for each in seen if each.kind == "no_answer"}
-        is_stray = len(list(_sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
+        is_stray = len(list(self._sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
         for path in paths:
             own = replace(path.service, servers=(path.server,))
-            has_served = any(_sessions_of(own, self._completed.values()))
-            has_new = any(_sessions_of(own, self._new.values()))
-            stuck = [] if is_stray and has_served else [each for each, _ in _sessions_of(own, self._stuck)]
+            has_served = any(self._sessions_of(own, self._completed.values()))
+            has_new = any(self._sessions_of(own, self._new.values()))
+            stuck = (
+                [] if is_stray and has_served else [each for each, _ in self._sessions_of(own, self._stuck)]
+            )
             is_answering = has_answers and path.server not in silent
             finding = path.way_back(
                 prober, stuck, has_served=has_served, has_new=has_new, is_answering=is_answering
@@ -491,7 +509,7 @@ class Doctor:
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
                 counters = self._counters.get(path.service.table_key)
-                states = [each.state for each, _ in _sessions_of(own, sample)]
+                states = [each.state for each, _ in self._sessions_of(own, sample)]
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
 
@@ -521,16 +539,3 @@ def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:
     for session in sessions:
         groups.setdefault(session.virtual, []).append(session)
     return groups
-
-
-def _sessions_of(service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
-    """Yield the TCP connections of a service, each with its server."""
-    virtual = service.key.endpoint
-    if virtual is not None:
-        packed, is_tcp = virtual.address.packed, service.key.protocol is Protocol.TCP
-        sessions = (each for each in sessions if is_tcp and each.virtual == packed)
-    servers = {(each.endpoint.address.packed, each.endpoint.port): each for each in reversed(service.servers)}
-    for each in sessions:
-        server = servers.get((each.server, each.server_port)) or servers.get((each.server, 0))
-        if server is not None and (virtual is None or virtual.port in (0, each.virtual_port)):
-            yield each, server

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Final
 
-from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Protocol
 from keepalive_py.sessions import kernel
@@ -32,13 +31,8 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     if dataplane == "ipvs":
         sessions = list(kernel.read_ipvs(lambda lines: islice(lines, SAMPLE_SIZE), synced_too=copies_too))
     else:
-        sessions, longest_copy = [], kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:
-            for view in islice(entries, SAMPLE_SIZE):
-                if flow := conntrack.decode(view, 0):
-                    state, timeout = conntrack.decode_state(view, 0, len(view), flow.protocol)
-                    if copies_too or not kernel.is_copy(view, state, timeout, longest_copy):
-                        sessions.append(Session(*flow, state, timeout))
+            sessions = list(kernel.decode_sessions(islice(entries, SAMPLE_SIZE), copies_too=copies_too))
     # An entry without the client's port is a template of persistence.
     return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
 

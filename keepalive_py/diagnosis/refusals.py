@@ -9,12 +9,11 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable, Iterator, Mapping
-from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.dataplane.flows import as_in
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
-from keepalive_py.diagnosis.half_open import HalfOpenTracker, Target
+from keepalive_py.diagnosis.half_open import HalfOpenTracker
 from keepalive_py.kernel.codecs.nft_frame import Kind, decode_endpoint, kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
@@ -23,12 +22,11 @@ from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.kernel import has_kernel_fullnat
+from keepalive_py.sessions.owners import Member, Owners, Path
 
 MIN_CONNECTIONS: Final = 2  # of one comparison
 IDLE_TIME: Final = 15.0  # s without them after which a server is no longer watched
 RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
-
-Member = tuple[ServiceKey, Endpoint]
 
 
 class Refusals:
@@ -97,14 +95,10 @@ class Refusals:
 
 
 def _closed(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
-    targets: set[Target] = tracker.reset - tracker.progressing
-    without_port = [key for key in table if not (key.endpoint and key.endpoint.port)] if targets else []
-    for virtual, virtual_port, server, port in targets:
-        endpoint = Endpoint(ip_address(virtual), virtual_port)
-        own = ServiceKey(endpoint.family, Protocol.TCP, endpoint)
-        yield from (
-            (key, Endpoint(ip_address(server), port)) for key in ([own] if own in table else without_port)
-        )
+    if targets := tracker.reset - tracker.progressing:
+        owners = Owners.of_table(table)
+        for target in targets:
+            yield from owners.members(Path(Protocol.TCP, *target))
 
 
 def _serves(table: Table, member: Member) -> bool:

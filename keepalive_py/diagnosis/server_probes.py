@@ -12,15 +12,12 @@ from keepalive_py.diagnosis.path_checks import Path
 from keepalive_py.diagnosis.prober import Prober
 from keepalive_py.diagnosis.report import Finding, Outcome, Step
 from keepalive_py.diagnosis.services import Server, Service
-from keepalive_py.net import Endpoint
-from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem, Severity
+from keepalive_py.sessions.owners import Member
 
 __all__ = ["Member", "ProbeResult", "probe_servers"]
 
 TIMEOUT: Final = 1.0  # s for an answer; a run waits for it twice at most
-
-Member = tuple[ServiceKey, Endpoint]
 
 
 class ProbeResult(NamedTuple):

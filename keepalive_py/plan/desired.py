@@ -35,7 +35,15 @@ from ipaddress import IPv4Address, IPv6Address
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from keepalive_py.config.model import Config, Forwarding, GroupMember, SchedulerFlag, VirtualServer
+from keepalive_py.config.blocks.virtual_server import SorryServer
+from keepalive_py.config.model import (
+    Config,
+    Forwarding,
+    GroupMember,
+    RealServer,
+    SchedulerFlag,
+    VirtualServer,
+)
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.decision import Decision
 from keepalive_py.net import Address, AddressRange, Endpoint, Family, Protocol, family_of
@@ -242,15 +250,31 @@ def _options(vs: VirtualServer, holds: Collection[str]) -> ServiceOptions:
     return NO_OPTIONS if options == NO_OPTIONS else options
 
 
-def marked_servers(config: Config, marks: FwmarkAllocation = NO_MARKS) -> set[tuple[ServiceKey, Endpoint]]:
-    """Return the real servers of the services by firewall mark, each with its service."""
-    return {
-        (slot.service.key, rs.endpoint)
+def servers_by_service(
+    config: Config, marks: FwmarkAllocation = NO_MARKS
+) -> tuple[dict[ServiceKey, set[Endpoint]], set[ServiceKey]]:
+    """Return the real servers and sorry servers of each service, and the services that are persistent."""
+    servers: dict[ServiceKey, set[Endpoint]] = {}
+    persistent = set()
+    for vs in config.virtual_servers:
+        members: list[RealServer | SorryServer] = [*vs.real_servers, *filter(None, [vs.sorry_server])]
+        for slot in slots(vs, config, marks):
+            endpoints = (place_in(slot, each.endpoint, each.forwarding) for each in members)
+            servers.setdefault(slot.service.key, set()).update(filter(None, endpoints))
+            if vs.persistence_timeout:
+                persistent.add(slot.service.key)
+    return servers, persistent
+
+
+def marked_servers(config: Config, marks: FwmarkAllocation = NO_MARKS) -> dict[ServiceKey, set[Endpoint]]:
+    """Return the servers of the virtual servers that have a firewall mark."""
+    marked = tuple(
+        vs
         for vs in config.virtual_servers
-        for slot in slots(vs, config, marks)
-        if slot.service.key.endpoint is None
-        for rs in vs.real_servers
-    }
+        if any(slot.service.key.endpoint is None for slot in slots(vs, config, marks))
+    )
+    servers, _ = servers_by_service(replace(config, virtual_servers=marked), marks)
+    return servers
 
 
 def local_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:

@@ -3,6 +3,7 @@
 | module | content |
 |---|---|
 | `model` | one session, and filters, sorting and counts for many; pure |
+| `owners` | which service a connection belongs to; pure |
 | `proc` | /proc/net/ip_vs_conn and ip_vs; pure |
 | `kernel` | reads the tables: NAT and FULLNAT sessions with all four ends from conntrack, others from IPVS |
 | `log` | the connections that end, for `sessions --follow` |

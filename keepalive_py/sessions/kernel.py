@@ -10,6 +10,7 @@ import contextlib
 import errno
 import itertools
 from collections.abc import Callable, Generator, Iterable, Iterator
+from functools import lru_cache
 from pathlib import Path
 
 from keepalive_py.errors import FeatureMissing, KernelError
@@ -112,8 +113,9 @@ def _are_tracked() -> bool:
 
 def _tracked(services: Services, others: Iterable[str]) -> Iterator[Session]:
     seen: set[tuple[object, ...]] = set()
+    owners = services.owners()
     for family in Family:
-        for session in filter(services.has, tracked(family)):
+        for session in filter(owners.find, tracked(family)):
             if others:
                 seen.add(session[:5])
             yield session
@@ -152,13 +154,13 @@ def copy_time() -> int:
 def tracked(family: Family | None = None) -> Iterator[Session]:
     """Yield the tracked connections with a translated destination, of all programs, without copies of other
     nodes' connections. Nothing without conntrack."""
-    return _decode_sessions(entries(family))
+    return decode_sessions(entries(family))
 
 
 def sample(size: int) -> tuple[list[Session], float]:
     """Return what `tracked` finds among so many entries, and for how many connections each stands."""
     raw_entries, scale = sample_entries(size)
-    return list(_decode_sessions(map(memoryview, raw_entries))), scale
+    return list(decode_sessions(map(memoryview, raw_entries))), scale
 
 
 def sample_entries(size: int, *, must_sweep: bool = False) -> tuple[list[bytes], float]:
@@ -189,28 +191,37 @@ def _sweep(family: int | None) -> None:
         channel.drain()
 
 
-def _decode_sessions(views: Iterable[memoryview]) -> Iterator[Session]:
-    longest_copy = copy_time()
-    share = {b"": b""}.setdefault  # one object for each address: most are in many sessions
+def decode_sessions(views: Iterable[memoryview], *, copies_too: bool = False) -> Iterator[Session]:
+    """Yield the sessions among these entries of conntrack, with or without the copies from other nodes."""
+    longest_copy = 0 if copies_too else copy_time()
     for view in views:
-        flow = conntrack.decode(view, 0)
-        if flow is None:
-            continue
-        protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
-        state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
-        if is_copy(view, state, timeout, longest_copy):
-            continue
-        if local == client and local_port == client_port:
-            local, local_port = b"", 0
-        yield Session(
-            protocol, share(client, client), client_port, share(virtual, virtual), virtual_port,
-            share(local, local), local_port, share(server, server), server_port, state, timeout,
-        )  # fmt: skip
+        if flow := conntrack.decode(view, 0):
+            session = session_of(flow, view)
+            if not is_copy(view, session, longest_copy):
+                yield session
 
 
-def is_copy(view: memoryview, state: str, timeout: int, longest_copy: int) -> bool:
+def session_of(flow: conntrack.Flow, view: memoryview) -> Session:
+    protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
+    state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
+    if local == client and local_port == client_port:
+        local, local_port = b"", 0
+    return Session(
+        protocol, _shared(client), client_port, _shared(virtual), virtual_port,
+        _shared(local), local_port, _shared(server), server_port, state, timeout,
+    )  # fmt: skip
+
+
+@lru_cache(maxsize=4096)
+def _shared(address: bytes) -> bytes:
+    """Return one object for each address: most are in many sessions."""
+    return address
+
+
+def is_copy(view: memoryview, session: Session, longest_copy: int) -> bool:
     """Return whether an entry is another node's TCP connection, of which no packet has come here."""
-    return state == "ESTABLISHED" and 0 < timeout <= longest_copy and not conntrack.has_seen_packets(view)
+    is_short_lived = session.state == "ESTABLISHED" and 0 < session.timeout <= longest_copy
+    return is_short_lived and not conntrack.has_seen_packets(view)
 
 
 def entries(

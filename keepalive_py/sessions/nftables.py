@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 
-from keepalive_py.kernel.codecs.nft_frame import KINDS
+from keepalive_py.kernel.codecs.nft_frame import KINDS, decode_endpoint
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.sessions.proc import Services
@@ -18,8 +18,9 @@ def read_services(connections: int) -> Services:
     with contextlib.closing(NamedTable(SERVICES_TABLE)) as table:
         for kind in KINDS.values():
             for key in map(kind.decode, table.elements(kind.services)):
-                if key.endpoint is not None and key.protocol is not None:
-                    services.virtual.add((key.protocol, key.endpoint.address.packed, key.endpoint.port))
+                services.servers[key] = set()
             if kind.protocol is None:
-                services.servers_of_marks.update((raw[4:], 0) for raw in table.counters(kind.connections))
+                for raw in table.counters(kind.connections):
+                    servers = services.servers.setdefault(kind.decode(raw[: kind.key_length]), set())
+                    servers.add(decode_endpoint(raw[kind.key_length :], kind.family))
     return services

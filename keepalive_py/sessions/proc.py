@@ -25,6 +25,7 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Owners
 
 _PROTOCOLS = {protocol.name: int(protocol) for protocol in Protocol}
 
@@ -71,52 +72,46 @@ class Services:
     the number of each real server, over all services.
     """
 
-    virtual: set[tuple[int, bytes, int]] = field(default_factory=set)
-    servers_of_marks: set[tuple[bytes, int]] = field(default_factory=set)
+    servers: dict[ServiceKey, set[Endpoint]] = field(default_factory=dict)
+    persistent: set[ServiceKey] = field(default_factory=set)
     only_nat: bool = True
     in_ipvs: bool = True
     connections: Counter[tuple[bytes, int]] = field(default_factory=Counter)
 
-    def has(self, session: Session) -> bool:
-        """Return whether a tracked connection belongs to one of the services."""
-        return (
-            (session[0], session[3], session[4]) in self.virtual
-            or (session[0], session[3], 0) in self.virtual
-            or session[7:9] in self.servers_of_marks
-            or (session[7], 0) in self.servers_of_marks
-        )
+    def owners(self) -> Owners:
+        return Owners(self.servers, self.persistent, knows_ports=self.in_ipvs)
 
 
 def parse_services(lines: Iterable[str]) -> Services:
     """Parse the lines of `ip_vs`, ignoring those of other forms."""
     services = Services()
-    has_fwmark = False
+    keys: list[ServiceKey] = []
     for line in lines:
         words = line.split()
         with contextlib.suppress(ValueError):
             if len(words) > 2 and words[0] == "->":
-                server = _end(words[1])
+                address, port = _end(words[1])
                 services.only_nat &= words[2] == "Masq"
-                services.connections[server] += sum(map(int, words[4:6]))
-                if has_fwmark:
-                    services.servers_of_marks.add(server)
+                services.connections[address, port] += sum(map(int, words[4:6]))
+                for key in keys:
+                    services.servers[key].add(Endpoint(ip_address(address), port))
             elif len(words) > 1:
-                has_fwmark = words[0] == "FWM"
-                if words[0] in _PROTOCOLS:
-                    services.virtual.add((_PROTOCOLS[words[0]], *_end(words[1])))
+                keys = _keys(words)
+                services.servers.update({key: set() for key in keys})
+                if "persistent" in words:
+                    services.persistent.update(keys)
     return services
 
 
-def parse_keys(lines: Iterable[str]) -> Iterator[ServiceKey]:
-    """Yield the services in the lines of `ip_vs`. It does not show the family of a firewall mark: both."""
-    for words in (line.split() for line in lines if not line.startswith(" ")):
-        with contextlib.suppress(ValueError, IndexError):
-            if words[0] == "FWM":
-                yield from (ServiceKey(family, fwmark=int(words[1], 16)) for family in Family)
-            elif words[0] in _PROTOCOLS:
-                address, port = _end(words[1])
-                endpoint = Endpoint(ip_address(address), port)
-                yield ServiceKey(endpoint.family, Protocol[words[0]], endpoint)
+def _keys(words: list[str]) -> list[ServiceKey]:
+    """Return the service in a line of `ip_vs`. It does not show the family of a firewall mark: both."""
+    if words[0] == "FWM":
+        return [ServiceKey(family, fwmark=int(words[1], 16)) for family in Family]
+    if words[0] not in _PROTOCOLS:
+        return []
+    address, port = _end(words[1])
+    endpoint = Endpoint(ip_address(address), port)
+    return [ServiceKey(endpoint.family, Protocol[words[0]], endpoint)]
 
 
 def _end(text: str) -> tuple[bytes, int]:

@@ -8,10 +8,10 @@ from collections.abc import Collection, Generator, Iterable, Iterator
 from typing import Final, TypeVar
 
 from keepalive_py.daemon.trial.services import ConfiguredServices
-from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Member, path_of
 
 __all__ = ["ConnectionReader"]
 
@@ -35,7 +35,7 @@ class ConnectionReader:
 
     def skip(self, session: Session) -> None:
         """Leave the other connections between its service and its server out of the present reading."""
-        self._members[_path_of(session)] = None
+        self._members[path_of(session)] = None
 
     def read(
         self, services: ConfiguredServices, wanted: Collection[Member], *, synced_too: bool = False
@@ -47,7 +47,7 @@ class ConnectionReader:
         members = self._members = {}
 
         def find_member(flow: conntrack.Flow | Session) -> Member | None:
-            path = _path_of(flow)
+            path = path_of(flow)
             if path not in members:
                 member = services.member_of(flow)
                 members[path] = member if member in wanted else None
@@ -64,9 +64,9 @@ class ConnectionReader:
             for view in self._within_limits(entries):
                 flow = conntrack.decode(view, 0)
                 if flow is not None and (member := find_member(flow)):
-                    state, timeout = conntrack.decode_state(view, 0, len(view), flow.protocol)
-                    if not kernel.is_copy(view, state, timeout, longest_copy):
-                        yield member, Session(*flow, state, timeout)
+                    session = kernel.session_of(flow, view)
+                    if not kernel.is_copy(view, session, longest_copy):
+                        yield member, session
 
     def _within_limits(self, entries: Iterable[T]) -> Iterator[T]:
         end = time.thread_time() + MAX_READING_TIME
@@ -78,7 +78,3 @@ class ConnectionReader:
                 self.is_partial = True
                 self._max_entries = count * 3 // 4
                 return
-
-
-def _path_of(flow: conntrack.Flow | Session) -> object:
-    return flow.protocol, flow.virtual, flow.virtual_port, flow.server, flow.server_port

@@ -11,10 +11,10 @@ from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.daemon.trial.views import Counts
 from keepalive_py.dataplane.interface import ServiceCounters
 from keepalive_py.dataplane.limits.thresholds import is_full
-from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.sessions.owners import Member
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["DescribeLimits", "ServiceCounts"]

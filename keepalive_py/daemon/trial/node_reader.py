@@ -12,12 +12,13 @@ from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import Counts, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.access.policy import Policies
-from keepalive_py.diagnosis.server_probes import Member, ProbeResult
+from keepalive_py.diagnosis.server_probes import ProbeResult
 from keepalive_py.health.decision import tier_of
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Failed
 from keepalive_py.net import Address
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.sessions.owners import Member
 from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["Changes", "ServiceReader", "compare"]

@@ -4,21 +4,20 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
-from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.trial.views import ServerPath
 from keepalive_py.dataclasses import replace
-from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.diagnosis.services import Server, Service, services_of
 from keepalive_py.kernel.codecs.conntrack import Flow
-from keepalive_py.net import Address, Endpoint, Protocol
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.pools.members import Member as PoolMember
 from keepalive_py.pools.members import fill_pools, source_of
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Member, Owners
 
 __all__ = ["ConfiguredServer", "ConfiguredServices", "find_unaffected"]
 
@@ -53,7 +52,7 @@ class ConfiguredServices:
         self.servers: dict[ServiceKey, dict[Endpoint, ConfiguredServer]] = {}
         for block in range(len(config.virtual_servers)):
             self._add(block)
-        self._by_mark = [key for key in self.blocks if key.endpoint is None]
+        self._owners = Owners(self.servers)
 
     def _add(self, block: int) -> None:
         vs = self.config.virtual_servers[block]
@@ -73,21 +72,7 @@ class ConfiguredServices:
 
     def member_of(self, session: Session | Flow) -> Member | None:
         """Return the service and the server of a connection; None if it belongs to none."""
-        virtual = Endpoint(ip_address(session.virtual), session.virtual_port)
-        protocol = Protocol(session.protocol)
-        server = Endpoint(ip_address(session.server), session.server_port)
-        keys = (
-            ServiceKey(virtual.family, protocol, virtual),
-            ServiceKey(virtual.family, protocol, Endpoint(virtual.address, 0)),
-            *self._by_mark,
-        )
-        for key in keys:
-            for endpoint in (server, Endpoint(server.address, 0)):
-                # A health check has the server as its destination.
-                is_check = key.endpoint is None and virtual == server
-                if endpoint in self.servers.get(key, ()) and not is_check:
-                    return key, endpoint
-        return None
+        return next(iter(self._owners.members(session)), None)
 
     def with_own_members(self, written: Config) -> Config:
         """Return a configuration that was just read, with the present servers in place of each `dns_pool`."""

@@ -22,12 +22,12 @@ from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import Counts, NodeView
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.diagnosis.handshakes import Handshakes
-from keepalive_py.diagnosis.server_probes import Member
 from keepalive_py.health.checker_state import CheckerState
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
+from keepalive_py.sessions.owners import Member
 from keepalive_py.system import disk
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.tasks import cancel_and_wait, start_task

@@ -17,6 +17,7 @@ from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions import kernel, proc
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Owners
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 MAX_LINES: Final = 50_000  # of IPVS's list, whose cost grows with the square of its length
@@ -61,19 +62,17 @@ class BarredConnections:
         return False
 
     def _has_barred(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
-        by_end: dict[tuple[int | None, bytes, int], Policy] = {}
+        owners = Owners(dict.fromkeys(self._policies, ()))
         # A connection does not tell the mark of its packets, so it may be of any service with one.
         by_mark = {family: set[Policy]() for family in Family}
         for key, policy in self._policies.items():
-            if key.endpoint is not None:
-                by_end[key.protocol, key.endpoint.address.packed, key.endpoint.port] = policy
-            elif policy != OPEN:
+            if key.endpoint is None and policy != OPEN:
                 by_mark[key.family].add(policy)
         test_of: Callable[[Policy, Family], Callable[[bytes], bool]] = cache(self._clients.barring)
         for each in connections:
             family = Family.INET if len(each.client) == LENGTH[Family.INET] else Family.INET6
-            whole = by_end.get((each.protocol, each.virtual, 0), OPEN)
-            own = by_end.get((each.protocol, each.virtual, each.virtual_port), whole)
+            keys = owners.by_address(each)
+            own = self._policies[keys[0]] if keys else OPEN
             if any(test_of(policy, family)(each.client) for policy in (own, *by_mark[family])):
                 return True
         return False

@@ -18,7 +18,6 @@ from keepalive_py.dataplane.capacity.census import Survey, describe_service
 from keepalive_py.dataplane.capacity.entries import (
     Classifier,
     Kind,
-    Owners,
     PossibleTimeouts,
     Service,
     with_short_timeouts,
@@ -36,6 +35,7 @@ from keepalive_py.plan.desired import local_addresses, marked_servers
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
+from keepalive_py.sessions.owners import Owners
 from keepalive_py.sessions.port_usage import CLOSED_TIME, PORTS_WARNING_RATIO
 from keepalive_py.system import keeper, log
 from keepalive_py.system.conditions import Condition
@@ -254,11 +254,12 @@ class Capacity(Component):
         config = self._config
         owners = self._owners
         if owners is None:
-            owners, _ = await self._in_thread(partial(Owners, config, self._marks()))
+            owners, _ = await self._in_thread(partial(Owners.of_config, config, self._marks()))
             self._owners = owners if config is self._config else None  # a pool may have changed meanwhile
             if self._shortenings:  # a reload may have removed their services
-                services = owners.services()
-                self._set_shortenings({key: old for key, old in self._shortenings.items() if key in services})
+                known = set(owners.servers)
+                kept = {service: old for service, old in self._shortenings.items() if known >= set(service)}
+                self._set_shortenings(kept)
         if self._forwarder == IPVS:
             self._ipvs_timeouts = await self._dataplane.timeouts()
         self._possible_timeouts, _ = await self._in_thread(

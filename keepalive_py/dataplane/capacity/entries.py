@@ -6,13 +6,11 @@ import enum
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from keepalive_py.config.model import Config
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.codecs.conntrack import Flow
 from keepalive_py.net import Protocol
-from keepalive_py.plan.desired import slots
-from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.sessions.owners import Owners, is_translated
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, FIRST_PORT
 
 # Usually one key. Conntrack does not know the firewall mark of a connection, so all services by firewall mark
@@ -59,33 +57,6 @@ class Entry(NamedTuple):
     flow: Flow | None = None
 
 
-class Owners:
-    """Finds the configured service to which a tracked connection belongs."""
-
-    def __init__(self, config: Config, marks: FwmarkAllocation) -> None:
-        self._by_address: dict[tuple[int, bytes, int], Service] = {}
-        self._by_server: dict[tuple[bytes, int], Service] = {}
-        for vs in config.virtual_servers:
-            for slot in slots(vs, config, marks):
-                key = slot.service.key
-                if key.endpoint is not None and key.protocol is not None:
-                    self._by_address[key.protocol, key.endpoint.address.packed, key.endpoint.port] = (key,)
-                    continue
-                for rs in vs.real_servers:
-                    server = (rs.endpoint.address.packed, rs.endpoint.port)
-                    self._by_server[server] = (*self._by_server.get(server, ()), key)
-
-    def services(self) -> set[Service]:
-        return {*self._by_address.values(), *self._by_server.values()}
-
-    def find(self, flow: Flow) -> Service | None:
-        service = self._by_address.get((flow.protocol, flow.virtual, flow.virtual_port))
-        service = service or self._by_address.get((flow.protocol, flow.virtual, 0))
-        if service is not None or not is_translated(flow):
-            return service
-        return self._by_server.get((flow.server, flow.server_port)) or self._by_server.get((flow.server, 0))
-
-
 class Classifier(NamedTuple):
     """Turns the attributes that the kernel sends for an entry into an `Entry`."""
 
@@ -100,17 +71,13 @@ class Classifier(NamedTuple):
         flow = conntrack.decode(raw, 0, untranslated=True)
         if flow is None:
             return Entry(None, is_replaceable=is_replaceable)
-        service = self.owners.find(flow)
+        service = self.owners.find(flow) or None
         ports = port_range_of(flow) if flow.local in self.local_addresses else None
         if service is None or not is_translated(flow) or status & conntrack.OFFLOADED:
             return Entry(service, Kind.PROTECTED, 0, is_replaceable, ports, flow)
         state = _name_of_state(flow.protocol, state_number)
         idle_time = least_idle_time(seconds_left, self.timeouts.get((flow.protocol, state), ()))
         return Entry(service, _kind_of_state(state), idle_time, is_replaceable, ports, flow)
-
-
-def is_translated(flow: Flow) -> bool:
-    return flow.server != flow.virtual or flow.server_port != flow.virtual_port
 
 
 def port_range_of(flow: Flow) -> PortRange:

@@ -21,7 +21,7 @@ from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.audit import Auditor
 from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.crowding import CrowdCounter, Crowding
-from keepalive_py.dataplane.limits.services import LimitedService, Owners, find_limited
+from keepalive_py.dataplane.limits.services import LimitedService, find_limited, shadowing
 from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
@@ -33,6 +33,7 @@ from keepalive_py.net import Protocol
 from keepalive_py.plan.desired import marked_servers, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
+from keepalive_py.sessions.owners import Owners
 from keepalive_py.system.conditions import Condition
 
 READ_INTERVAL: Final = 0.25  # s between two readings of the counters; a client repeats its SYN after 1 s
@@ -269,8 +270,8 @@ def _build(
     """The `former` rules stay if their inputs are equal: those of a thousand services take a second."""
     if not services:
         return Objects()
-    owners = Owners(config)
-    exempt = list(owners.shadowing(key for service in services for key in service.keys))
+    owners = Owners.of_config(config)
+    exempt = list(shadowing(owners.servers, (key for service in services for key in service.keys)))
     namespace = config.global_defs.net_namespace_ipvs
     is_replicated = session_replication_of(config.extensions) is not None
     is_synced = in_ipvs and _has_sync_daemon(config)

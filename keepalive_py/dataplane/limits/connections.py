@@ -9,11 +9,12 @@ from typing import Final
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.rules import IdleTimes
-from keepalive_py.dataplane.limits.services import LimitedService, Owners
+from keepalive_py.dataplane.limits.services import LimitedService
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
+from keepalive_py.sessions.owners import Owners
 
 HALF_OPEN: Final = ("SYN_SENT", "SYN_RECV")
 UNFINISHED: Final = ("ESTABLISHED", *HALF_OPEN)
@@ -80,7 +81,7 @@ class OpenConnections:
                 left = self._time_left(session, established_time)
                 if left <= 0 or (copies and _encode(session) in copies):
                     continue
-                keys = self.owners.of(session)
+                keys = self.owners.find(session)
                 for key in by_key.keys() & keys:
                     yield by_key[key], session, left, len(keys) == 1
 

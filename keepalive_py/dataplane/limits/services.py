@@ -1,4 +1,4 @@
-"""The limited services of a configuration, and the sessions that belong to each. Pure."""
+"""The limited services of a configuration. Pure."""
 
 from __future__ import annotations
 
@@ -7,10 +7,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
+from keepalive_py.config.pool_change import without_pool
 from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.sessions.model import Session
 
 NUMBERS: Final = 1 << 30  # the kernel and nft(8) take these as the offset of `numgen`
 
@@ -37,9 +37,9 @@ class LimitedService(NamedTuple):
         return self.vs.syn_proxy and _is_fullnat(self.vs) and self.has(Protocol.TCP) and not self.has_mark
 
     def rule_inputs(self) -> object:
-        """Return all that its rules follow from. Of the real servers, only their methods count."""
-        limits = (self.vs.max_connections, self.vs.max_connection_rate)
-        return limits, self.number, self.keys, self.is_tracked, self.is_proxied
+        """Return all that its rules can follow from: every keyword of the virtual server, and of its real
+        servers only what their methods decide."""
+        return self._replace(vs=without_pool(self.vs)), self.is_proxied
 
     def has(self, protocol: Protocol) -> bool:
         return any(key.protocol in (protocol, None) for key in self.keys)
@@ -73,36 +73,10 @@ def _is_fullnat(vs: VirtualServer) -> bool:
     return methods == {Forwarding.FNAT} and vs.local_address_group is not None
 
 
-class Owners:
-    """Finds the service of a session.
-
-    A session does not show its firewall mark. If no address and port is its service, it may belong to each
-    service by mark that has its real server."""
-
-    def __init__(self, config: Config) -> None:
-        self.keys: list[ServiceKey] = []
-        self._by_address: dict[tuple[int, bytes, int], ServiceKey] = {}
-        self._marks_by_server: dict[bytes, set[ServiceKey]] = {}
-        for vs in config.virtual_servers:
-            for key in (slot.service.key for slot in slots(vs, config)):
-                self.keys.append(key)
-                if key.endpoint is not None and key.protocol is not None:
-                    self._by_address[key.protocol, key.endpoint.address.packed, key.endpoint.port] = key
-                    continue
-                for server in vs.real_servers:
-                    self._marks_by_server.setdefault(server.endpoint.address.packed, set()).add(key)
-
-    def of(self, session: Session) -> set[ServiceKey]:
-        for port in (session.virtual_port, 0):
-            key = self._by_address.get((session.protocol, session.virtual, port))
-            if key is not None:
-                return {key}
-        return self._marks_by_server.get(session.server, set())
-
-    def shadowing(self, limited: Iterable[ServiceKey]) -> Iterator[ServiceKey]:
-        """Yield the services without a limit that take packets which a limited one would match too."""
-        limited = set(limited)
-        for_all_ports = {key.endpoint.address for key in limited if key.endpoint and not key.endpoint.port}
-        for key in self.keys:
-            if key not in limited and (key.endpoint is None or key.endpoint.address in for_all_ports):
-                yield key
+def shadowing(keys: Iterable[ServiceKey], limited: Iterable[ServiceKey]) -> Iterator[ServiceKey]:
+    """Yield the services without a limit that take packets which a limited one would match too."""
+    limited = set(limited)
+    for_all_ports = {key.endpoint.address for key in limited if key.endpoint and not key.endpoint.port}
+    for key in keys:
+        if key not in limited and (key.endpoint is None or key.endpoint.address in for_all_ports):
+            yield key

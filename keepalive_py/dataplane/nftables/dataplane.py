@@ -30,6 +30,7 @@ from keepalive_py.net import Protocol
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.sessions.owners import Member
 from keepalive_py.system import keeper
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
@@ -93,7 +94,7 @@ class DestinationNat:
         self._statistics = Statistics()
         self._statistics_lock = threading.Lock()
         # What `flows.delete_stale` has yet to get.
-        self._removed: set[flows.Member] = set()
+        self._removed: set[Member] = set()
         self._added: set[ServiceKey] = set()
         self._has_stale_counters = False
         self._prune_pace = Pace(FOLLOW_UP, share=PRUNE_SHARE, interval=0)

@@ -39,6 +39,7 @@ class Follower:
         self._namespace = namespace
         self._endings = Endings()
         self._services = Services()  # also those that have gone, whose connections may still end
+        self._owners = self._services.owners()
         self._refreshed_at = 0.0
         self._is_replicating = False
         self._undecided: list[Ended] = []  # they may be of a new service
@@ -100,9 +101,13 @@ class Follower:
             return False
         if not present.only_nat:
             self._note("connections with DR or TUN are not logged: conntrack sees only one direction")
-        has_new = not present.virtual <= self._services.virtual
-        self._services.virtual |= present.virtual
-        self._services.servers_of_marks |= present.servers_of_marks
+        known = self._services
+        has_new = any(key.endpoint is not None and key not in known.servers for key in present.servers)
+        for key, servers in present.servers.items():
+            known.servers.setdefault(key, set()).update(servers)
+        known.persistent |= present.persistent
+        known.in_ipvs = present.in_ipvs
+        self._owners = known.owners()
         return has_new
 
     def read(self) -> Batch:
@@ -114,11 +119,11 @@ class Follower:
         ended: list[Ended] = []
         for connection in self._endings.update(packets, present, removed, time.time_ns()):
             if not self._is_copy(connection):
-                (ended if self._services.has(connection.session) else self._undecided).append(connection)
+                (ended if self._owners.find(connection.session) else self._undecided).append(connection)
         has_new_services = False
         if self._undecided and time.monotonic() >= self._refreshed_at + REFRESH_INTERVAL:
             has_new_services = run_in(self._namespace, self._refresh)
-            ended += [connection for connection in self._undecided if self._services.has(connection.session)]
+            ended += [connection for connection in self._undecided if self._owners.find(connection.session)]
             self._undecided = []
         has_overflowed = self._reports.overflows > self._overflows
         self._overflows = self._reports.overflows

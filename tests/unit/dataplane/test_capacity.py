@@ -21,6 +21,7 @@ from keepalive_py.kernel.codecs.conntrack import ASSURED, OFFLOADED, TCP_STATES,
 from keepalive_py.kernel.codecs.netlink import attribute
 from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.sessions import kernel as sessions
+from keepalive_py.sessions.owners import Owners
 from keepalive_py.sessions.port_usage import AddressUsage
 from keepalive_py.system import keeper
 
@@ -128,7 +129,7 @@ async def node(monkeypatch):
 
 def classify(raw, services=SERVICES):
     timeouts = {(TCP, "ESTABLISHED"): [300, FIVE_DAYS], (TCP, "TIME_WAIT"): [62], (UDP, "UDP"): [30, 300]}
-    owners = entries.Owners(configuration(services), NO_MARKS)
+    owners = Owners.of_config(configuration(services), NO_MARKS)
     return entries.Classifier(owners, timeouts, frozenset({LOCAL_ADDRESS})).classify(raw)
 
 
@@ -162,7 +163,8 @@ def test_what_an_entry_is(flow, state, seconds_left, status, kind, idle_time):
         (service(4, 80) + service(head="fwmark 1"), [WEB]),
         (service(4, 0, "persistence_timeout 9"), [f"TCP {VIP[4]}:0"]),
         (service(head="fwmark 1") + service(head="fwmark 2", to_port=0), ["FWM 1"]),
-        (service(head="fwmark 1", to_port=0) + service(head="fwmark 2", to_port=0), ["FWM 1", "FWM 2"]),
+        (service(head="fwmark 1") + service(head="fwmark 2"), ["FWM 1", "FWM 2"]),
+        (service(head="fwmark 1", to_port=0), []),  # its servers keep the port, and this entry does not
         (service(4, 80, protocol="UDP"), []),
     ],
 )
@@ -355,7 +357,7 @@ def test_a_health_check_belongs_to_no_firewall_mark():
 
 def test_each_address_and_mark_of_a_group_is_a_service():
     group = f"virtual_server_group web {{\n{VIP[4]} 80\n{VIP[4]} 443\nfwmark 1\n}}\n"
-    assert len(entries.Owners(configuration(group + service(head="group web")), NO_MARKS).services()) == 3
+    assert len(Owners.of_config(configuration(group + service(head="group web")), NO_MARKS).servers) == 3
 
 
 def test_shorter_timeouts_concern_only_transient_entries():

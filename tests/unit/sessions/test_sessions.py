@@ -164,10 +164,10 @@ def test_the_services_tell_which_tracked_connections_are_theirs() -> None:
         return Session(6, ends[0], 1, ends[1], port, ends[2], 2, ends[3], 80, "ESTABLISHED", 1)
 
     assert services.only_nat
-    assert services.has(session("10.99.0.1", 80, "10.2.1.2"))
-    assert services.has(session("2001:db8::1", 80, "2001:db8::9"))
-    assert services.has(session("10.99.0.9", 443, "10.2.1.7")), "of a firewall mark, by its server"
-    assert not services.has(session("10.99.0.1", 81, "10.2.1.2"))
+    assert services.owners().find(session("10.99.0.1", 80, "10.2.1.2"))
+    assert services.owners().find(session("2001:db8::1", 80, "2001:db8::9"))
+    assert services.owners().find(session("10.99.0.9", 80, "10.2.1.7")), "of a firewall mark, by its server"
+    assert not services.owners().find(session("10.99.0.1", 81, "10.2.1.2"))
 
 
 def test_a_server_of_another_method_is_noticed() -> None:

@@ -1,0 +1,122 @@
+"""Which service a connection belongs to. Pure.
+
+A connection shows its virtual address and port, but not the firewall mark of its packets. So a service by
+mark is known only by its real servers, and a connection can belong to several such services.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Container, Mapping
+from ipaddress import ip_address
+from typing import NamedTuple
+
+from keepalive_py.config.model import Config
+from keepalive_py.kernel.codecs.conntrack import Flow
+from keepalive_py.net import Endpoint, Family
+from keepalive_py.plan.desired import servers_by_service
+from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
+from keepalive_py.plan.table import ServiceKey, Table
+from keepalive_py.sessions.model import Session
+
+Member = tuple[ServiceKey, Endpoint]  # a real server of a service
+
+
+class Path(NamedTuple):
+    """The part of a connection that decides its service and server."""
+
+    protocol: int
+    virtual: bytes
+    virtual_port: int
+    server: bytes
+    server_port: int
+
+
+Connection = Flow | Session | Path
+
+
+def path_of(each: Connection) -> Path:
+    return Path(each.protocol, each.virtual, each.virtual_port, each.server, each.server_port)
+
+
+def is_translated(connection: Connection) -> bool:
+    """A health check is not: it has its server as its destination."""
+    return connection.server != connection.virtual or connection.server_port != connection.virtual_port
+
+
+class Owners:
+    """Finds the services of connections. `servers` has the real servers of each service.
+
+    A `persistent` service by mark keeps the port of its clients, whatever port its servers have. Without
+    `knows_ports`, a server of a service by mark stands for all ports of its address."""
+
+    def __init__(
+        self,
+        servers: Mapping[ServiceKey, Collection[Endpoint]],
+        persistent: Container[ServiceKey] = (),
+        *,
+        knows_ports: bool = True,
+    ) -> None:
+        self.servers = servers
+        self._persistent = persistent
+        self._knows_ports = knows_ports
+        self._by_address: dict[tuple[int, bytes, int], ServiceKey] = {}
+        self._marked: dict[tuple[Family, bytes], list[Member]] = {}  # by the address of the server
+        for key, endpoints in servers.items():
+            if key.endpoint is not None and key.protocol is not None:
+                self._by_address[key.protocol, key.endpoint.address.packed, key.endpoint.port] = key
+                continue
+            for endpoint in endpoints:
+                self._marked.setdefault((key.family, endpoint.address.packed), []).append((key, endpoint))
+
+    @classmethod
+    def of_config(cls, config: Config, marks: FwmarkAllocation = NO_MARKS) -> Owners:
+        return cls(*servers_by_service(config, marks))
+
+    @classmethod
+    def of_table(cls, table: Table) -> Owners:
+        servers = {key: entry.destinations for key, entry in table.items()}
+        return cls(servers, {key for key, entry in table.items() if entry.service.persistence_timeout})
+
+    def find(self, connection: Connection) -> tuple[ServiceKey, ...]:
+        """Return the service of a connection, also if its server has left. Only services by mark can be
+        several; the likeliest is first."""
+        addressed = self.by_address(connection)
+        if len(addressed) == 1 and not self._marked:
+            return addressed
+        return tuple(dict.fromkeys(key for key, _ in self.members(connection))) or addressed[:1]
+
+    def members(self, connection: Connection) -> list[Member]:
+        """Return the services of `find` that have the server of the connection, each with that server."""
+        for key in self.by_address(connection):
+            address = ip_address(connection.server)
+            for port in _ports_of_server(connection):
+                if Endpoint(address, port) in self.servers[key]:
+                    return [(key, Endpoint(address, port))]
+        return self._members_by_mark(connection) if is_translated(connection) else []
+
+    def by_address(self, connection: Connection) -> tuple[ServiceKey, ...]:
+        """Return the service for the address and port of a connection, then that for all its ports."""
+        exact = self._by_address.get((connection.protocol, connection.virtual, connection.virtual_port))
+        whole = self._by_address.get((connection.protocol, connection.virtual, 0))
+        if exact is None:
+            return () if whole is None else (whole,)
+        return (exact,) if whole is None else (exact, whole)
+
+    def _members_by_mark(self, connection: Connection) -> list[Member]:
+        family = Family.INET if len(connection.virtual) == 4 else Family.INET6
+        at_address = self._marked.get((family, connection.server), [])
+        if not at_address or not self._knows_ports:
+            return at_address
+        members = []
+        for port in _ports_of_server(connection):
+            members += [member for member in at_address if member[1].port == port]
+        if not members and connection.server_port == connection.virtual_port:
+            return [member for member in at_address if member[0] in self._persistent]
+        return members
+
+
+def _ports_of_server(connection: Connection) -> tuple[int, ...]:
+    """Return the ports that its server can have in a service. One with port 0 keeps that of the client."""
+    if connection.server_port == connection.virtual_port:
+        return connection.server_port, 0
+    return (connection.server_port,)
