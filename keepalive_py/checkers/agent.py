@@ -40,6 +40,7 @@ from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.health.service_state import MAX_WEIGHT
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
+from keepalive_py.text import encode_text
 
 MAX_LINE_LENGTH: Final = 1024  # bytes
 CHUNK_SIZE: Final = 512
@@ -118,7 +119,7 @@ def _read_line(config: AgentCheck) -> Generator[Operation, Any, str]:
     """Return the agent's line, which may end with the connection."""
     yield connection(config)
     if config.send:
-        yield Send(config.send.replace("\\n", "\n").encode(), config.connect_timeout)
+        yield Send(encode_text(config.send.replace("\\n", "\n")), config.connect_timeout)
     reply, timeout = b"", config.connect_timeout
     while len(reply) < MAX_LINE_LENGTH and not LINE_END.search(reply):
         data = yield Receive(CHUNK_SIZE, timeout)

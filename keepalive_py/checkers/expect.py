@@ -31,6 +31,7 @@ from keepalive_py.config.schema.value_types import EscapedText, Flag, RegexLine
 from keepalive_py.config.secret import Secret, hide
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Reason
+from keepalive_py.text import decode_text, encode_text
 
 MAX_REPLY_BYTES: Final = 32768
 MAX_SHOWN: Final = 200  # characters of a wrong reply
@@ -145,7 +146,7 @@ def _wait_for(step: Step, reply: bytes, config: ExpectCheck) -> Generator[Operat
 
 def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
     if step.keyword == "expect":
-        return step.value.encode("utf-8", "surrogateescape") in reply
+        return encode_text(step.value) in reply
     search = partial(compile_pattern(step.value, REGEX_OPTIONS).search, reply, 0, None)
     try:
         return bool(search(INLINE_SEARCH_TIMEOUT))
@@ -161,7 +162,7 @@ def _shown(reply: bytes, config: ExpectCheck) -> str:
     sent = [step.value.text for step in config.dialogue if isinstance(step.value, Secret)]
     words = [word.strip("\"'") for text in sent for word in text.split()]
     secrets = [*map(str.strip, sent), *(word for word in words if len(word) >= MIN_HIDDEN_WORD)]
-    return repr(hide(reply.decode("utf-8", "surrogateescape"), secrets)[:MAX_SHOWN]) if reply else "nothing"
+    return repr(hide(decode_text(reply), secrets)[:MAX_SHOWN]) if reply else "nothing"
 
 
 def at_most(config: ExpectCheck) -> float:

@@ -36,6 +36,7 @@ from keepalive_py.health.checker_state import CheckBehaviour
 from keepalive_py.health.events import AttemptFailed, CheckEvent, CheckFailed, CheckPassed, CheckReported
 from keepalive_py.health.messages.check_messages import CheckMessages, Line, server_name
 from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
+from keepalive_py.text import decode_text
 
 MIN_NUMBER: Final = -(2**31)
 MAX_NUMBER: Final = 2**31 - 1
@@ -156,7 +157,7 @@ def misreading(content: bytes) -> str:
         return f"is in {encoding}"
     if not content.strip() or NUMBER.match(content):
         return ""
-    for _, name in misleading_characters(content.decode("utf-8", "surrogateescape")):
+    for _, name in misleading_characters(decode_text(content)):
         return f"has the character {name}"
     return "does not begin with a number"
 

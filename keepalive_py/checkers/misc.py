@@ -7,9 +7,7 @@ but as in keepalived it does not keep it out from the start.
 
 from __future__ import annotations
 
-import grp
-import pwd
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, ClassVar, Final
 
 from keepalive_py.checkers.operations import Checker, Exit, Probe, ProbeFailed, Run
@@ -23,6 +21,7 @@ from keepalive_py.health.messages.check_messages import CheckMessages, Line, ser
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
+from keepalive_py.system import accounts
 
 TIMEOUT: Final = Integer(0, 4294, lenient=True)
 
@@ -152,18 +151,14 @@ def _with_account(draft: Draft, script: Script) -> Script:
     if account is None:
         return script
     user, group = account
-    for name, database in ((user, pwd.getpwnam), (group, grp.getgrnam)):
-        if name is not None and not _exists(name, database):
-            draft.refuse("unknown-account", f"`{name}` is not an account on this host", field="user")
-    return replace(script, user=user, group=group)
-
-
-def _exists(name: str, database: Callable[[str], object]) -> bool:
+    name = user
     try:
-        database(name)
-    except (KeyError, ValueError):
-        return False
-    return True
+        accounts.account(user)
+        name = group
+        accounts.account(user, group)
+    except LookupError:
+        draft.refuse("unknown-account", f"`{name}` is not an account on this host", field="user")
+    return replace(script, user=user, group=group)
 
 
 def misc_check(config: MiscCheck) -> Probe:

@@ -18,6 +18,7 @@ from keepalive_py.config.schema.value_types import Word
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
+from keepalive_py.text import encode_text
 
 MAX_REPLY_BYTES: Final = 512
 
@@ -51,7 +52,7 @@ class RedisCheck(NetworkCheckConfig):
 def redis_check(config: RedisCheck) -> Probe:
     yield connection(config)
     if config.password is not None:
-        user = [config.username.encode()] if config.username else []
+        user = [encode_text(config.username)] if config.username else []
         yield Send(command(b"AUTH", *user, config.password.encode()), config.connect_timeout)
         reply = yield from read_reply(config.connect_timeout)
         if reply != b"+OK":

@@ -25,6 +25,7 @@ from keepalive_py.config.schema.value_types import Choice, Flag, Integer, IpAddr
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Verdict
 from keepalive_py.net import Address, Endpoint, parse_address
+from keepalive_py.text import encode_text
 from keepalive_py.wire.toa import Layout, Layouts, client_for_tests, encode
 
 MAX_REPLY_BYTES: Final = 16384
@@ -106,7 +107,7 @@ def toa_check(config: ToaCheck) -> Probe:
 def _request(config: ToaCheck) -> bytes:
     address = config.target.address
     host = config.host or (f"[{address}]" if address.version == 6 else str(address))
-    return f"GET {config.page} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode()
+    return encode_text(f"GET {config.page} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n")
 
 
 def _evaluate(reply: bytes, client: Address, config: ToaCheck) -> Verdict:

@@ -12,6 +12,7 @@ from typing import BinaryIO, Final
 from keepalive_py.config.language.source import MAX_FILE_BYTES, SourceProblem
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import BUNDLED
+from keepalive_py.text import decode_text, encode_text
 
 BUNDLED_TEMPLATES: Final = Path(BUNDLED)
 
@@ -31,14 +32,14 @@ def read_limited(stream: BinaryIO) -> str:
     content = stream.read(MAX_FILE_BYTES + 1)
     if len(content) > MAX_FILE_BYTES:
         raise OSError(errno.EFBIG, f"{SourceProblem.TOO_LARGE.value}")
-    return content.decode("utf-8", "surrogateescape")
+    return decode_text(content)
 
 
 def register_stdin(file: str) -> None:
     """Keep the content of standard input or a pipe for the parser and for the lines in diagnostics."""
     if file == "-" or is_pipe(file):
         try:
-            FileSystem.piped[file] = read_input(file).encode("utf-8", "surrogateescape")
+            FileSystem.piped[file] = encode_text(read_input(file))
         except OSError as error:
             is_large = error.errno == errno.EFBIG
             FileSystem.piped[file] = SourceProblem.TOO_LARGE if is_large else SourceProblem.UNREADABLE

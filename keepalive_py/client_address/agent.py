@@ -32,6 +32,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.entropy import Deferred
+from keepalive_py.text import encode_text
 
 if TYPE_CHECKING:
     from keepalive_py.control.http.server import Server
@@ -121,7 +122,7 @@ def health(modules: ModuleKeeper) -> RawResponse:
     standing = modules.health()
     lines = [WORDS[standing], *(f"{state.name}: {state.word()}" for state in modules.states.values())]
     text = "\n".join(lines) + "\n"
-    return RawResponse(text.encode(), PLAIN_TYPE, status=503 if standing is Tristate.NO else 200)
+    return RawResponse(encode_text(text), PLAIN_TYPE, status=503 if standing is Tristate.NO else 200)
 
 
 def metrics(modules: ModuleKeeper) -> RawResponse:

@@ -11,7 +11,7 @@ from typing import Final
 from keepalive_py.client_address.load_errors import HostFacts
 from keepalive_py.dataclasses import dataclass, field
 
-__all__ = ["LoadedModule", "TAINTS", "host", "collect_kernel_log", "loaded_module"]
+__all__ = ["LoadedModule", "TAINTS", "host", "collect_kernel_log", "is_graphics_module", "loaded_module"]
 
 MODULES: Final = Path("/sys/module")
 CAP_SYS_MODULE: Final = 16  # linux/capability.h
@@ -46,10 +46,16 @@ class LoadedModule:
         return [TAINTS.get(letter, letter) for letter in self.taint]
 
 
+def is_graphics_module(name: str, root: Path = MODULES) -> bool:
+    """Tell whether the loaded module of this name is the memory manager of Linux's graphics drivers."""
+    signs = ("ttm/parameters/pages_limit", "drm/holders/ttm", "../class/drm/ttm")
+    return name == "ttm" and any(os.path.lexists(root / sign) for sign in signs)
+
+
 def loaded_module(name: str, root: Path = MODULES) -> LoadedModule | None:
     """Return None if the module is not loaded."""
     directory = root / name.replace("-", "_")
-    if not directory.is_dir():
+    if not directory.is_dir() or is_graphics_module(name, root):
         return None
     state = _read(directory / "initstate")
     return LoadedModule(

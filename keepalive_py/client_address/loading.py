@@ -33,6 +33,7 @@ from keepalive_py.config.blocks.toa import SourceKind, ToaModule
 from keepalive_py.errors import KeepaliveError, WireError
 from keepalive_py.system.subprocesses import run_blocking
 from keepalive_py.system.syscalls import syscall
+from keepalive_py.text import encode_text
 
 try:
     import lzma
@@ -72,6 +73,8 @@ class Loader:
             if refused is not None:
                 raise refused
             return False
+        if kernel.is_graphics_module(module.name):
+            raise _name_is_taken(module.name)
         self._load(module)
         self.ours.add(module.name)
         self._confirm(module)
@@ -158,6 +161,8 @@ class Loader:
     def _by_modprobe(self, module: ToaModule, name: str) -> None:
         info = self._module_info(module.name, name)
         if info is not None:
+            if "drm" in info.depends:
+                raise _name_is_taken(module.name)
             unknown = unknown_parameter(module.name, info, module.parameters)
             if unknown is not None:
                 raise unknown
@@ -215,6 +220,14 @@ class Loader:
             raise ModuleRefused(module, f"there is no {command[0]} here", f"install {package}") from None
         except (OSError, subprocess.TimeoutExpired) as error:
             raise ModuleRefused(module, f"{command[0]}: {error}") from None
+
+
+def _name_is_taken(name: str) -> ModuleRefused:
+    return ModuleRefused(
+        name,
+        "Linux's graphics module has this name, and it does not read the client's address",
+        "use `source program`, or build the TOA module with another name",
+    )
 
 
 def read_module_file(module: str, path: str) -> tuple[bytes, ModInfo]:
@@ -279,7 +292,7 @@ def _insert(path: str, content: bytes, parameters: str) -> int:
     memory if it is compressed."""
     descriptor = _in_memory(content) if Path(path).suffix in COMPRESSED else os.open(path, os.O_RDONLY)
     try:
-        return _syscall("finit_module", descriptor, parameters.encode(), 0)
+        return _syscall("finit_module", descriptor, encode_text(parameters), 0)
     finally:
         os.close(descriptor)
 
@@ -301,4 +314,4 @@ def _anonymous_file() -> IO[bytes]:
 
 
 def _delete(name: str) -> int:
-    return _syscall("delete_module", name.encode(), os.O_NONBLOCK)
+    return _syscall("delete_module", encode_text(name), os.O_NONBLOCK)

@@ -13,6 +13,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.toa import SourceKind, ToaModule
 from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.text import encode_text
 
 __all__ = ["LOAD", "PARAMETERS", "files", "write"]
 
@@ -55,6 +56,6 @@ def write(content: Mapping[str, str], etc: Path = Path("/etc")) -> list[str]:
                 changes.append(f"{path} removed")
         elif not path.exists() or path.read_text() != text:
             path.parent.mkdir(parents=True, exist_ok=True)
-            write_atomic(str(path), text.encode(), mode=0o644, durable=True)
+            write_atomic(str(path), encode_text(text), mode=0o644, durable=True)
             changes.append(f"{path} written")
     return changes

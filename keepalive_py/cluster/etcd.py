@@ -17,6 +17,7 @@ from typing import Final
 from keepalive_py.cluster.gateway import EtcdError, EtcdFull, Gateway, Json
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["ABSENT", "EtcdClient", "EtcdError", "EtcdFull", "Item", "Snapshot", "Write"]
 
@@ -172,11 +173,11 @@ class EtcdClient:
 
 
 def _encode(text: str) -> str:
-    return base64.b64encode(text.encode("utf-8", "surrogateescape")).decode()
+    return base64.b64encode(encode_text(text)).decode()
 
 
 def _decode(text: str) -> str:
-    return base64.b64decode(text).decode("utf-8", "surrogateescape")
+    return decode_text(base64.b64decode(text))
 
 
 def _end_of(prefix: str) -> str:

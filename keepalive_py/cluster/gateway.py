@@ -16,12 +16,14 @@ from keepalive_py.sources.secret_files import read_secret
 from keepalive_py.system import disk, log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.late_imports import load
+from keepalive_py.system.tls import create_context
 
 if TYPE_CHECKING:
     from aiohttp import ClientResponse, ClientSession
 
 __all__ = ["EtcdError", "EtcdFull", "Gateway", "Json", "explain"]
 
+CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20:@SECLEVEL=1"  # etcdctl also accepts RSA keys of 1024 bits
 REQUEST_TIMEOUT: Final = 2.0  # seconds for one member; without a leader it would answer after 7 s
 UNAUTHORIZED: Final = 401
 OLD_TOKEN: Final = "revision of auth store is old"  # of a JWT, after any change of users or roles
@@ -210,15 +212,7 @@ def _certificates(block: Cluster) -> list[bytes]:
 
 def _tls_context(block: Cluster) -> ssl.SSLContext:
     """Raises OSError with the name of the file."""
-    file = block.authority
-    try:
-        context = ssl.create_default_context(cafile=file or None)
-        if block.certificate:
-            file = f"{block.certificate}, {block.key}"
-            context.load_cert_chain(block.certificate, block.key)
-    except OSError as error:  # also SSLError, which does not name it
-        raise OSError(error.errno, error.strerror or str(error), file) from None
-    return context
+    return create_context(block.certificate, block.key, authority=block.authority, ciphers=CIPHERS)
 
 
 async def _reply_of(response: ClientResponse) -> Json:

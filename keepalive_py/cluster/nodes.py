@@ -20,6 +20,7 @@ from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.replication.members import ADDRESS_FIELD
 from keepalive_py.system.stored import typed
 from keepalive_py.system.switch_interval import TimeSlice
+from keepalive_py.text import encode_text
 
 __all__ = ["MAX_DOWN", "NodeDescription", "Nodes", "disagreements"]
 
@@ -92,7 +93,7 @@ class NodeDescription:
             digest, time_slice = blake2b(digest_size=8), TimeSlice()
             for service in list(self._services()):
                 names = [str(server.rs.endpoint) for server in service.servers]
-                digest.update(f"{vs_name(service.vs)} {' '.join(sorted(names))}\n".encode())
+                digest.update(encode_text(f"{vs_name(service.vs)} {' '.join(sorted(names))}\n"))
                 await time_slice.checkpoint()
             self._pool = configuration, digest.hexdigest()
         return self._pool[1]

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["HIDDEN", "Secret", "hide"]
 
@@ -35,7 +36,7 @@ class Secret:
 
     def encode(self) -> bytes:
         """Return the bytes as in the file."""
-        return self.text.encode("utf-8", "surrogateescape")
+        return encode_text(self.text)
 
 
 def hide(text: str, secrets: Iterable[str]) -> str:
@@ -55,7 +56,7 @@ def hide(text: str, secrets: Iterable[str]) -> str:
 
 def _unquote(secret: str) -> str:
     data = re.sub(rb"%([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), Secret(secret).encode())
-    return data.decode("utf-8", "surrogateescape")
+    return decode_text(data)
 
 
 def _match_rest(secret: str, text: str, position: int) -> int | None:

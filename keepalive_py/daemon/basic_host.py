@@ -14,12 +14,12 @@ from keepalive_py.notify.launcher import NotifyLauncher, ScriptCredentials
 from keepalive_py.notify.mail import MailMessage, SmtpFailed, send_mail
 from keepalive_py.notify.script_needs import unmet_needs
 from keepalive_py.notify.scripts import Launch
-from keepalive_py.notify.security import Account, account
 from keepalive_py.probing import Engine
 from keepalive_py.probing.ring import open_ring
 from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
+from keepalive_py.system.accounts import Account, account
 from keepalive_py.system.process import go_realtime
 from keepalive_py.vrrp.host import VrrpHost
 

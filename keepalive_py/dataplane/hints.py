@@ -18,6 +18,7 @@ from keepalive_py.plan.steps import (
     Step,
 )
 from keepalive_py.plan.table import Destination, Service
+from keepalive_py.text import encode_text
 
 PRIVILEGE = "run as root, or with CAP_NET_ADMIN in the initial user namespace"
 INT_MAX = 0x7FFFFFFF
@@ -55,7 +56,7 @@ def _explain_invalid_service(service: Service) -> str:
         return f"persistence granularity of an IPv6 service is a prefix length 1-128, not {service.netmask}"
     if service.key.endpoint is None and not service.key.fwmark:
         return "0 is not a firewall mark"
-    if len(service.scheduler.encode()) > 15 or len((service.persistence_engine or "").encode()) > 16:
+    if len(encode_text(service.scheduler)) > 15 or len(encode_text(service.persistence_engine or "")) > 16:
         return "a name of a scheduler has at most 15 letters, one of a persistence engine 16"
     return "the kernel does not say which value it rejects; a patched IPVS may demand attributes of its own"
 

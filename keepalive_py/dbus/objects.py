@@ -7,6 +7,8 @@ from dbus_fast import PropertyAccess
 from dbus_fast.annotations import DBusSignature, DBusStr, DBusUInt32
 from dbus_fast.service import ServiceInterface, dbus_method, dbus_property, dbus_signal
 
+from keepalive_py.text import as_utf8
+
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 98}
 
 
@@ -68,7 +70,7 @@ class Instance(ServiceInterface):
 
     @dbus_property(PropertyAccess.READ, "Name")
     def name_property(self) -> DBusStr:
-        return self.instance.encode("utf-8", "backslashreplace").decode()
+        return as_utf8(self.instance).decode()
 
     @dbus_property(PropertyAccess.READ, "State")
     def state_property(self) -> Annotated[tuple[int, str], DBusSignature("(us)")]:

@@ -23,6 +23,7 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, Set, Table, Verdict, rule_name
 from keepalive_py.kernel.codecs.nftables import ACCEPT, BREAK, CONTINUE, DROP, GOTO, JUMP, RETURN, Fields
 from keepalive_py.net import Address, Family, Protocol
+from keepalive_py.text import encode_text
 
 Bytes = list[int | None]  # None: unknown
 
@@ -108,7 +109,7 @@ class Packet:
         if key in (4, 5) and link:
             return link[0].to_bytes(4, sys.byteorder)
         if key in (6, 7) and link:
-            return link[1].encode().ljust(16, b"\0")
+            return encode_text(link[1]).ljust(16, b"\0")
         if key == 15:
             return bytes([nft.NFPROTO[self.family], 0, 0, 0])
         return bytes([self.protocol, 0, 0, 0]) if key == 16 and self.protocol else None

@@ -20,6 +20,7 @@ from socket import SocketType
 from typing import Any, Final
 
 from keepalive_py.net import Address, Endpoint, parse_address
+from keepalive_py.text import encode_text
 
 __all__ = ["RawPort", "attach", "to_port"]
 
@@ -66,7 +67,7 @@ class RawPort:
         new = socket.socket(self.target.family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, protocol)
         self._sockets.append(new)
         if interface:
-            new.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode())
+            new.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, encode_text(interface))
         if mark:
             new.setsockopt(socket.SOL_SOCKET, SO_MARK, mark - (1 << 32) if mark >= 1 << 31 else mark)
         return new

@@ -11,8 +11,9 @@ import errno
 import os
 import select
 
-from keepalive_py.notify.security import Account
+from keepalive_py.system.accounts import Account
 from keepalive_py.system.atomic_write import ForeignFile, make_fifo, open_fifo
+from keepalive_py.text import encode_text
 
 MODE = 0o644  # less the umask
 
@@ -43,7 +44,7 @@ class Fifo:
         """Write a line with its line feed. It is shorter than PIPE_BUF, so it is written as a whole or not at
         all. Raises FifoError."""
         try:
-            os.write(self.descriptor, line.encode("utf-8", "surrogateescape"))
+            os.write(self.descriptor, encode_text(line))
         except BlockingIOError:
             raise FifoError(f"notify fifo {self.path} is full: lines are lost until it is read") from None
         except OSError as error:

@@ -21,6 +21,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import start_loop
+from keepalive_py.text import encode_text
 
 MAX_QUEUED_MAILS = 1000
 RETRY_TIME = 155.0  # seconds for which a mail may hold up the next
@@ -210,7 +211,7 @@ async def read_reply(reader: asyncio.StreamReader, expected: int) -> None:
 
 
 def command(verb: str, argument: str) -> bytes:
-    return f"{verb} {one_line(argument)}\r\n".encode()
+    return encode_text(f"{verb} {one_line(argument)}\r\n")
 
 
 def content(settings: MailSettings, message: MailMessage) -> bytes:

@@ -19,9 +19,9 @@ from keepalive_py.notify.fifo import Fifo, FifoError
 from keepalive_py.notify.kept_fifo import KeptFifo
 from keepalive_py.notify.mail import Mailer, MailMessage, SendMail, send_mail
 from keepalive_py.notify.scripts import Launch, NotifyScripts
-from keepalive_py.notify.security import Account
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, log
+from keepalive_py.system.accounts import Account
 from keepalive_py.system.conditions import Condition
 
 if TYPE_CHECKING:

@@ -13,9 +13,7 @@ from __future__ import annotations
 import contextlib
 import enum
 import errno
-import grp
 import os
-import pwd
 import re
 import stat
 from collections.abc import Collection, Iterable, Iterator
@@ -25,25 +23,13 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import disk
+from keepalive_py.system.accounts import Account, account
 
 DEFAULT_USER = "keepalived_script"
 SHELL = "/bin/sh"
 WORD_ENDS = re.compile(r"[\s=;|&<>(){}'\"`]+")  # separators of paths in a shell command or an option
 MAX_LINKS = 40  # as in the kernel
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-
-
-@dataclass(frozen=True, slots=True)
-class Account:
-    """The user that a script runs as. `groups` are the supplementary groups."""
-
-    uid: int
-    gid: int
-    groups: tuple[int, ...] = ()
-
-    @property
-    def is_root(self) -> bool:
-        return self.uid == 0 or self.gid == 0
 
 
 class ScriptStatus(enum.Enum):
@@ -118,17 +104,6 @@ class ScriptPolicy:
         if script.user is None:
             return self.default
         return account(script.user, script.group, supplementary=self.supplementary)
-
-
-def account(user: str, group: str | None = None, *, supplementary: bool = False) -> Account:
-    """Look up an account by name or number. A group written `:group` adds the supplementary groups. Raises
-    LookupError."""
-    entry = pwd.getpwuid(int(user)) if user.isdigit() else pwd.getpwnam(user)
-    supplementary = supplementary or (group or "").startswith(":")
-    name = (group or "").removeprefix(":")
-    gid = entry.pw_gid if not name else int(name) if name.isdigit() else grp.getgrnam(name).gr_gid
-    groups = tuple(os.getgrouplist(entry.pw_name, gid)) if supplementary else ()
-    return Account(entry.pw_uid, gid, groups)
 
 
 def missing_account(user: str, group: str | None) -> str:

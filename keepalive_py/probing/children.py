@@ -16,9 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import grp
 import os
-import pwd
 import shutil
 import signal
 import stat
@@ -37,6 +35,7 @@ from keepalive_py.probing.exec_errors import cannot_execute
 from keepalive_py.probing.late_start import LateStart
 from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
 from keepalive_py.system import disk, log
+from keepalive_py.system.accounts import account
 from keepalive_py.system.conditions import evidence_of
 from keepalive_py.system.subprocesses import Process, run_blocking, script_environment, start
 
@@ -84,12 +83,11 @@ OnExit = Callable[[Outcome], None]
 
 
 def by_account(script: Script) -> Credentials | None:
-    """Resolve the script's own user and group, without supplementary groups (keepalived's default)."""
+    """Resolve the script's own user and group."""
     if script.user is None:
         return None
-    account = pwd.getpwnam(script.user)
-    gid = account.pw_gid if script.group is None else grp.getgrnam(script.group).gr_gid
-    return Credentials(account.pw_uid, gid)
+    found = account(script.user, script.group)
+    return Credentials(found.uid, found.gid, found.groups)
 
 
 @dataclass(frozen=True, slots=True)

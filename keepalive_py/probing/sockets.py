@@ -14,6 +14,7 @@ from keepalive_py.checkers.operations import ANYWHERE, Source
 from keepalive_py.kernel_resources import DISCARD_PORT, RELAYED_PRIORITY
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.probing.errno_map import local_error
+from keepalive_py.text import encode_text
 
 __all__ = [
     "IP_RECVERR",
@@ -101,7 +102,7 @@ def set_source(sock: SocketType, source: Source) -> None:
     try:
         if source.interface is not None:
             step = f"interface {source.interface}"
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, source.interface.encode())
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, encode_text(source.interface))
         if source.mark:
             step = f"fwmark {source.mark}"
             # Python takes a signed int, the kernel reads it as unsigned.

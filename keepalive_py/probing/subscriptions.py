@@ -15,6 +15,7 @@ from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.verdict import Passed, Verdict
 from keepalive_py.probing.engine import Engine
 from keepalive_py.probing.jobs import Subscription
+from keepalive_py.text import encode_text
 
 __all__ = ["OnVerdict", "Probes", "phase"]
 
@@ -163,5 +164,5 @@ def phase(identity: str, warmup: float) -> float:
     keepalived draws a random number. A hash spreads as well, and a check keeps its phase over reloads and
     restarts. Checks that share a probe have one identity, so that they are due together.
     """
-    digest = blake2b(identity.encode("utf-8", "surrogateescape"), digest_size=6).digest()
+    digest = blake2b(encode_text(identity), digest_size=6).digest()
     return warmup * int.from_bytes(digest, "big") / (1 << 48)

@@ -19,6 +19,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.probing.connection import PENDING, Connection
 from keepalive_py.probing.errno_map import LocalProbeError
 from keepalive_py.system import disk, entropy
+from keepalive_py.system.tls import create_context
 
 __all__ = ["TlsConnection", "client_context", "forget_contexts"]
 
@@ -36,7 +37,7 @@ def client_context(
     authority = (ca_file or (files.ca if files else None)) if verify else None
     certificate = files.certificate if files else None
     if not verify and certificate is None:
-        return _lenient_context()
+        return _lenient(create_context(ciphers=CIPHERS))
     path = certificate or authority or SYSTEM_AUTHORITIES
     try:
         return disk.call(path, partial(_load_context, files, verify, authority))
@@ -52,47 +53,33 @@ def forget_contexts() -> None:
 
 @lru_cache(maxsize=64)  # a context that was too late for one check serves the next
 def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -> ssl.SSLContext:
-    disk.touch(authority)
-    context = _verifying_context(authority) if verify else _lenient_context()
-    if files is not None and files.certificate is not None:
-        disk.touch(files.certificate, files.key)
-        try:
-            # Without a password, even an empty one, OpenSSL would ask on the terminal.
-            context.load_cert_chain(
-                files.certificate, files.key, files.password.text if files.password else ""
-            )
-        except (OSError, ValueError) as error:  # which does not say what file it is about
-            names = " with key ".join(filter(None, (files.certificate, files.key)))
-            raise LocalProbeError(Reason.LOCAL_ERROR, f"client certificate {names}: {error}") from None
-    return context
-
-
-def _verifying_context(ca_file: str | None) -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.options |= ssl.OP_NO_TICKET
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may have an intermediate CA
-    if ca_file is None:
+    files = files or SslFiles()
+    disk.touch(authority, files.certificate, files.key)
+    if verify and authority is None:
         paths = ssl.get_default_verify_paths()
         if paths.cafile is None and not (paths.capath and os.listdir(paths.capath)):
             raise LocalProbeError(Reason.LOCAL_ERROR, "this host has no CA certificates: set tls_ca")
-        context.set_default_verify_paths()
-        return context
+        authority = ""
+    ciphers = "" if verify else CIPHERS
+    password = files.password.text if files.password else ""
     try:
-        context.load_verify_locations(ca_file)
+        context = create_context(files.certificate, files.key, password, authority=authority, ciphers=ciphers)
     except (OSError, ValueError) as error:
-        raise LocalProbeError(Reason.LOCAL_ERROR, f"CA certificates {ca_file}: {error}") from None
-    return context
+        if authority and getattr(error, "filename", None) == authority:
+            raise LocalProbeError(Reason.LOCAL_ERROR, f"CA certificates {authority}: {error}") from None
+        names = " with key ".join(filter(None, (files.certificate, files.key)))
+        raise LocalProbeError(Reason.LOCAL_ERROR, f"client certificate {names}: {error}") from None
+    context.options |= ssl.OP_NO_TICKET
+    return context if verify else _lenient(context)
 
 
-def _lenient_context() -> ssl.SSLContext:
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # old versions are accepted on purpose
         context.minimum_version = ssl.TLSVersion.MINIMUM_SUPPORTED
     context.options |= OP_LEGACY_SERVER_CONNECT | ssl.OP_NO_TICKET
-    context.set_ciphers(CIPHERS)
     return context
 
 

@@ -21,10 +21,11 @@ from keepalive_py.config.preprocess.includes import escaped
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.dataclasses import replace
 from keepalive_py.notify.script_check import map_values, replace_fields
-from keepalive_py.notify.security import ScriptPolicy, account, daemon_account, is_safe, missing_account
+from keepalive_py.notify.security import ScriptPolicy, daemon_account, is_safe, missing_account
 from keepalive_py.python_checks.libraries import find_missing
 from keepalive_py.sources.secret_files import SecretFile, read_secret
 from keepalive_py.system import disk
+from keepalive_py.system.accounts import account
 
 __all__ = ["read_option", "unattended", "vet"]
 

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Container, Iterable, Iterator, 
 from ipaddress import IPv4Address, IPv6Address
 from typing import Any, NamedTuple, TypeVar
 
+from keepalive_py.text import as_utf8
 from keepalive_py.wire.agentx import Oid, Range, Type, Variable
 
 R = TypeVar("R")
@@ -43,7 +44,7 @@ def variable(oid: Oid, kind: Type, content: Content) -> Variable | None:
     if isinstance(content, int | float):
         return Variable(oid, kind, int(content))
     if isinstance(content, str):
-        return Variable(oid, kind, content.encode("utf-8", "backslashreplace"))
+        return Variable(oid, kind, as_utf8(content))
     return Variable(oid, kind, content if isinstance(content, bytes) else content.packed)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sources.registered import TemplateInputs, is_pool_file
+from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 
@@ -38,7 +39,7 @@ class ConfigSnapshot:
 
         digest = hashlib.sha256()
         for path, text in sorted(self.texts.items()):
-            name = path.encode("utf-8", "surrogateescape")
+            name = encode_text(path)
             digest.update(b"%d %b %d " % (len(name), name, len(text)))
             digest.update(text)
         return digest.hexdigest()[:16]
@@ -87,11 +88,11 @@ class ConfigSnapshot:
 
 
 def _decoded(text: bytes) -> str:
-    return text.decode("utf-8", "surrogateescape")
+    return decode_text(text)
 
 
 def _encoded(text: str) -> bytes:
-    return text.encode("utf-8", "surrogateescape")
+    return encode_text(text)
 
 
 class RecordingSource:

@@ -13,6 +13,7 @@ from keepalive_py.config.tools.render import SourceLines
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.registered import TemplateInputs
+from keepalive_py.text import encode_text
 
 __all__ = ["Rendered", "SourceLine", "TemplateError", "find_template", "name_of"]
 
@@ -103,7 +104,7 @@ class Rendered:
         return replace(self, _files=files, _lines=SourceLines(files))
 
     def read(self, path: str) -> bytes | SourceProblem:
-        return self.text.encode("utf-8", "surrogateescape") if path == self.main else self._files.read(path)
+        return encode_text(self.text) if path == self.main else self._files.read(path)
 
     def glob(self, pattern: str) -> list[str]:
         return self._files.glob(pattern)

@@ -31,6 +31,7 @@ from keepalive_py.sources.quoting import FILTERS
 from keepalive_py.sources.registered import ALLOW_EMPTY, Pools, is_empty_used
 from keepalive_py.sources.rendered import Rendered, SourceLine, TemplateError, name_of
 from keepalive_py.sources.values import exists, schema_of, text_of, values_of
+from keepalive_py.text import encode_text
 
 __all__ = ["TemplateError", "rendered"]
 
@@ -70,7 +71,7 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
 def _judge_characters(made: Rendered) -> None:
     """Raises TemplateError for a lone surrogate, which an escape in a string can make."""
     try:
-        made.text.encode("utf-8", "surrogateescape")
+        encode_text(made.text)
     except UnicodeEncodeError as error:
         line = made.text.count("\n", 0, error.start)
         file, number = (made.places[line] if line < len(made.places) else None) or (made.files[0], None)

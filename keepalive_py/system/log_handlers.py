@@ -24,6 +24,7 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.system import disk, identity
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.system.conditions import Condition, unwritten
+from keepalive_py.text import as_utf8
 
 MAX_BACKLOG = 8192  # lines
 CLOSE_TIMEOUT = 1.0  # seconds for the backlog
@@ -414,7 +415,7 @@ def _path_of(descriptor: int) -> str:
 
 
 def encode(text: str) -> bytes:
-    return text.encode("utf-8", "backslashreplace")
+    return as_utf8(text)
 
 
 def is_journal(descriptor: int, environment: Mapping[str, str]) -> bool:

@@ -8,6 +8,8 @@ import socket
 import time
 from collections.abc import Mapping
 
+from keepalive_py.text import as_utf8
+
 UPGRADE_TIMEOUT = 300  # s, for a new program to start in this process
 OWN_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 
@@ -67,7 +69,7 @@ class ServiceNotifier:
             return
         target = "\0" + self.address[1:] if self.address.startswith("@") else self.address
         with contextlib.suppress(OSError):
-            self.channel.sendto("\n".join(lines).encode("utf-8", "backslashreplace"), target)
+            self.channel.sendto(as_utf8("\n".join(lines)), target)
 
 
 def status_line(text: str) -> tuple[str, ...]:

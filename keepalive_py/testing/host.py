@@ -37,7 +37,6 @@ from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.mail import MailMessage, SmtpFailed, server_address
 from keepalive_py.notify.scripts import Launch, Running
-from keepalive_py.notify.security import Account
 from keepalive_py.observer.relay import Relay
 from keepalive_py.pools.dns.answers import Resolver
 from keepalive_py.probing import Engine
@@ -46,6 +45,7 @@ from keepalive_py.probing.subscriptions import OnVerdict, Probes
 from keepalive_py.problem import Problem
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import log
+from keepalive_py.system.accounts import Account
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.worker import OnMessage
 from keepalive_py.testing.backends import Backends

@@ -29,6 +29,7 @@ from typing import Any, Final
 from keepalive_py.aliases.names import BEHAVIOURS
 from keepalive_py.aliases.python import word
 from keepalive_py.net import parse_address
+from keepalive_py.system.tls import create_context
 from keepalive_py.testing.dialogues import DIALOGUES, Answer
 from keepalive_py.testing.proxy_header import read_header
 
@@ -335,6 +336,4 @@ def self_signed(directory: Path, name: str = "localhost") -> ssl.SSLContext:
     except ValueError:
         argv += ["-addext", f"subjectAltName=DNS:{name}"]
     subprocess.run(argv, check=True, capture_output=True, timeout=30)
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(certificate, key)
-    return context
+    return create_context(str(certificate), str(key), is_server=True)

@@ -12,6 +12,7 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
+from keepalive_py.text import encode_text
 
 __all__ = [
     "Query",
@@ -73,7 +74,7 @@ def encode_name(name: str) -> bytes:
     """Encode a name as labels. Raises WireError if a label is empty or over 63 bytes, or the name
     over 255."""
     absolute = name.removesuffix(".")
-    labels = [label.encode(errors="surrogateescape") for label in absolute.split(".")] if absolute else []
+    labels = [encode_text(label) for label in absolute.split(".")] if absolute else []
     for label in labels:
         if not 0 < len(label) <= MAX_LABEL_LENGTH:
             raise WireError(

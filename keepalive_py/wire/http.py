@@ -17,6 +17,8 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache
 from typing import Any, Final
 
+from keepalive_py.text import encode_text
+
 __all__ = ["CHUNKED", "HEADER_LIMIT", "ResponseReader", "encode_get", "outline"]
 
 HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, their end included
@@ -54,7 +56,7 @@ def encode_get(
     if body is not None or method in METHODS_WITH_BODY:
         fields.append(f"Content-Length: {len(body or b'')}")
     head = "\r\n".join((f"{method} {path} HTTP/{version}", *fields, "\r\n"))
-    return head.encode("utf-8", "surrogateescape") + (body or b"")
+    return encode_text(head) + (body or b"")
 
 
 def _field_name(line: str) -> str:

@@ -10,6 +10,7 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import WireError
+from keepalive_py.text import encode_text
 
 __all__ = ["MAX_REPLY_LENGTH", "Reply", "ReplyReader", "command"]
 
@@ -61,4 +62,4 @@ def _split(line: bytes) -> tuple[int, bool, str]:
 
 def command(*words: str) -> bytes:
     """Encode a command such as `HELO name`. Line ends are removed, since they would begin another command."""
-    return " ".join(words).replace("\r", "").replace("\n", "").encode() + b"\r\n"
+    return encode_text(" ".join(words).replace("\r", "").replace("\n", "")) + b"\r\n"

@@ -12,7 +12,8 @@ from lab.check_site import LIMIT, check, service
 
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.lab.waiting import eventually
-from keepalive_py.notify.security import Account, ScriptPolicy, follow_link
+from keepalive_py.notify.security import ScriptPolicy, follow_link
+from keepalive_py.system.accounts import Account
 
 SERVER = "127.0.0.1"
 REFUSED = "another user can change it"

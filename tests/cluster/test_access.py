@@ -157,3 +157,39 @@ async def test_a_password_file_as_editors_save_it(block: Cluster, tmp_path: Path
     (tmp_path / "password").write_text(f"{PASSWORD} \n")
     with pytest.raises(EtcdError, match="ends with a blank"):
         await put(block)
+
+
+def sign(file: Path, key: str, issuer: Path | None, *extensions: str) -> None:
+    """Make a certificate as a plain `openssl req` does, which writes no keyUsage."""
+    command = ["openssl", "req", "-x509", "-newkey", key, "-nodes", "-subj", f"/O={file.stem}"]
+    command += ["-keyout", str(file.with_suffix(".key")), "-out", str(file)]
+    if issuer is not None:
+        command += ["-CA", str(issuer), "-CAkey", str(issuer.with_suffix(".key"))]
+    for extension in extensions:
+        command += ["-addext", extension]
+    subprocess.run(command, check=True, capture_output=True)
+
+
+@pytest.mark.parametrize("key", ["rsa:2048", "rsa:1024"])
+async def test_a_node_trusts_the_authorities_that_etcdctl_trusts(tmp_path: Path, key: str) -> None:
+    root, issuer, foreign, file = (tmp_path / f"{name}.pem" for name in ("root", "issuer", "foreign", "node"))
+    sign(root, key, None)
+    sign(foreign, key, None)
+    sign(issuer, key, root)
+    sign(file, key, issuer, "subjectAltName=IP:127.0.0.1", "basicConstraints=CA:FALSE")
+    file.write_text(file.read_text() + issuer.read_text())
+    etcd = Etcd(tmp_path, certificate=file)
+    etcd.start()
+    try:
+        etcd.wait_ready()
+        block = Cluster(endpoints=tuple(etcd.urls), certificate=str(file), key=str(file.with_suffix(".key")))
+        for authority in (root, issuer):
+            assert etcd.control("--cacert", str(authority), "endpoint", "health").returncode == 0
+            assert await put(replace(block, authority=str(authority))) == "1"
+        with pytest.raises(EtcdError, match="certificate verify failed"):
+            await put(replace(block, authority=str(foreign)))
+        other_name = etcd.urls[0].replace("127.0.0.1", "localhost")
+        with pytest.raises(EtcdError, match="mismatch"):
+            await put(replace(block, authority=str(root), endpoints=(other_name,)))
+    finally:
+        etcd.stop()

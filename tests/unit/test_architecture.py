@@ -16,8 +16,8 @@ MAP = PACKAGE.parent / "docs" / "architecture.md"
 
 LAYERS = {
     "pure": {
-        "__init__", "dataclasses", "errors", "net", "printable", "problem", "aliases", "kernel_resources",
-        "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
+        "__init__", "dataclasses", "errors", "net", "printable", "text", "problem", "aliases",
+        "kernel_resources", "config", "health", "plan", "ecmp", "wire", "kernel.codecs",
     },
     "host": {"system", "sources", "kernel", "component"},
     "services": {

@@ -28,6 +28,7 @@ from keepalive_py.announcer.routing.client import (
 )
 from keepalive_py.net import Address
 from keepalive_py.system.unix_sockets import connect_unix
+from keepalive_py.text import encode_text
 
 SOCKET: Final = "/run/bird/bird.ctl"
 END: Final = re.compile(rb"^[0-9]{4} .*\n", re.MULTILINE)
@@ -74,7 +75,7 @@ class Client(RoutingDaemonClient):
             await _read_reply(reader)  # the greeting
             replies = []
             for command in ("restrict", *commands):
-                writer.write(command.encode() + b"\n")
+                writer.write(encode_text(command) + b"\n")
                 replies.append(await _read_reply(reader))
             if replies[0][-1][0] != RESTRICTED:
                 raise ValueError("restricted mode is not supported")

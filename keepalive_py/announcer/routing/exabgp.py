@@ -40,6 +40,7 @@ from keepalive_py.announcer.routing.feed import (
 from keepalive_py.config.blocks.bgp_attributes import format_community
 from keepalive_py.system import disk
 from keepalive_py.system.atomic_write import open_fifo
+from keepalive_py.text import encode_text
 
 DIRECTORY: Final = "/run/exabgp"
 PIPE: Final = "exabgp"
@@ -91,7 +92,7 @@ async def _query(pipes: str, command: str) -> str:
     reader = asyncio.StreamReader()
     with await disk.run(replies, lambda: os.fdopen(open_fifo(replies, os.O_RDWR), "rb", buffering=0)) as file:
         _discard_old_replies(file.fileno())
-        await disk.run(f"{pipes}.in", lambda: _write_line(f"{pipes}.in", f"{command}\n".encode()))
+        await disk.run(f"{pipes}.in", lambda: _write_line(f"{pipes}.in", encode_text(f"{command}\n")))
         transport, _ = await asyncio.get_running_loop().connect_read_pipe(
             lambda: asyncio.StreamReaderProtocol(reader), file
         )

@@ -29,6 +29,7 @@ from keepalive_py.announcer.routing.client import (
     parse_route,
 )
 from keepalive_py.system.unix_sockets import connect_unix
+from keepalive_py.text import encode_text
 
 DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
@@ -99,7 +100,7 @@ async def _query(socket: Path, commands: Sequence[str]) -> list[bytes]:
     try:
         replies = []
         for command in commands:
-            writer.write(command.encode() + b"\0")
+            writer.write(encode_text(command) + b"\0")
             replies.append(await _read_reply(reader))
         return replies
     finally:

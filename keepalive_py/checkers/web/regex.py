@@ -23,6 +23,7 @@ from functools import lru_cache
 from typing import Any, Final
 
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.text import decode_text, encode_text
 
 FLAGS: Final = {"caseless": "IGNORECASE", "dotall": "DOTALL", "multiline": "MULTILINE", "extended": "VERBOSE"}
 IMPLEMENTED: Final = frozenset(("firstline", "dollar_endonly", "utf", "ucp", "never_utf", "never_ucp"))
@@ -110,7 +111,7 @@ class Pattern:
         start = first
         if self.characters:
             decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-            text, start = decoder.decode(body, is_whole), len(body[:first].decode("utf-8", "surrogateescape"))
+            text, start = decoder.decode(body, is_whole), len(decode_text(body[:first]))
         try:
             match = self._search_within(timeout, text, start, is_partial=not is_whole)
         except (TimeoutError, MemoryError):  # `regex` uses up to 1 GB for backtracking
@@ -120,7 +121,7 @@ class Pattern:
         found = len(text) if match is None else match.start()
         if self.first_line and text.find("\n" if self.characters else b"\n", start, found) >= 0:
             return False
-        offset = len(text[:found].encode("utf-8", "surrogateescape")) if self.characters else found
+        offset = len(encode_text(text[:found])) if self.characters else found
         if last is not None and offset > last:
             return False
         # `$` and `\b` would take the end of the text for that of the body.
@@ -158,7 +159,7 @@ def compile_pattern(pattern: str, options: frozenset[str]) -> Pattern:
         text = translate(pattern, "dollar_endonly" in options)
         if expanded_size(text) > MAX_SIZE:
             raise UnusablePattern(f"its repetitions stand for more than {MAX_SIZE} characters")
-        source: Any = text if characters else text.encode("utf-8", "surrogateescape")
+        source: Any = text if characters else encode_text(text)
         with warnings.catch_warnings():
             warnings.simplefilter("ignore", FutureWarning)  # about syntax that PCRE2 does not have
             compiled = regex.compile(source, flags)

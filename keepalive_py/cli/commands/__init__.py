@@ -16,6 +16,7 @@ from collections.abc import Callable
 
 from keepalive_py.cli.output import clear_screen
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.text import as_utf8
 
 MIN_WATCH_INTERVAL = 0.2  # seconds
 
@@ -60,7 +61,7 @@ def examples(parser: argparse.ArgumentParser, *lines: str) -> None:
 
 
 def print_json(value: object) -> None:
-    print(json.dumps(value, indent=2, ensure_ascii=False))
+    print(as_utf8(json.dumps(value, indent=2, ensure_ascii=False)).decode())
 
 
 def repeat(show: Callable[[], None], seconds: float | None) -> int:

@@ -18,6 +18,7 @@ from keepalive_py.config.schema.declarations import BadValue, Draft, Kind, extra
 from keepalive_py.config.schema.value_types import Block, Integer, Seconds, literal_address, only_word
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Address, Endpoint, Family, family_of
+from keepalive_py.text import encode_text
 
 __all__ = ["DNS_POOL", "DNS_PORT", "DnsPool", "Network", "PoolHead", "PoolName", "canonical_name"]
 
@@ -130,7 +131,7 @@ def _aim_at_family(draft: Draft, family: Family) -> None:
     """Give the pattern an address that no server has. It differs between pools, as that of servers does."""
     name = draft.values["name"]
     port = draft.values["port"]
-    offset = zlib.crc32(f"{name} {port}".encode()) % UNUSED_ADDRESSES
+    offset = zlib.crc32(encode_text(f"{name} {port}")) % UNUSED_ADDRESSES
     draft.head = Endpoint(FIRST_UNUSED_ADDRESS[family] + offset, port)
     draft.context.server = draft.head
 

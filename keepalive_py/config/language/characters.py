@@ -8,6 +8,8 @@ import unicodedata
 from collections.abc import Iterator
 from typing import Final
 
+from keepalive_py.text import encode_text
+
 __all__ = ["clean_text", "misleading_characters", "name_of", "wide_encoding"]
 
 QUOTES: Final = "\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\uff02\uff07"
@@ -37,7 +39,7 @@ def misleading_characters(text: str) -> Iterator[tuple[int, str]]:
     for run in () if text.isascii() else re.finditer(r"[^\x00-\x7f]+", text):
         characters = run[0]
         if re.fullmatch("[\udc91-\udc94\udca0]+", characters):  # bytes of Windows-1252, not a part of GBK
-            characters = characters.encode("utf-8", "surrogateescape").decode("cp1252")
+            characters = encode_text(characters).decode("cp1252")
         for index, character in enumerate(characters, run.start()):
             is_quote = character in QUOTES and text.count('"', 0, index) % 2 == 0
             if is_quote or unicodedata.category(character) in INVISIBLE:

@@ -12,6 +12,7 @@ from posixpath import normpath
 from typing import Final, Protocol
 
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.text import encode_text
 
 __all__ = ["MAX_FILE_BYTES", "Documents", "Source", "SourceProblem", "directory_of", "join", "matching_paths"]
 
@@ -140,7 +141,7 @@ class Documents:
         if path not in self.texts:
             return SourceProblem.DIRECTORY if self._exists(path) else SourceProblem.MISSING
         text = self.texts[path]
-        return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
+        return encode_text(text) if isinstance(text, str) else text
 
     def glob(self, pattern: str) -> list[str]:
         return matching_paths(pattern, self._names_in, self._exists)

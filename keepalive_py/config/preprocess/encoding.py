@@ -15,6 +15,7 @@ from keepalive_py.config.language.lexer import BLANKS, Text, uncomment
 from keepalive_py.config.preprocess import preprocess_diagnostics
 from keepalive_py.config.preprocess.physical_lines import MAX_BROKEN_LINES, MAX_LINE_LENGTH
 from keepalive_py.config.preprocess.reading_stack import split_lines
+from keepalive_py.text import decode_text
 
 __all__ = ["decode"]
 
@@ -25,7 +26,7 @@ def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
     if encoding := wide_encoding(content):
         diagnostics.add(preprocess_diagnostics.wide_encoding(Span(origin, 1, 1, 2), encoding))
         return ""
-    text = content.decode("utf-8", "surrogateescape")
+    text = decode_text(content)
     if text.startswith("\ufeff"):
         diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
     if "\0" in text:  # not text at all, which the reader of lines reports

@@ -6,6 +6,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, Sp
 from keepalive_py.config.language.lexer import BLANKS, PhysicalLine, Text, cuts_word, uncomment
 from keepalive_py.config.preprocess import preprocess_diagnostics
 from keepalive_py.config.preprocess.reading_stack import OpenFile, ReadingStack
+from keepalive_py.text import encode_text
 
 __all__ = ["HEAVY", "MAX_LINE_LENGTH", "PhysicalLines"]
 
@@ -80,7 +81,7 @@ class PhysicalLines:
             at = line.index("\0") + 1
             self.report_broken(preprocess_diagnostics.nul_byte(place.span(at, at + 1)), HEAVY)
             return False
-        length = len(line) if line.isascii() else len(line.encode("utf-8", "surrogateescape"))
+        length = len(line) if line.isascii() else len(encode_text(line))
         if length > MAX_LINE_LENGTH:
             self.report_broken(
                 preprocess_diagnostics.line_too_long(place.span(1, 1), length, MAX_LINE_LENGTH)

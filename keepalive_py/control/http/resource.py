@@ -15,6 +15,7 @@ from keepalive_py.control.http.caller import Caller, Role, Scope
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.fields import Field
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.text import as_utf8
 
 JSON_TYPE: Final = "application/json"
 
@@ -95,4 +96,4 @@ class Resource:
 
 
 def encode_json(value: object) -> bytes:
-    return json.dumps(value, separators=(",", ":"), ensure_ascii=False).encode("utf-8", "backslashreplace")
+    return as_utf8(json.dumps(value, separators=(",", ":"), ensure_ascii=False))

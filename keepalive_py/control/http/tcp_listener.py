@@ -23,6 +23,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.system import disk, log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.entropy import Deferred
+from keepalive_py.system.tls import create_context
 
 if TYPE_CHECKING:
     from keepalive_py.control.http.server import Server
@@ -153,12 +154,7 @@ def read_certificate(block: ControlApi) -> ssl.SSLContext | None:
     if not block.certificate:
         return None
     disk.touch(block.certificate, block.key)
-    for file in filter(None, (block.certificate, block.key)):
-        os.stat(file)  # the error of OpenSSL would not name it
-    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.load_cert_chain(block.certificate, block.key or None)
-    return context
+    return create_context(block.certificate, block.key, is_server=True)
 
 
 def describe(error: Exception) -> str:

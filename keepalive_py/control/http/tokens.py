@@ -26,6 +26,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.control.http.caller import Caller, Role
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.sources.secret_files import read_secret
+from keepalive_py.text import encode_text
 
 MIN_TOKEN_LENGTH: Final = 20  # characters
 DIGEST_PREFIX: Final = "sha256:"
@@ -68,7 +69,7 @@ class Tokens:
 
 
 def digest_of(token: str) -> bytes:
-    return hashlib.sha256(token.encode("utf-8", "surrogateescape")).digest()
+    return hashlib.sha256(encode_text(token)).digest()
 
 
 def read_tokens(path: str) -> Tokens:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-import grp
 import json
 import os
 import socket
@@ -22,6 +21,7 @@ from keepalive_py.control.http.errors import ApiError, ErrorFunction, unavailabl
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, late_imports, log
+from keepalive_py.system.accounts import group_id
 from keepalive_py.system.conditions import Condition
 
 if TYPE_CHECKING:
@@ -216,7 +216,7 @@ def listen(path: str) -> socket.socket:
 def admit_group(path: str, name: str) -> None:
     """Let a group connect to the socket and enter its directory. Raises KeepaliveError, OSError."""
     try:
-        number = grp.getgrnam(name).gr_gid
+        number = group_id(name)
     except KeyError:
         raise KeepaliveError("there is no such group") from None
     directory = os.path.dirname(os.path.abspath(path))

@@ -11,6 +11,7 @@ from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.config import ACCEPT, MAX_DIGITS
 from keepalive_py.control.resources.overrides import BEHALF, author
+from keepalive_py.text import decode_text
 
 VERSION: Final = Field(
     name="version",
@@ -53,7 +54,7 @@ def version_number(call: Call) -> int:
 
 async def content(call: Call) -> Response:
     number = version_number(call)
-    file = (await call.host.cluster_versions().content(number)).decode("utf-8", "surrogateescape")
+    file = decode_text(await call.host.cluster_versions().content(number))
     return {"version": number, "text": redact({"": file})[""]}
 
 

@@ -19,6 +19,7 @@ from keepalive_py.daemon.mibs.common import CHECK, INTEGER, STRING, VRRP, truth
 from keepalive_py.daemon.mibs.vrrp_objects import GROUP_ENTRY, INSTANCE_ENTRY, STATES, initial_state
 from keepalive_py.health import events
 from keepalive_py.snmp.tree import variables
+from keepalive_py.text import as_utf8
 from keepalive_py.wire.agentx import Oid, Type, Variable
 
 Trap = tuple[Oid, list[Variable]]
@@ -29,7 +30,7 @@ QUORUM_STATES = {events.QuorumGained: 1, events.QuorumLost: 2, events.ServiceWit
 
 
 def _name(entry: Oid, name: str) -> Variable:
-    return Variable((*entry, 2), STRING, name.encode("utf-8", "backslashreplace"))
+    return Variable((*entry, 2), STRING, as_utf8(name))
 
 
 def of_group(name: str, state: str) -> Trap:

@@ -20,6 +20,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import disk, log
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.system.conditions import Condition, unwritten
+from keepalive_py.text import as_utf8
 from keepalive_py.vrrp.component import VrrpComponent
 from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.as_json import json_document
@@ -109,7 +110,7 @@ class DumpFiles:
         return await self._vrrp.read_dump(self._running.config, clears_statistics=clears_statistics)
 
     async def _write(self, path: str, text: str) -> None:
-        content = text.encode("utf-8", "backslashreplace")
+        content = as_utf8(text)
         try:
             await disk.run(path, partial(write_atomic, path, content))
         except OSError as error:

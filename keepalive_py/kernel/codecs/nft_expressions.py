@@ -18,6 +18,7 @@ from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.netlink import aligned
 from keepalive_py.kernel.codecs.nftables import DATA, EXPRESSION, Nested, Value, expression
 from keepalive_py.net import Family, Protocol, family_of
+from keepalive_py.text import encode_text
 
 NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
 ORIGINAL, REPLY = 0, 1  # directions of a connection
@@ -274,7 +275,7 @@ def log_to(group: int) -> bytes:
 
 
 def encode_name(interface: str) -> bytes:
-    return interface.encode(errors="surrogateescape").ljust(OUTPUT_NAME.length, b"\0")
+    return encode_text(interface).ljust(OUTPUT_NAME.length, b"\0")
 
 
 def copy_by(family: Family, own: int, other: int) -> bytes:

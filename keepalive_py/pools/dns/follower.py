@@ -11,6 +11,7 @@ from keepalive_py.config.blocks.dns_pool import DnsPool
 from keepalive_py.pools.dns.answers import Answer, Cause, LookupFailed, Question, question_of
 from keepalive_py.system import log
 from keepalive_py.system.conditions import evidence_of
+from keepalive_py.text import encode_text
 
 __all__ = ["Follower", "Subscription", "subscription_of"]
 
@@ -52,7 +53,7 @@ class Follower:
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
         # All followers begin together. A first interval that depends on the name spreads them.
-        share = zlib.crc32(self.subscription.question.name.encode()) / 2**32
+        share = zlib.crc32(encode_text(self.subscription.question.name)) / 2**32
         while True:
             began = loop.time()
             interval = await self._ask()

@@ -13,6 +13,7 @@ from grpclib.health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
 from keepalive_py.config.secret import hide
 from keepalive_py.python_checks import Result, Target
+from keepalive_py.text import encode_text
 
 
 async def check(
@@ -38,4 +39,4 @@ def _login(options: Mapping[str, str]) -> tuple[str, str]:
     if "username" not in options:
         return "Bearer", options.get("password", "")
     pair = f"{options['username']}:{options.get('password', '')}"
-    return "Basic", base64.b64encode(pair.encode("utf-8", "surrogateescape")).decode()
+    return "Basic", base64.b64encode(encode_text(pair)).decode()

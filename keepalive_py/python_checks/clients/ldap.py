@@ -16,6 +16,7 @@ import ldap3
 from ldap3.core.exceptions import LDAPCommunicationError
 
 from keepalive_py.python_checks import Result, Target
+from keepalive_py.text import encode_text
 
 START_TLS: Final = "1.3.6.1.4.1.1466.20037"  # RFC 4511 section 4.14
 
@@ -57,7 +58,7 @@ def _converse(
 
 def _create_connection(channel: socket.socket, target: Target) -> Any:
     """Return a connection of ldap3 over an open socket."""
-    password = target.options.get("password", "").encode("utf-8", "surrogateescape")
+    password = encode_text(target.options.get("password", ""))
     connection = ldap3.Connection(
         ldap3.Server(target.address, target.port, get_info=ldap3.NONE),
         target.options.get("username"),

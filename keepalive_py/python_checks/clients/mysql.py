@@ -21,6 +21,7 @@ from pymysql.converters import decoders
 from keepalive_py.python_checks import Result, Target
 from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_value
 from keepalive_py.python_checks.clients.mysql_roles import judge_role
+from keepalive_py.text import encode_text
 
 KILL_TIMEOUT: Final = 5.0  # s
 
@@ -41,9 +42,7 @@ def _create_connection(target: Target, context: ssl.SSLContext | None) -> Connec
         host=target.address,
         port=target.port,
         user=options["username"],
-        password=options.get("password", "")
-        .encode("utf-8", "surrogateescape")
-        .decode("latin-1"),  # as it encodes
+        password=encode_text(options.get("password", "")).decode("latin-1"),  # as it encodes
         db=options.get("database"),
         ssl=context,
         autocommit=True,

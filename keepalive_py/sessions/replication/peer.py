@@ -24,6 +24,7 @@ from keepalive_py.sessions.replication.messages import (
     encode_addresses,
 )
 from keepalive_py.system import log
+from keepalive_py.system.tls import create_context
 
 PING_INTERVAL: Final = 1.0  # s
 SILENCE_LIMIT: Final = 3.0  # s without an answer after which a member counts as dead
@@ -35,14 +36,13 @@ MAX_QUEUED: Final = 64 << 20  # bytes; a member that does not read is disconnect
 def create_contexts(settings: Settings) -> tuple[ssl.SSLContext, ssl.SSLContext]:
     """Return the contexts of the side that connects and of the side that listens. Raises OSError,
     ssl.SSLError."""
-    connecting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    authority = settings.authority or settings.certificate
+    connecting = create_context(settings.certificate, settings.key, authority=authority)
     connecting.check_hostname = False  # whoever the authority signed is a member
-    listening = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    listening = create_context(settings.certificate, settings.key, authority=authority, is_server=True)
     for context in (connecting, listening):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
         context.verify_mode = ssl.CERT_REQUIRED
-        context.load_cert_chain(settings.certificate, settings.key)
-        context.load_verify_locations(settings.authority or settings.certificate)
     return connecting, listening
 
 

@@ -16,6 +16,7 @@ from typing import Any, Final
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.kernel.raw_tcp import DROP, attach
 from keepalive_py.net import Address, Family
+from keepalive_py.text import encode_text
 from keepalive_py.vrrp.protocol.checks import Packet
 from keepalive_py.wire.vrrp import PROTOCOL_VRRP
 
@@ -60,7 +61,7 @@ def _ipv6(text: str) -> IPv6Address:
 
 def _bind_to_device(sock: socket.socket, interface: str) -> None:
     if interface:
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, interface.encode() + b"\0")
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, encode_text(interface) + b"\0")
 
 
 def allow_absent_source(sock: socket.socket) -> None:

@@ -14,6 +14,7 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.tools.writer import write
 from keepalive_py.net import Endpoint
+from keepalive_py.probing.children import by_account
 
 TARGET = Endpoint(ip_address("192.0.2.1"), 8080)
 
@@ -173,3 +174,14 @@ def test_a_test_whether_a_file_opens_goes_through_the_shell() -> None:
     (misc,) = checks('MISC_CHECK {\nmisc_path "</run/ready"\n}')
 
     assert misc.script.argv == ("/bin/sh", "-c", "</run/ready")
+
+
+@pytest.mark.parametrize("words", ["root", "root root", "root :", "root :root", "0 0"])
+def test_the_user_of_a_check_is_written_as_that_of_any_script(words: str) -> None:
+    (check,) = checks(f'MISC_CHECK {{\nmisc_path "/bin/true"\nuser {words}\n}}')
+    assert by_account(check.script).uid == 0
+
+
+@pytest.mark.parametrize("words", ["root no-such-group", "root :no-such-group", "no-such-user :", "²"])
+def test_a_check_with_an_unknown_user_or_group_is_refused(words: str) -> None:
+    assert "unknown-account" in codes(loaded(f'MISC_CHECK {{\nmisc_path "/bin/true"\nuser {words}\n}}'))

@@ -12,6 +12,7 @@ from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.loading import Loader
+from keepalive_py.client_address.modinfo import ModInfo
 from keepalive_py.config.blocks.toa import Parameter, Source, SourceKind, ToaModule
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -139,3 +140,26 @@ def test_what_others_loaded_is_not_unloaded(present) -> None:
 
     with pytest.raises(ModuleRefused, match="not loaded by us"):
         host.loader.unload(ToaModule(name="toa"))
+
+
+@pytest.mark.parametrize(
+    "sign", ["module/ttm/parameters/pages_limit", "module/drm/holders/ttm", "class/drm/ttm"]
+)
+def test_the_graphics_module_of_linux_is_not_the_reader_with_its_name(tmp_path, sign) -> None:
+    modules = tmp_path / "module"
+    (modules / "ttm").mkdir(parents=True)
+    assert kernel.loaded_module("ttm", modules) is not None
+    (tmp_path / sign).mkdir(parents=True)
+    assert kernel.loaded_module("ttm", modules) is None
+
+
+@pytest.mark.parametrize("is_loaded", [True, False])
+def test_the_graphics_module_is_neither_accepted_nor_loaded(present, monkeypatch, is_loaded) -> None:
+    host = present(Host({}))
+    monkeypatch.setattr(kernel, "is_graphics_module", lambda name: is_loaded)
+    info = ModInfo("ttm", "6.1.0", "", "", "GPL", ("drm",), (), True)
+    monkeypatch.setattr(host.loader, "_module_info", lambda *names: info)
+    with pytest.raises(ModuleRefused, match="graphics module"):
+        host.loader.load(ToaModule(name="ttm"))
+    assert not host.asked
+    assert not host.ours.read()

@@ -10,7 +10,7 @@ import pytest
 from lab.needs import OTHER_USERS
 
 from keepalive_py.notify.fifo import Fifo, FifoError
-from keepalive_py.notify.security import Account
+from keepalive_py.system.accounts import Account
 
 needs_root = pytest.mark.needs(*OTHER_USERS)
 

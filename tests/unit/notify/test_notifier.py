@@ -21,8 +21,8 @@ from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.notify import notifier as notifier_module
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import LaunchFailed
-from keepalive_py.notify.security import Account
 from keepalive_py.system import keeper, log
+from keepalive_py.system.accounts import Account
 
 READER = Script(argv=("/bin/cat",), command="/bin/cat")
 DOWN = Script(argv=("/bin/down",), command="/bin/down")

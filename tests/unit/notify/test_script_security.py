@@ -13,7 +13,8 @@ from lab.needs import OTHER_USERS
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify import security
-from keepalive_py.notify.security import Account, ScriptPolicy, ScriptStatus, account, vet
+from keepalive_py.notify.security import ScriptPolicy, ScriptStatus, vet
+from keepalive_py.system.accounts import Account, account
 
 ROOT = Account(0, 0)
 NOBODY = Account(65534, 65534)

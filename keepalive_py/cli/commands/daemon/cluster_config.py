@@ -20,6 +20,7 @@ from keepalive_py.cluster.decisions.turns import Version, digest_of, must_go_bac
 from keepalive_py.config.redact import redact
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.files import content_of
+from keepalive_py.text import decode_text
 
 Json = dict[str, Any]
 
@@ -238,7 +239,7 @@ def diff(client: Client, args: argparse.Namespace) -> int:
         number = newest.get("good") or newest["previous"] or None  # the one that the nodes run
     text = text_of(client, number)
     path = status["config_file"]
-    own = redact({"": content_of(path).decode("utf-8", "surrogateescape")})[""]
+    own = redact({"": decode_text(content_of(path))})[""]
     name = "newest version" if number is None else f"version {number}"
     lines = list(difflib.unified_diff(text.splitlines(True), own.splitlines(True), name, path))
     write_document("".join(lines))

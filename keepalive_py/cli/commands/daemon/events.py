@@ -14,6 +14,7 @@ from keepalive_py.cli.commands import Command, examples, json_argument
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.control.event_log import MAX_ENTRIES
+from keepalive_py.text import as_utf8
 
 GOOD_KINDS = ("_up", "_gained", "_passed", "_restored", "announced", "_deleted", "_refilled", "complete")
 BAD_KINDS = (
@@ -95,7 +96,7 @@ def messages(lines: Iterable[str]) -> Iterator[tuple[str, Row]]:
 
 def show(event: Row, as_json: bool, paint: Colorizer) -> None:
     if as_json:
-        print(json.dumps(event, ensure_ascii=False), flush=True)
+        print(as_utf8(json.dumps(event, ensure_ascii=False)).decode(), flush=True)
     elif "missed" in event:
         print(paint("yellow", f"({event['missed']} events were missed)"), flush=True)
     else:
