@@ -28,7 +28,7 @@ from keepalive_py.checkers.web.regex import TooSlow, UnusablePattern, compile_pa
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import BadValue, Draft, OnMissingValue, extra_keyword
 from keepalive_py.config.schema.value_types import EscapedText, Flag, RegexLine
-from keepalive_py.config.secret import Secret, hide
+from keepalive_py.config.secret import hide_secrets_of
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Reason
 from keepalive_py.text import decode_text, encode_text
@@ -159,10 +159,9 @@ def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
 
 def _shown(reply: bytes, config: ExpectCheck) -> str:
     """Return the beginning of a reply, without what the server may repeat of a password."""
-    sent = [step.value.text for step in config.dialogue if isinstance(step.value, Secret)]
-    words = [word.strip("\"'") for text in sent for word in text.split()]
-    secrets = [*map(str.strip, sent), *(word for word in words if len(word) >= MIN_HIDDEN_WORD)]
-    return repr(hide(decode_text(reply), secrets)[:MAX_SHOWN]) if reply else "nothing"
+    return (
+        repr(hide_secrets_of(config, decode_text(reply), MIN_HIDDEN_WORD)[:MAX_SHOWN]) if reply else "nothing"
+    )
 
 
 def at_most(config: ExpectCheck) -> float:

@@ -18,7 +18,7 @@ from keepalive_py.config.schema.value_types import Word
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Verdict
-from keepalive_py.text import encode_text
+from keepalive_py.text import decode_text, encode_text
 
 MAX_REPLY_BYTES: Final = 512
 
@@ -81,7 +81,7 @@ def read_reply(timeout: float) -> Generator[Operation, Any, bytes]:
 def refused(name: str, reply: bytes) -> Verdict:
     if not reply:
         return Failed(Reason.CLOSED, f"no reply to {name}")
-    return Failed(Reason.BAD_ANSWER, f"{name}: {reply.removeprefix(b'-').decode('utf-8', 'replace')}")
+    return Failed(Reason.BAD_ANSWER, f"{name}: {decode_text(reply.removeprefix(b'-'))}")
 
 
 CHECKER: Final = Checker("REDIS_CHECK", RedisCheck, redis_check, sharing_key=RedisCheck.sharing_key)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, fields, is_dataclass
 from keepalive_py.text import decode_text, encode_text
 
-__all__ = ["HIDDEN", "Secret", "hide"]
+__all__ = ["HIDDEN", "Secret", "hide", "hide_secrets_of"]
 
 HIDDEN: Final = "********"
 PIECE, OVERLAP = 12, 4  # characters of a secret in one pattern: a whole key would take seconds to compile
+MIN_PART: Final = 8  # characters; a shorter part of a secret is more likely an ordinary word
 BACKSLASH: Final = r"\\{1,4}"  # an escaped text may be escaped again
 PERCENT: Final = "%(?:25){0,2}"
 OTHER_FORMS: Final = {
@@ -52,6 +53,32 @@ def hide(text: str, secrets: Iterable[str]) -> str:
                 shown = position = end
         text = "".join([*parts, text[shown:]]).replace(form, HIDDEN)
     return text
+
+
+def hide_secrets_of(block: object, text: str, shortest_word: int = MIN_PART) -> str:
+    """Hide each secret of a block in a server's reply, which may also have only a word or the start of it."""
+    parts = []
+    for secret in _secrets_in(block):
+        words = (word.strip("\"'") for word in secret.split())
+        parts += [secret.strip(), *(word for word in words if len(word) >= shortest_word)]
+        length = MIN_PART
+        while length <= len(secret) and secret[:length] in text:
+            length += 1
+        if length > MIN_PART:
+            parts.append(secret[: length - 1].strip())
+    return hide(text, parts)
+
+
+def _secrets_in(value: Any) -> Iterator[str]:
+    if isinstance(value, Secret):
+        yield value.text
+    elif isinstance(value, tuple):
+        for each in value:
+            yield from _secrets_in(each)
+    elif is_dataclass(value):
+        for declared in fields(value):
+            if declared.compare:
+                yield from _secrets_in(getattr(value, declared.name))
 
 
 def _unquote(secret: str) -> str:

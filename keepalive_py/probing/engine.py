@@ -11,7 +11,9 @@ from typing import TYPE_CHECKING, Any, Final
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.model import SslFiles
-from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
+from keepalive_py.config.secret import hide_secrets_of
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.verdict import HOST_IS_GONE, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.calculator import Calculator
 from keepalive_py.probing.children import Launcher, Resolver, by_account
@@ -32,6 +34,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Engine", "OnError"]
 
+WITHOUT_REPLY: Final = (Reason.REFUSED, *HOST_IS_GONE)  # so no server can have repeated a secret
 MAX_STARTS: Final = 64  # probes started at a time; the first of them waits 1 ms for the others
 CHILD_COST: Final = 64  # a child is started alone, because that takes long
 # Intervals of a second or more end at a multiple of 50 ms, and from two seconds on at one of 100 ms. With
@@ -298,6 +301,8 @@ class Engine:
     def on_finished(self, job: Job, verdict: Verdict) -> None:
         """Report the verdict to the subscriptions that are due, and schedule the next run."""
         statistics, started, ended = self.statistics, job.started, self.clock()
+        if not isinstance(verdict, Passed) and verdict.reason not in WITHOUT_REPLY:
+            verdict = replace(verdict, detail=hide_secrets_of(job.config, verdict.detail))
         if job.path is not None:
             verdict = self.review(job.config, verdict, started)
         is_child = job.checker.child

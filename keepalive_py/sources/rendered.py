@@ -8,6 +8,8 @@ from typing import Final
 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Origin, Severity, Span
 from keepalive_py.config.language.source import Source, SourceProblem
+from keepalive_py.config.redact import has_secret
+from keepalive_py.config.secret import HIDDEN
 from keepalive_py.config.template_markers import KNOWN_KEYS_MARKER
 from keepalive_py.config.tools.render import SourceLines
 from keepalive_py.dataclasses import dataclass, field, replace
@@ -119,7 +121,9 @@ class Rendered:
             return diagnostic
         notes = diagnostic.notes
         if subject.file == self.main:
-            notes = (*notes, f"line {subject.line} of the rendered text: {self._line(subject.line).strip()}")
+            line = self._line(subject.line).strip()
+            shown = HIDDEN if diagnostic.is_secret or has_secret(line) else line
+            notes = (*notes, f"line {subject.line} of the rendered text: {shown}")
         context = None if diagnostic.context is None else self.place(diagnostic.context)
         return replace(diagnostic, subject=self.place(subject), context=context, notes=notes)
 

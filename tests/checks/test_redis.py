@@ -51,6 +51,14 @@ def test_a_server_without_a_password(tmp_path: Path) -> None:
     assert failed.reason is Reason.REFUSED
 
 
+@pytest.mark.parametrize("password", ["Xyzzy", "Xyzzy Plugh", "Xyzzy\udcff", "Xyzzy" * 60])
+def test_a_password_that_the_server_repeats_is_hidden(tmp_path: Path, password: str) -> None:
+    with redis_server(tmp_path, "--rename-command", "AUTH", ""):
+        failed = verdict(password=password)
+    assert "unknown command" in failed.detail
+    assert "Xyzzy" not in failed.detail
+
+
 @pytest.fixture(scope="module")
 def _protected(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     users = ["--requirepass", "two words", *["--user", "probe", "on", ">its-own", "+ping"]]

@@ -72,6 +72,19 @@ async def test_the_nodes_follow_one_after_the_other(
     assert "more memory" in output
 
 
+async def test_diff_sees_a_change_of_only_a_secret_and_does_not_show_it(cluster: list[Node], capsys) -> None:
+    first = cluster[0]
+    assert await put(first, f"{SERVERS}# password Xyzzy\n", "--at-once") == 0
+    assert await first.ctl("cluster", "config", "diff") == 0
+    write(first, f"{SERVERS}# password Plugh\n")
+    capsys.readouterr()
+    assert await first.ctl("cluster", "config", "diff") == 1
+    output = capsys.readouterr().out
+    assert "differ only in secrets" in output
+    assert "Xyzzy" not in output
+    assert "Plugh" not in output
+
+
 async def test_a_version_replaces_the_file_of_another_user_behind_a_link(cluster: list[Node], capsys) -> None:
     first, second, _ = cluster
     link, target = second.directory / "shared.conf", second.directory / "target.conf"

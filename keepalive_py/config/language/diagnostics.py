@@ -10,7 +10,7 @@ import enum
 from collections.abc import Iterable, Iterator
 
 from keepalive_py.config.language.harmless import HARMLESS
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class Diagnostic:
     value, gets its default, or is the topic of a note. `paths` are the files or patterns of an include that
     the summary names. `replacement` is a text for `subject` that ends the problem; "" removes the line.
     `may_recur`: it concerns one line and costs no block or entry, so a file that runs with it may get it
-    again, as with each new server of a generator.
+    again, as with each new server of a generator. `is_secret`: no output may show the line of `subject`.
     """
 
     severity: Severity
@@ -100,6 +100,7 @@ class Diagnostic:
     may_recur: bool = False
     omitted_count: int = field(default=0, compare=False, repr=False)
     paths: tuple[str, ...] = ()
+    is_secret: bool = field(default=False, compare=False, repr=False)
 
     @property
     def is_loss(self) -> bool:
@@ -145,6 +146,7 @@ class Diagnostics:
     count: int = 0  # with those that are not kept
     last: Diagnostic | None = None  # that is more than a note
     empty_includes: int = 0  # wildcards without a match, which is no problem by itself
+    secret_lines: set[tuple[str, int]] = field(default_factory=set)  # by file and number
     _seen: dict[tuple[str, str], int] = field(default_factory=dict)
     _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
     _omitted: dict[tuple[str, str], dict[str, Diagnostic]] = field(default_factory=dict)
@@ -168,9 +170,16 @@ class Diagnostics:
             self.add(diagnostic)
 
     def __iter__(self) -> Iterator[Diagnostic]:
-        yield from self.kept
+        yield from map(self._marked, self.kept)
         for key, worst in self._dropped.items():
-            yield _and_more(worst, self._seen[key] - MAX_OF_A_KIND, tuple(self._omitted[key].values()))
+            omitted = tuple(map(self._marked, self._omitted[key].values()))
+            yield self._marked(_and_more(worst, self._seen[key] - MAX_OF_A_KIND, omitted))
+
+    def _marked(self, diagnostic: Diagnostic) -> Diagnostic:
+        subject = diagnostic.subject
+        if subject is not None and (subject.file, subject.line) in self.secret_lines:
+            return replace(diagnostic, is_secret=True)
+        return diagnostic
 
 
 def _worse(one: Diagnostic, other: Diagnostic) -> Diagnostic:

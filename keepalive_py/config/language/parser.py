@@ -196,6 +196,8 @@ class Parser:
     # keywords
 
     def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
+        if keyword.secret:
+            self.remarks.hide(line)
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)
         known, value = self._shared.get(line.raw, (None, None))

@@ -14,6 +14,7 @@ from keepalive_py.config.language.diagnostics import (
 from keepalive_py.config.language.dropped_text import has_wrong_unit, is_remark, is_text
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.spelling import nearest
+from keepalive_py.config.redact import SECRET_KEYWORDS, has_secret
 from keepalive_py.config.schema.declarations import (
     UNSET,
     BadValue,
@@ -21,6 +22,7 @@ from keepalive_py.config.schema.declarations import (
     Keyword,
     MissingValue,
     OnDuplicate,
+    has_secret_keywords,
     has_secrets,
     span_of,
 )
@@ -67,6 +69,11 @@ def spares_its_block(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool
     if isinstance(kind, Lines) and not opens_block(line, keyword):
         return bad.used is not UNSET and kind.checked is None
     return not isinstance(kind, Block | Lines)
+
+
+def is_plain(word: str) -> bool:
+    """Tell whether a word looks like a keyword, with no value glued to it."""
+    return word.replace("_", "").isalpha() and not has_secret(word)
 
 
 class ParserDiagnostics:
@@ -178,6 +185,14 @@ class ParserDiagnostics:
             may_recur=not opens_block(line, keyword),
         )
 
+    def hide(self, line: LogicalLine) -> None:
+        """Keep a line out of all outputs. If its value is missing or open, the next line may have it."""
+        places = [(word.span.file, word.span.line) for word in line.words]
+        if len(line.words) == 1 or line.raw.count('"') % 2:
+            file, number = places[-1]
+            places.append((file, number + 1))
+        self.diagnostics.secret_lines.update(places)
+
     def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
         note = IGNORED if draft.in_extension or self.own_file else f"{IGNORED}, as in keepalived"
         self._unknown(line, draft, title, known, "unknown-keyword", note)
@@ -198,7 +213,15 @@ class ParserDiagnostics:
             self._meant(word.text, known) if self._unknown_words <= MAX_OF_A_KIND else ("", None)
         )
         # In a block with secrets, a word that resembles no keyword may be part of a value.
-        is_hidden = not label and has_secrets(draft.block)
+        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
+        if is_value:
+            label, replacement = "", None
+        is_secret = has_secret(line.raw) or replacement in SECRET_KEYWORDS
+        is_secret = is_secret or (replacement is None and has_secret_keywords(draft.block))
+        is_hidden = is_value or (not label and has_secrets(draft.block))
+        if is_secret:
+            self.hide(line)
+            is_hidden = is_hidden or not is_plain(word.text)
         shown = "the first word" if is_hidden else f"`{word.text}`"
         self.diagnostics.add(
             Diagnostic(

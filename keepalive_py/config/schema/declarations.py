@@ -89,6 +89,7 @@ __all__ = [
     "build_block",
     "field_names",
     "finish_block",
+    "has_secret_keywords",
     "has_secrets",
     "run_hook",
     "keyword",
@@ -344,8 +345,11 @@ def _collect_keywords(block: type) -> tuple[Keyword, ...]:
 def has_secrets(block: type) -> bool:
     """Tell whether an unknown word of the block may be part of a secret. A block in which old keywords are
     far more likely sets `QUOTES_UNKNOWN_WORDS`."""
-    if getattr(block, "QUOTES_UNKNOWN_WORDS", False):
-        return False
+    return has_secret_keywords(block) and not getattr(block, "QUOTES_UNKNOWN_WORDS", False)
+
+
+@cache
+def has_secret_keywords(block: type) -> bool:
     return dataclasses.is_dataclass(block) and any(keyword.secret for keyword in keywords_of(block))
 
 

@@ -62,7 +62,7 @@ def position(span: Span) -> str:
 def _excerpt(diagnostic: Diagnostic, lines: SourceLines, color: bool) -> Iterator[str]:
     span = diagnostic.subject
     text = lines.line(span.file, span.line) if span else None
-    if span is None or text is None or has_secret(text):
+    if span is None or text is None or diagnostic.is_secret or has_secret(text):
         return
     if diagnostic.code == "cut-value":
         return  # a definition may hold a password

@@ -7,10 +7,10 @@ from lab.verdicts import first_verdict
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli import ctl
-from keepalive_py.config.build import language, load
+from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.config.redact import redact, secret_keywords
+from keepalive_py.config.redact import redact
 from keepalive_py.health.verdict import PASSED
 from keepalive_py.wire.proxy import LOCAL_V2
 
@@ -49,15 +49,6 @@ def test_no_command_shows_a_header(command, tmp_path, capsys, monkeypatch):
     printed = capsys.readouterr()
     assert "HTTP_GET" in printed.out
     assert "hush" not in printed.out + printed.err + redact({"": text})[""]
-
-
-def test_each_secret_of_a_checker_is_hidden_in_the_text_of_files():
-    grammars = [language(REGISTRY).top]
-    for grammar in grammars:
-        grammars += grammar.blocks.values()
-    assert {
-        name for each in grammars for name, word in each.keywords.items() if word.secret
-    } == secret_keywords()
 
 
 @pytest.mark.parametrize(

@@ -12,12 +12,14 @@ from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.model import Config
-from keepalive_py.config.redact import has_secret, redact, secret_keywords
+from keepalive_py.config.redact import SECRET_KEYWORDS, has_secret, redact
 from keepalive_py.config.secret import HIDDEN
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.json_schema import as_plain
-from keepalive_py.config.tools.render import SourceLines, render_text
+from keepalive_py.config.tools.render import SourceLines, as_json, render_text
 from keepalive_py.config.tools.writer import write
+from keepalive_py.sources.rendered import Rendered
+from keepalive_py.system.log import diagnostic_line
 
 TEXT = """
 SSL {
@@ -125,10 +127,72 @@ def test_a_secret_is_found_where_the_keyword_can_stand(line: str, secret: bool) 
     assert has_secret(line) is secret
 
 
+def all_keywords():
+    """Yield each keyword with its name and the blocks around it."""
+    grammars = [(language(REGISTRY).top, ())]
+    for grammar, path in grammars:
+        grammars += [(inner, (*path, name)) for name, inner in grammar.blocks.items()]
+        for name, keyword in grammar.keywords.items():
+            yield name, keyword, path
+
+
 def test_the_texts_know_the_secrets_of_every_block() -> None:
-    """`secret_keywords` does not see the checkers."""
-    grammars = [language(REGISTRY).top]
-    for grammar in grammars:
-        grammars.extend(grammar.blocks.values())
-        secret = {name for name, keyword in grammar.keywords.items() if keyword.secret}
-        assert secret <= secret_keywords(), grammar.title
+    declared = {name for name, keyword, _ in all_keywords() if keyword.secret}
+    assert declared == set(SECRET_KEYWORDS), "add the keyword to SECRET_KEYWORDS in config/redact.py"
+
+
+def test_no_other_keyword_is_taken_for_a_mistyped_secret() -> None:
+    names = {name for name, _, _ in all_keywords()} - set(SECRET_KEYWORDS)
+    assert {name for name in names if has_secret(f"{name} value")} == set()
+
+
+SECRET = "Zq7xKp9w"
+HEADS = {
+    "virtual_server": "192.0.2.1 80", "real_server": "10.0.0.1 80", "dns_pool": "a.example 80",
+    "vrrp_instance": "a", "vrrp_script": "a", "bfd_instance": "a", "webhook": "a",
+}  # fmt: skip
+BEFORE_VALUE = {("bfd_instance", "password"): "1 ", ("auth_hmac", "key"): "1 "}
+VALUES = [
+    "{s}", '"{s}', '{s}"', '"a {s}"', "a {s}", "a}}{s}", "a{{{s}", "}}{s}", "{{{s}", "a#{s}", "#{s}", "!{s}",
+    "'a {s}'", "a\\\n{s}", '"a\n{s}"', "${s}", "\u201c{s}\u201d", "{s}\u00a0x", "{s};", "a;{s}",
+    '"Authorization: Bearer {s}"', "a\\q{s}", "{s}\r", "a}}{s} {{",
+]  # fmt: skip
+
+
+def spellings(name: str, before: str):
+    """Yield lines that were meant to give a secret to a keyword."""
+    for value in VALUES:
+        yield f"{name} {before}{value.format(s=SECRET)}"
+    typos = [name[:1] + name[2:], name[1] + name[0] + name[2:], name + "s", name.upper(), name.title()]
+    for word in (*typos, name.replace("_", "-"), "passwd", "pw", f'"{name}"'):
+        for value in ("{s}", '"a {s}', "a}}{s}"):
+            yield f"{word} {before}{value.format(s=SECRET)}"
+    for sign in (": ", ":", "=", " = ", "\n", "\n\n  ", ":\n", "\t", "\u00a0"):
+        yield f"{name}{sign}{before}{SECRET}"
+        yield f'{name}{sign}{before}"{SECRET}"'
+
+
+# Each block once, in the last of the places where it can stand.
+PLACES = {f"{path[-1]} {name}": (path, name) for name, keyword, path in all_keywords() if keyword.secret}
+
+
+@pytest.mark.parametrize(("path", "name"), PLACES.values(), ids=PLACES)
+def test_no_output_shows_a_secret_in_any_spelling(path, name) -> None:
+    opening = "".join(f"{block} {HEADS.get(block, '')} {{\n" for block in path)
+    shown = []
+    # The blocks that have this keyword share the spellings, because each takes a load.
+    alike = [place for place in PLACES.values() if place[1] == name]
+    written = list(spellings(name, BEFORE_VALUE.get((path[-1], name), "")))
+    for line in written[alike.index((path, name)) :: len(alike)]:
+        text = opening + line + "\n" + "}\n" * len(path)
+        found = loaded(text)
+        lines = SourceLines(Documents({"keepalived.conf": text}))
+        rendered = Rendered(main="keepalived.conf", text=text)
+        outputs = [redact({"": text})[""], repr(found.config)]
+        for each in found.diagnostics:
+            outputs += [render_text(each, lines), json.dumps(as_json(each)), diagnostic_line(each)]
+        outputs += [note for each in rendered.mapped(found.diagnostics) for note in each.notes]
+        if found.config is not None:
+            outputs += [write(found.config), json.dumps(as_plain(found.config))]
+        shown += [(line, output) for output in outputs if SECRET[1:-1] in output][:1]
+    assert not shown, "\n".join(map(repr, shown))

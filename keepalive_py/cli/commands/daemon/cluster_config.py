@@ -239,11 +239,19 @@ def diff(client: Client, args: argparse.Namespace) -> int:
         number = newest.get("good") or newest["previous"] or None  # the one that the nodes run
     text = text_of(client, number)
     path = status["config_file"]
-    own = redact({"": decode_text(content_of(path))})[""]
+    content = content_of(path)
+    own = redact({"": decode_text(content)})[""]
     name = "newest version" if number is None else f"version {number}"
     lines = list(difflib.unified_diff(text.splitlines(True), own.splitlines(True), name, path))
     write_document("".join(lines))
-    return 1 if lines else 0
+    if lines:
+        return 1
+    number = newest["number"] if number is None else number
+    digests = {row["number"]: row.get("digest") for row in client.get("/v1/cluster/versions")}
+    if digests.get(number) and digests[number] != digest_of(content):
+        print(f"{name} and {path} differ only in secrets, which are not shown")
+        return 1
+    return 0
 
 
 def text_of(client: Client, number: int | None) -> str:
