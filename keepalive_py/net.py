@@ -12,6 +12,27 @@ from keepalive_py.dataclasses import dataclass, field
 Address = IPv4Address | IPv6Address
 
 
+class DataplaneName(enum.StrEnum):
+    """What forwards the packets. `auto` is only a choice of the command line."""
+
+    AUTO = "auto"
+    IPVS = "ipvs"
+    MEMORY = "memory"
+    DPVS = "dpvs"
+    NFTABLES = "nftables"
+
+    __repr__ = str.__repr__  # as messages quote it
+
+
+# As `str`, because a program that uses the library can add a dataplane with a name of its own.
+AUTO: str = DataplaneName.AUTO
+IPVS: str = DataplaneName.IPVS
+MEMORY: str = DataplaneName.MEMORY
+DPVS: str = DataplaneName.DPVS
+NFTABLES: str = DataplaneName.NFTABLES
+KERNEL_DATAPLANES = (IPVS, NFTABLES)
+
+
 class Family(enum.IntEnum):
     """Address families with the kernel's AF_* numbers."""
 

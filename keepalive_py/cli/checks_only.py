@@ -21,6 +21,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataclasses import replace
+from keepalive_py.net import MEMORY
 from keepalive_py.system import disk, late_imports, log, log_setup, process
 from keepalive_py.system.listeners import find_listener
 from keepalive_py.system.subprocesses import reset_signals
@@ -68,7 +69,7 @@ def confined(options: Options) -> Options:
         raise UsageError(f"Another daemon has {control}: stop it, or name another socket with --control")
     options = replace(
         options,
-        dataplane="memory",
+        dataplane=MEMORY,
         foreground=True,
         watch=True,
         log_console=True,

@@ -12,6 +12,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, main_directory
+from keepalive_py.net import AUTO, DPVS, MEMORY
 from keepalive_py.notify.script_text import all_scripts
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, is_installed, is_lost_include
 
@@ -87,7 +88,7 @@ def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]
     if config is None or not config.virtual_servers:
         return [], []
     is_plain = "flowtable" not in config.extensions and not any(vs.syn_proxy for vs in config.virtual_servers)
-    if is_plain and dataplane in ("auto", "memory"):
+    if is_plain and dataplane in (AUTO, MEMORY):
         return [], []
     from keepalive_py.dataplane.capabilities import find_misfits  # imports the kernel side
 
@@ -102,9 +103,9 @@ def script_remarks(config: Config | None) -> list[str]:
     return [f"warning: {problem}; {problem.remedy}" for problem in unmet_needs(config)]
 
 
-def fullnat_remarks(config: Config | None, dataplane: str = "auto") -> list[str]:
+def fullnat_remarks(config: Config | None, dataplane: str = AUTO) -> list[str]:
     """Tell whether real servers will not get the client's address. DPVS sends it."""
-    if config is None or dataplane == "dpvs" or not config.local_address_groups:
+    if config is None or dataplane == DPVS or not config.local_address_groups:
         return []
     from keepalive_py.client_address.ebpf.inserter import missing_insertion  # imports the kernel side
 

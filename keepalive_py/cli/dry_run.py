@@ -11,7 +11,7 @@ from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.dataplane import IPVS, NFTABLES, agent_of, choose
+from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat.patched_kernel import forwarder_of
 from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
@@ -22,6 +22,7 @@ from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.namespaces import run_in
+from keepalive_py.net import KERNEL_DATAPLANES
 from keepalive_py.plan.desired import desired, removes_idle_servers
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
@@ -58,7 +59,7 @@ async def print_plan(ready: LoadedConfig, options: Options) -> int:
 
 def nat_requirements(config: Config, dataplane: str) -> list[str]:
     """Return the settings that NAT lacks. The kernel takes its services without them."""
-    if dataplane not in (IPVS, NFTABLES):
+    if dataplane not in KERNEL_DATAPLANES:
         return []
 
     def find() -> list[str]:

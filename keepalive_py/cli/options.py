@@ -16,6 +16,7 @@ from keepalive_py.aliases.names import OPTIONS
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.net import DataplaneName
 
 DEFAULT_LOG_FILE = "/tmp/keepalived.log"
 DEFAULT_CORE_PATTERN = "core"
@@ -215,7 +216,7 @@ FLAGS: tuple[Flag, ...] = (
 
 OWN_FLAGS: tuple[Flag, ...] = (
     Flag("", "dataplane", "KIND", "balance with ipvs, nftables, dpvs or memory; auto: ipvs, else nftables",
-         store_choice("dataplane", "auto", "ipvs", "memory", "dpvs", "nftables")),
+         store_choice("dataplane", *DataplaneName)),
     Flag("", "probe-engine", "KIND", "run the checks with io_uring or epoll; auto: io_uring if available",
          store_choice("probe_engine", "auto", "io_uring", "epoll")),
     Flag("", "dry-run", "", "print the changes to the table and exit", store("dry_run", True)),

@@ -22,6 +22,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
+from keepalive_py.net import AUTO, IPVS, NFTABLES
 from keepalive_py.system import disk, forked, identity, late_imports, log, log_setup, process, upgrade
 from keepalive_py.system.atomic_write import ForeignFile
 from keepalive_py.system.background import Starter, leave_starter
@@ -221,16 +222,14 @@ def write_pid(files: Sequence[PidFile], pid: int) -> None:
 def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
     """Return the programs beside which this daemon must not run, each with the reason."""
     balances = (
-        options.role == "balancer"
-        and options.serve_checkers
-        and options.dataplane in ("auto", "ipvs", "nftables")
+        options.role == "balancer" and options.serve_checkers and options.dataplane in (AUTO, IPVS, NFTABLES)
     )
     if not balances or ready.config is None or is_vrrp_only(ready.config, options):
         return {}
     from keepalive_py.dataplane.claims import claim_of
     from keepalive_py.dataplane.table_managers import find_conflicts
 
-    claim = claim_of(ready.config, in_ipvs=options.dataplane != "nftables")
+    claim = claim_of(ready.config, in_ipvs=options.dataplane != NFTABLES)
     return find_conflicts(claim, ready.settings.net_namespace_ipvs)
 
 

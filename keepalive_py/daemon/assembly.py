@@ -53,7 +53,6 @@ from keepalive_py.daemon.status.problems import BalancerProblems
 from keepalive_py.daemon.status.removed_services import find_removed
 from keepalive_py.daemon.team_backend import TeamBackend
 from keepalive_py.daemon.trial.trial import NodeTrial, TrialParts
-from keepalive_py.dataplane import DPVS
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import REPLICATION, Capabilities
 from keepalive_py.dataplane.capacity.component import Capacity
@@ -74,6 +73,7 @@ from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
+from keepalive_py.net import DPVS, MEMORY
 from keepalive_py.node.bound_addresses import BoundAddresses
 from keepalive_py.observer.component import Observer
 from keepalive_py.observer.local_sources import LocalSources
@@ -140,7 +140,7 @@ class Assembly:
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         capabilities = Capabilities(forwarder := forwarder_of(dataplane))
         self._settings = KernelSettings(dataplane, state, capabilities)
-        self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != "memory")
+        self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != MEMORY)
         self.pools = LivePools(reloader, balancer, state, host.open_resolver)
 
         # The virtual addresses.

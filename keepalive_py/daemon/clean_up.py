@@ -16,7 +16,6 @@ from typing import Final
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.config.blocks.session_replication import LOCAL_INTERFACE
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.access.table import guarded_services
 from keepalive_py.dataplane.dpvs_record import recorded_agent
 from keepalive_py.dataplane.fullnat import local_addresses
@@ -33,6 +32,7 @@ from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL
 from keepalive_py.kernel.links import Rtnetlink, iproute
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel_resources import GROUPS_CHAINS, VRRP_CHAINS
+from keepalive_py.net import IPVS, NFTABLES
 from keepalive_py.node import bound_addresses
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.system import identity, keeper

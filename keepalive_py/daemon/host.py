@@ -27,13 +27,14 @@ from keepalive_py.control import webhooks
 from keepalive_py.daemon.balancer.takeover import is_takeover
 from keepalive_py.daemon.basic_host import BasicHost
 from keepalive_py.daemon.options import Options
-from keepalive_py.dataplane import AUTO, IPVS, agent_of, choose
+from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
+from keepalive_py.net import AUTO, IPVS, MEMORY
 from keepalive_py.observer.counter_source import CounterSource
 from keepalive_py.observer.kernel_source import KernelSource
 from keepalive_py.observer.relay import Relay
@@ -64,7 +65,7 @@ class Host(BasicHost):
                 ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
                 await ipvs.open()
                 return ipvs
-            name = "memory"
+            name = MEMORY
         return await choose(
             name,
             namespace=config.global_defs.net_namespace_ipvs,

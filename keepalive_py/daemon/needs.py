@@ -15,6 +15,7 @@ from keepalive_py.dataclasses import fields, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.nft_socket import NfTables
 from keepalive_py.kernel_resources import FULLNAT_TABLE
+from keepalive_py.net import AUTO
 from keepalive_py.system.state_directory import state_directory
 
 __all__ = ["is_vrrp_only", "starts_vrrp_only"]
@@ -36,7 +37,7 @@ def is_vrrp_only(config: Config, options: Options) -> bool:
         or config.tracked_checks()
         or settings.net_namespace_ipvs is not None
         or any(each.sync_daemon_interface for each in config.vrrp_instances.values())
-        or options.dataplane != "auto"
+        or options.dataplane != AUTO
         or options.snmp
     )
 

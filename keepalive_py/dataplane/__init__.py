@@ -35,7 +35,6 @@ from typing import Final
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane import nftables
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
@@ -45,15 +44,14 @@ from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
 from keepalive_py.errors import ConfigError, FeatureMissing, KernelError
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.kernel_resources import SERVICES_TABLE
+from keepalive_py.net import AUTO, DPVS, IPVS, MEMORY, NFTABLES, DataplaneName
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.problem import Problem
 from keepalive_py.system import entropy, keeper
 from keepalive_py.system.log import NO_RESOURCES
 from keepalive_py.system.state_directory import StateDirectory
 
-AUTO, DPVS = "auto", "dpvs"
-IPVS, NFTABLES = "ipvs", nftables.NAME
-NAMES = (AUTO, IPVS, "memory", DPVS, NFTABLES)
+NAMES = tuple(DataplaneName)
 # SIGTERM has no effect meanwhile, and the systemd unit waits 30 s for it.
 RANDOM_NUMBERS_TIMEOUT: Final = 20.0  # seconds
 
@@ -61,8 +59,8 @@ RANDOM_NUMBERS_TIMEOUT: Final = 20.0  # seconds
 Factory = Callable[[str | None, DpvsAgent | None], Dataplane]
 
 FACTORIES: Mapping[str, Factory] = {
-    "ipvs": lambda namespace, agent: _ipvs(namespace),
-    "memory": lambda namespace, agent: MemoryDataplane(),
+    IPVS: lambda namespace, agent: _ipvs(namespace),
+    MEMORY: lambda namespace, agent: MemoryDataplane(),
     DPVS: lambda namespace, agent: _dpvs(agent),
     NFTABLES: lambda namespace, agent: _nftables(namespace),
 }
@@ -119,7 +117,7 @@ async def choose(
     if name != AUTO:
         return await _with_fwmarks(await _open(name, namespace, agent), namespace, marks, warn)
     try:
-        return await _with_fwmarks(await _open("ipvs", namespace, agent), namespace, marks, warn)
+        return await _with_fwmarks(await _open(IPVS, namespace, agent), namespace, marks, warn)
     except FeatureMissing as missing:
         # A namespace that cannot be entered does not mean that the kernel has no IPVS.
         if missing.feature not in IPVS_FEATURES:
@@ -161,7 +159,7 @@ async def _with_fwmarks(
     dataplane: Dataplane, namespace: str | None, marks: FwmarkSettings | None, warn: Callable[[str], None]
 ) -> Dataplane:
     """Serve groups by fwmark if possible, else by address."""
-    if marks is None or dataplane.name != "ipvs":
+    if marks is None or dataplane.name != IPVS:
         return dataplane
     with_marks = FwmarkDataplane(dataplane, marks, namespace=namespace)
     try:

@@ -16,7 +16,7 @@ from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of
+from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.session_rules.wanted import Needs
@@ -24,7 +24,7 @@ from keepalive_py.dataplane.table_limits import table_refusals, takes_no_server
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.kernel import modules
 from keepalive_py.kernel.facilities import Facility, find_lack
-from keepalive_py.net import Family, family_of
+from keepalive_py.net import DPVS, IPVS, MEMORY, NFTABLES, Family, family_of
 from keepalive_py.plan.desired import OWN_PORT, local_addresses, slots
 from keepalive_py.plan.fwmarks import NO_MARKS, allocate
 from keepalive_py.problem import Problem
@@ -239,7 +239,7 @@ class Capabilities(Component):
 
     name = "capabilities"
 
-    def __init__(self, forwarder: str = "memory") -> None:
+    def __init__(self, forwarder: str = MEMORY) -> None:
         self.forwarder = forwarder
         self._config = Config()
         self._present: set[Facility] = set()  # a missing one is asked for again, since modules get installed

@@ -12,12 +12,12 @@ from typing import ClassVar, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataplane import DPVS, agent_of
+from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.decision import Decision
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.override import Action, Override
-from keepalive_py.net import Protocol
+from keepalive_py.net import DPVS, Protocol
 from keepalive_py.plan.desired import desired, removes_idle_servers
 from keepalive_py.plan.table import OPTION_NAMES, ServiceEntry, Table
 from keepalive_py.wire import dpvs

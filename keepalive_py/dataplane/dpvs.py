@@ -28,6 +28,7 @@ from keepalive_py.dataplane.dpvs_record import SavedOptions
 from keepalive_py.dataplane.interface import ServiceCounters, StepError
 from keepalive_py.errors import KernelError, WireError
 from keepalive_py.kernel.codecs.ipvs import Inexpressible, OutOfRange
+from keepalive_py.net import DPVS
 from keepalive_py.plan.steps import (
     AddService,
     DeleteDestination,
@@ -57,7 +58,7 @@ SAVE_DELAY: Final = 0.2  # s in which changes are collected for the state direct
 class DpvsDataplane:
     """A Dataplane. `agent` has the address of the agent, and the devices for addresses."""
 
-    name = "dpvs"
+    name = DPVS
     supports_fwmarks = False
     service_options = OPTION_NAMES
 

@@ -7,7 +7,6 @@ from collections.abc import Collection
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS, nftables
 from keepalive_py.dataplane.fwmark import FwmarkDataplane
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
@@ -18,6 +17,7 @@ from keepalive_py.kernel.codecs.nft_objects import TableCodec
 from keepalive_py.kernel.namespaces import run_in, thread_net
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.kernel_resources import FLOW_TABLE, SERVICES_TABLE
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES, NFTABLES
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.plan.table import ServiceKey
@@ -33,8 +33,8 @@ class FormerDataplane(Component):
 
     def __init__(self, dataplane: Dataplane, state: StateDirectory) -> None:
         self._dataplane = dataplane
-        self._owned = owned_before(state) if dataplane.name == nftables.NAME else []
-        self._is_due = dataplane.name in (IPVS, nftables.NAME)
+        self._owned = owned_before(state) if dataplane.name == NFTABLES else []
+        self._is_due = dataplane.name in KERNEL_DATAPLANES
         self._problems: list[Problem] = []
 
     async def configure(self, config: Config) -> None:

@@ -30,7 +30,7 @@ from keepalive_py.kernel.codecs.ipvs import Command, Flavour, Inexpressible, Out
 from keepalive_py.kernel.codecs.netlink import Outcome
 from keepalive_py.kernel.generic_netlink import Request
 from keepalive_py.kernel.netlink import QUEUE_BYTES, ReceiveOverflow
-from keepalive_py.net import Endpoint, Family
+from keepalive_py.net import IPVS, Endpoint, Family
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -54,7 +54,7 @@ class IpvsDataplane:
     """A Dataplane. `mainline` says how to speak to a kernel without the FULLNAT patches; `namespace` and
     `buffer` are those of IpvsSocket."""
 
-    name = "ipvs"
+    name = IPVS
     supports_fwmarks = False
 
     def __init__(

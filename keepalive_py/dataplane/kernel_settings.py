@@ -10,12 +10,12 @@ from typing import Final, NamedTuple
 from keepalive_py import dataclasses
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, LvsSyncDaemon, LvsTimeouts
-from keepalive_py.dataplane import nftables
 from keepalive_py.dataplane.capabilities import SYNC_DAEMON, TIMEOUTS, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.address_ownership import boot_id
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES, NFTABLES
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -63,7 +63,7 @@ class KernelSettings(Component):
         timeouts = None if self._capabilities.lack(TIMEOUTS) else config.global_defs.lvs_timeouts
         daemon = None if self._capabilities.lack(SYNC_DAEMON) else sync_daemon_of(config)
         # Those of the nftables dataplane are sysctls, which the host may apply again.
-        every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == nftables.NAME else None
+        every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == NFTABLES else None
         await self._timeouts.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
         failure = dataclasses.replace(NO_SYNC, where=daemon.interface if daemon else "")
         await self._syncing.keep(partial(self._set_sync_daemon, daemon), failure)
@@ -133,7 +133,7 @@ class KernelSettings(Component):
             for master in (True, False):
                 await self.dataplane.stop_sync_daemon(former, master=master)
         self.sync_daemon, self._has_inherited_daemon = daemon, False
-        if self.dataplane.name == "ipvs":
+        if self.dataplane.name == IPVS:
             self._sysctls.require(self._sync_sysctls if daemon else dict)
             self._sysctls.watch()
         self._save()
@@ -163,7 +163,7 @@ def recorded_dataplane(state: StateDirectory, default: str) -> str:
     """Return the dataplane of the kernel whose settings an earlier process has changed, or ""."""
     record = state.load(FILE, _parse) or Record()
     name = record.dataplane or default
-    return name if (record.timeouts or record.has_sync_daemon) and name in ("ipvs", nftables.NAME) else ""
+    return name if (record.timeouts or record.has_sync_daemon) and name in KERNEL_DATAPLANES else ""
 
 
 def _parse(saved: Json) -> Record:

@@ -13,7 +13,6 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks import session_replication
 from keepalive_py.config.blocks.flowtable import flowtable_of
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.access import table as access
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.claims import EVERYTHING
@@ -34,6 +33,7 @@ from keepalive_py.kernel_resources import (
     TABLES,
     Use,
 )
+from keepalive_py.net import IPVS, NFTABLES
 from keepalive_py.plan.steps import DeleteService
 from keepalive_py.problem import Problem
 from keepalive_py.system import log

@@ -19,7 +19,7 @@ from keepalive_py.dataplane.hints import INT_MAX
 from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs.netlink import Outcome
-from keepalive_py.net import Address, Endpoint, Family, family_of
+from keepalive_py.net import MEMORY, Address, Endpoint, Family, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -119,7 +119,7 @@ class MemoryDataplane:
     """A Dataplane. `schedulers` and `engines` are those that its "kernel" was built with. It starts
     with `table`. `unsupported` says why a destination cannot join the others of its service, if so."""
 
-    name = "memory"
+    name = MEMORY
     stands_in_because = ""  # why no dataplane of the kernel could be used, if one was wanted
     service_options = OPTION_NAMES
     supports_fwmarks = True

@@ -7,9 +7,9 @@ from typing import ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.claims import Claim, claim_of
 from keepalive_py.dataplane.table_managers import OURS, TableManaged, TableMark, find_conflicts
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
@@ -36,7 +36,7 @@ class TableClaim(Component):
             raise TableManaged(conflicts)
 
     async def _claim_of(self, config: Config) -> Claim:
-        if self._dataplane not in (IPVS, NFTABLES):
+        if self._dataplane not in KERNEL_DATAPLANES:
             return Claim()
         return await asyncio.to_thread(claim_of, config, in_ipvs=self._dataplane == IPVS)
 

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from itertools import groupby
 
 from keepalive_py.config.model import Config, Forwarding, RealServer, Tunnel, VirtualServer
-from keepalive_py.dataplane import DPVS, NFTABLES
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.nftables.support import destination_refusal, service_refusal
 from keepalive_py.kernel.codecs import ipvs
-from keepalive_py.net import Protocol
+from keepalive_py.net import DPVS, NFTABLES, Protocol
 from keepalive_py.plan.desired import Slot, place_in, slots
 from keepalive_py.plan.steps import AddService
 from keepalive_py.plan.table import Destination, Service

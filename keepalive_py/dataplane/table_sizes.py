@@ -16,12 +16,12 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.capacity import growth
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.fullnat.sysctl import dotted, read_sysctl
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import run_in, thread_net
+from keepalive_py.net import IPVS, NFTABLES
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system.conditions import Condition

@@ -38,7 +38,7 @@ from keepalive_py.diagnosis.services import ManagedAddresses, services_of
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.listeners import own_inodes
 from keepalive_py.kernel.timed_thread import timed_in_thread
-from keepalive_py.net import Endpoint, Family, Protocol
+from keepalive_py.net import DPVS, IPVS, KERNEL_DATAPLANES, Endpoint, Family, Protocol
 from keepalive_py.node.addresses import AddressState, Fitness
 from keepalive_py.node.component import Node
 from keepalive_py.plan.fwmarks import FwmarkAllocation
@@ -57,7 +57,6 @@ __all__ = ["Diagnosis", "DiagnosisSource"]
 
 T = TypeVar("T")
 
-KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
 INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
 LOOK_SHARE: Final = 0.01  # of a processor, for each kind of look
@@ -124,7 +123,7 @@ class Diagnosis(Component):
         self._config = config
         self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
-        if not config.virtual_servers or not (is_kernel or self._dataplane.name == "dpvs" or self._missing):
+        if not config.virtual_servers or not (is_kernel or self._dataplane.name == DPVS or self._missing):
             self._inspected = {}
             for condition in (*self._looks.values(), *self._found.values()):
                 condition.forget()
@@ -133,7 +132,7 @@ class Diagnosis(Component):
         self._families = blockers.translated_families(config) if is_kernel else set()
         self._judged = None
         await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
-        if self._dataplane.name == "dpvs":
+        if self._dataplane.name == DPVS:
             is_first = self._dpvs is None  # its process must be known before an address depends on it
             self._dpvs = self._dpvs or DpvsWatch(cast("DpvsDataplane", self._dataplane), self._writer)
             await self._repeat("DPVS", self._watch_dpvs, INTERVAL, waits=is_first)
@@ -359,7 +358,7 @@ def _find_obstacles(
 ) -> tuple[list[Problem], Fitness]:
     suspected, reasons = [], []
     if conditions.forwarding_off:
-        conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == "ipvs")
+        conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == IPVS)
     with contextlib.closing(Host()) as host:
         own = host.own_addresses if conditions.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):

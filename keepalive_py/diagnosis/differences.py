@@ -20,7 +20,7 @@ from keepalive_py.diagnosis.services import Service
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs import nft_rules
 from keepalive_py.kernel.codecs.nft_rules import BaseChain, Change, Rule, change_of, rule_name, sets_value
-from keepalive_py.net import Family
+from keepalive_py.net import NFTABLES, Family
 from keepalive_py.problem import Problem
 
 
@@ -52,7 +52,7 @@ class Differences:
         """A connection gets one destination NAT, so one that leads to the service takes its place."""
         end = service.key.endpoint
         assert end is not None
-        dataplane = self._checks.forwarder if self._checks.is_patched else "nftables"
+        dataplane = self._checks.forwarder if self._checks.is_patched else NFTABLES
         for base, chain, rule in self._rules_at(Hook.PREROUTING, end.family):
             if base.is_nat and change_of(rule) is Change.DNAT:
                 is_port = nft_rules.keeps_port(rule) or not end.port or sets_value(rule, end.port.to_bytes(2))

@@ -15,7 +15,7 @@ from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.dataclasses import dataclass, field, replace
-from keepalive_py.dataplane import DPVS, IPVS, NFTABLES, agent_of, choose, in_use
+from keepalive_py.dataplane import agent_of, choose, in_use
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA, toa_switched_off
 from keepalive_py.dataplane.fullnat.sysctl import CONNTRACK, is_forwarding_off, read_sysctl
@@ -58,7 +58,7 @@ from keepalive_py.diagnosis.watch import Connection, watch
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_tracer import Tracer
-from keepalive_py.net import Address, Endpoint, Family
+from keepalive_py.net import DPVS, IPVS, KERNEL_DATAPLANES, NFTABLES, Address, Endpoint, Family
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
@@ -148,7 +148,7 @@ class Doctor:
         for service, report in examined:
             report.findings.append(self._client_address(service))
             self._result.reports.append(report)
-        if self._dataplane in (IPVS, NFTABLES):
+        if self._dataplane in KERNEL_DATAPLANES:
             with contextlib.closing(NodeChecks(self._config, self._dataplane)) as checks:
                 self._examine_kernel(checks, examined)
         else:

@@ -13,7 +13,7 @@ from itertools import islice
 from typing import Final
 
 from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.net import Protocol
+from keepalive_py.net import IPVS, Protocol
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 
@@ -28,7 +28,7 @@ Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, wi
 
 def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
     """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
-    if dataplane == "ipvs":
+    if dataplane == IPVS:
         sessions = list(kernel.read_ipvs(lambda lines: islice(lines, SAMPLE_SIZE), synced_too=copies_too))
     else:
         with contextlib.closing(kernel.entries()) as entries:
@@ -40,7 +40,7 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
 def traffic_stamp(dataplane: str) -> str:
     """Return a text that changes with each packet through IPVS, or "". It costs less than a sample."""
     with contextlib.suppress(FileNotFoundError):
-        return (thread_net() / "ip_vs_stats_percpu").read_text() if dataplane == "ipvs" else ""
+        return (thread_net() / "ip_vs_stats_percpu").read_text() if dataplane == IPVS else ""
     return ""
 
 

@@ -28,7 +28,7 @@ from keepalive_py.kernel.codecs.nft_rules import FAMILY_NAMES, Table
 from keepalive_py.kernel.host_network import Host, Route
 from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.kernel.nft_ruleset import KernelRuleset
-from keepalive_py.net import Address, Family, Protocol
+from keepalive_py.net import IPVS, Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.kernel import has_kernel_fullnat
 
@@ -44,7 +44,7 @@ IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
 
 def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
     """Return the methods whose answers the kernel has to forward."""
-    return (Forwarding.NAT,) if dataplane == "ipvs" and has_kernel_fullnat() else TRANSLATED
+    return (Forwarding.NAT,) if dataplane == IPVS and has_kernel_fullnat() else TRANSLATED
 
 
 class NodeChecks:
@@ -53,7 +53,7 @@ class NodeChecks:
     def __init__(self, config: Config, dataplane: str) -> None:
         self.host = Host()
         self.managed = ManagedAddresses(config)
-        self.has_ipvs = dataplane == "ipvs"
+        self.has_ipvs = dataplane == IPVS
         self.is_patched = self.has_ipvs and has_kernel_fullnat()
         self.passes_input = self.has_ipvs and not self.is_patched
         self.priority = (

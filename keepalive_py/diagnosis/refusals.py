@@ -17,7 +17,7 @@ from keepalive_py.diagnosis.half_open import HalfOpenTracker
 from keepalive_py.kernel.codecs.nft_frame import Kind, decode_endpoint, kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import SERVICES_TABLE
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import IPVS, Endpoint, Protocol
 from keepalive_py.plan.desired import OWN_PORT
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, server_place
@@ -42,7 +42,7 @@ class Refusals:
         self, table: Table, tracker: HalfOpenTracker, is_ours: Callable[[ServiceKey], bool]
     ) -> None:
         """It blocks, in the namespace of the table. Raises KeepaliveError, OSError."""
-        new = _closed(table, tracker) if self._dataplane == "ipvs" else self._vanished(table, tracker)
+        new = _closed(table, tracker) if self._dataplane == IPVS else self._vanished(table, tracker)
         members = (each for each in (*self.watched, *new) if is_ours(each[0]) and _serves(table, each))
         self.watched = {as_in(table, each): self.watched.get(each) for each in members}
         self._refused = {each: count for each, count in self._refused.items() if each in self.watched}

@@ -18,7 +18,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from keepalive_py.dataplane import DPVS, IPVS
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab.acceptance_network import (
     BACK,
@@ -36,6 +35,7 @@ from keepalive_py.lab.acceptance_node import PATIENCE, Node, Subject, Weights, e
 from keepalive_py.lab.acceptance_promises import Promises, require
 from keepalive_py.lab.daemons import Daemon
 from keepalive_py.lab.waiting import eventually
+from keepalive_py.net import DPVS, IPVS
 
 __all__ = ["Subject", "run"]
 

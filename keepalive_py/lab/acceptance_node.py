@@ -12,7 +12,7 @@ from typing import Final
 
 from keepalive_py.config.blocks.dpvs import DpvsAgent
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.dataplane import AUTO, DPVS, IPVS, NFTABLES, choose
+from keepalive_py.dataplane import choose
 from keepalive_py.dataplane.fullnat.patched_kernel import SENDS_TOA
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.ipvs_socket import IpvsSocket
@@ -31,6 +31,7 @@ from keepalive_py.lab.acceptance_network import (
 )
 from keepalive_py.lab.daemons import KeepalivePy
 from keepalive_py.lab.waiting import LabError, equal, eventually
+from keepalive_py.net import AUTO, DPVS, IPVS, NFTABLES
 from keepalive_py.plan.table import Table
 
 PATIENCE: Final = 120.0  # s for the daemon to follow a change

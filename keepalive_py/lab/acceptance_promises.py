@@ -12,10 +12,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from keepalive_py.dataplane import DPVS, IPVS, NFTABLES
 from keepalive_py.lab.acceptance_network import LOCAL, PORT, SERVERS, VIP, VIP6, ask
 from keepalive_py.lab.acceptance_node import PATIENCE, QUICK_CHECKS, Node, Weights, virtual_server
 from keepalive_py.lab.waiting import LabError, equal, eventually
+from keepalive_py.net import DPVS, IPVS, NFTABLES
 
 __all__ = ["Promises", "require"]
 

@@ -23,7 +23,7 @@ from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement
 from keepalive_py.kernel.codecs.rtnetlink import Mark
 from keepalive_py.kernel.links import Listener, Rtnetlink
-from keepalive_py.net import Address
+from keepalive_py.net import KERNEL_DATAPLANES, Address
 from keepalive_py.node.addresses import AddressState, Export, ExportState, HeldAddress
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity
@@ -35,7 +35,6 @@ __all__ = ["BoundAddresses"]
 
 FILE: Final = "bound_addresses.json"
 MARK: Final = Mark(0x4E)
-KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
 UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask the routing daemon")
 

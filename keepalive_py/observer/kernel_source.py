@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataplane import IPVS, NFTABLES, flows
+from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_frame import KINDS
@@ -18,7 +18,7 @@ from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import CLIENTS_TABLE, DISCARD_PORT
-from keepalive_py.net import Protocol
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES, Protocol
 from keepalive_py.observer import rules
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.sockets import Sockets
@@ -70,7 +70,7 @@ class KernelSource(Sockets):
         self._beat_at = 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
-        if self._dataplane not in (IPVS, NFTABLES):
+        if self._dataplane not in KERNEL_DATAPLANES:
             raise KeepaliveError(f"the kernel does not see the packets of the dataplane {self._dataplane}")
         self._namespace = config.global_defs.net_namespace_ipvs
         if members is not self._members:

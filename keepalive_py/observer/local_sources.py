@@ -12,7 +12,7 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
-from keepalive_py.net import Address, family_of
+from keepalive_py.net import DPVS, MEMORY, Address, family_of
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition
 
@@ -35,8 +35,8 @@ class LocalSources(Component):
     name = "local sources"
 
     def __init__(self, dataplane: str) -> None:
-        self._is_on_host = dataplane != "memory"
-        self._missing = replace(MISSING, remedy=ONLY_DPVS) if dataplane == "dpvs" else MISSING
+        self._is_on_host = dataplane != MEMORY
+        self._missing = replace(MISSING, remedy=ONLY_DPVS) if dataplane == DPVS else MISSING
         self._condition = Condition()
 
     async def configure(self, config: Config) -> None:

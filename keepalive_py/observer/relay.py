@@ -25,7 +25,6 @@ from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.keywords.clients import DIRECT, path_to, relayed_checks
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataplane import DPVS, IPVS
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
@@ -43,7 +42,7 @@ from keepalive_py.kernel_resources import (
     RELAYED_PRIORITY,
     Hooks,
 )
-from keepalive_py.net import Address, Family, Protocol, family_of
+from keepalive_py.net import DPVS, IPVS, Address, Family, Protocol, family_of
 from keepalive_py.observer.relay_flows import FLOW_TIME, Flows, Route, Segment, on_the_wire
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem, merged

@@ -46,7 +46,17 @@ from keepalive_py.config.model import (
 )
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.decision import Decision
-from keepalive_py.net import Address, AddressRange, Endpoint, Family, Protocol, family_of
+from keepalive_py.net import (
+    DPVS,
+    IPVS,
+    NFTABLES,
+    Address,
+    AddressRange,
+    Endpoint,
+    Family,
+    Protocol,
+    family_of,
+)
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 from keepalive_py.plan.table import (
     NO_OPTIONS,
@@ -62,7 +72,7 @@ from keepalive_py.plan.table import (
 
 MAGLEV: Final = "mh"  # scheduler
 # The dataplanes that never choose a server with weight 0.
-SKIP_UNUSABLE: Final = ("nftables", "dpvs")
+SKIP_UNUSABLE: Final = (NFTABLES, DPVS)
 HOST_NETMASK: Final = MappingProxyType({Family.INET: 0xFFFFFFFF, Family.INET6: 128})
 OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
@@ -81,7 +91,7 @@ class Slot(NamedTuple):
 
     def on(self, dataplane: str) -> Slot:
         """Return the service as that dataplane can have it: only DPVS has NAT64."""
-        return self._replace(is_nat64=False) if self.is_nat64 and dataplane != "dpvs" else self
+        return self._replace(is_nat64=False) if self.is_nat64 and dataplane != DPVS else self
 
 
 def desired(
@@ -91,7 +101,7 @@ def desired(
     only: Iterable[int] | None = None,
     holds: Collection[str] = (),
     marks: FwmarkAllocation = NO_MARKS,
-    dataplane: str = "ipvs",
+    dataplane: str = IPVS,
 ) -> Table:
     """Return the whole table, or the services of the virtual servers `only` (indexes from `sharing`, so
     that each service is complete). `pools` are parallel to these virtual servers. `holds`: the
@@ -102,7 +112,7 @@ def desired(
         vs = config.virtual_servers[index]
         destinations = list(_destinations(vs, pool))
         local = local_addresses(vs, config)
-        if dataplane == "dpvs" and not vs.real_servers and vs.forwarding is Forwarding.FNAT:
+        if dataplane == DPVS and not vs.real_servers and vs.forwarding is Forwarding.FNAT:
             local = _group_addresses(vs, config)  # its agent cannot remove them from a pool that is emptied
         options = _options(vs, holds)
         for written in slots(vs, config, marks):
@@ -122,7 +132,7 @@ def removes_idle_servers(vs: VirtualServer, dataplane: str) -> bool:
     """Return whether a server leaves the table in place of getting weight 0. In a persistent service DPVS
     resets the connections of such a server either way, but at weight 0 it also drops the new ones of its
     clients, for as long as they try."""
-    return dataplane == "dpvs" and vs.persistence_timeout > 0
+    return dataplane == DPVS and vs.persistence_timeout > 0
 
 
 def _with_fallback(entry: ServiceEntry) -> ServiceEntry:

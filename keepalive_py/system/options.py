@@ -5,6 +5,7 @@ from __future__ import annotations
 from keepalive_py.aliases.names import OPTIONS_FIELDS
 from keepalive_py.aliases.python import with_former_fields
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.net import AUTO
 
 DEFAULT_CONFIG = "/etc/keepalived/keepalived.conf"
 
@@ -56,7 +57,7 @@ class Options:
     snmp: bool = False  # -x: all MIBs
     snmp_socket: str | None = None
     # IPVS table
-    dataplane: str = "auto"  # ours: auto, ipvs, memory, dpvs
+    dataplane: str = AUTO  # ours: a `DataplaneName`
     keep_table: bool = False  # -I
     reconcile_interval: float = 60.0  # ours: seconds between readings of the table; 0: never
     # logging

@@ -20,14 +20,14 @@ from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.daemon.stored_data import Owner, owner_of
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.net import parse_address
+from keepalive_py.net import AUTO, DPVS, IPVS, MEMORY, parse_address
 from keepalive_py.node.drains import ALL, Drain, Drains
 from keepalive_py.system.state_directory import StateDirectory
 
 
 def plan_arguments(parser: argparse.ArgumentParser) -> None:
     file_arguments(parser)
-    parser.add_argument("--dataplane", choices=("auto", "ipvs", "memory", "dpvs"), default="auto")
+    parser.add_argument("--dataplane", choices=(AUTO, IPVS, MEMORY, DPVS), default=AUTO)
 
 
 def plan(args: argparse.Namespace) -> int:

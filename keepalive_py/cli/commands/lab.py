@@ -10,11 +10,11 @@ import time
 from keepalive_py.cli.commands import Command, examples, no_arguments
 from keepalive_py.cli.commands.table import agent_address
 from keepalive_py.config.blocks.dpvs import DpvsAgent
-from keepalive_py.dataplane import AUTO, DPVS, IPVS, NFTABLES
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.lab import command_server
 from keepalive_py.lab.requirements import lacking
 from keepalive_py.lab.routing import PROCESSES
+from keepalive_py.net import AUTO, DPVS, IPVS, NFTABLES
 
 MAX_SERVICES = 10_000
 

@@ -11,8 +11,9 @@ from keepalive_py.cli.commands import Command, json_argument, namespace_argument
 from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.config.blocks.dpvs import SCHEMES, DpvsAgent
 from keepalive_py.config.model import SchedulerFlag
-from keepalive_py.dataplane import DPVS, choose, in_use
+from keepalive_py.dataplane import choose, in_use
 from keepalive_py.dataplane.interface import Counters, ServiceCounters
+from keepalive_py.net import DPVS
 from keepalive_py.plan.table import Destination, ServiceEntry, ServiceKey, Table
 
 AllCounters = dict[ServiceKey, ServiceCounters]

@@ -14,14 +14,14 @@ from keepalive_py.cli.takeover.vrrp_facts import Facts, configured_facts, read_f
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.takeover import recall_from
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
-from keepalive_py.dataplane import IPVS, choose
+from keepalive_py.dataplane import choose
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.decision import decide
 from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.namespaces import thread_net
-from keepalive_py.net import Endpoint
+from keepalive_py.net import IPVS, Endpoint
 from keepalive_py.plan.desired import desired
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkSettings, allocate

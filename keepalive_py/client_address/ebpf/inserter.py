@@ -26,7 +26,7 @@ from keepalive_py.dataplane.capabilities import TOA_INSERT, Capabilities
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.bpf import filters, programs
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.net import Endpoint, Protocol, packed_ipv6
+from keepalive_py.net import KERNEL_DATAPLANES, Endpoint, Protocol, packed_ipv6
 from keepalive_py.plan.desired import local_addresses, slots
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -41,7 +41,6 @@ T = TypeVar("T")
 CHECK_INTERVAL: Final = 10.0  # seconds between two searches for new interfaces and deleted filters
 FILE: Final = Format("toa_insertion.json", 2)
 FILTER_NAME: Final = "keepalive_py"
-KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 PROGRAMS: Final = {  # for Ethernet and for tunnels
     filters.INGRESS: ("toa_ethernet", "toa_tunnel"),
     filters.EGRESS: ("toa_out", "toa_tunnel_out"),

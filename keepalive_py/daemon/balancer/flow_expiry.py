@@ -27,7 +27,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.service_state import ServiceState
 from keepalive_py.kernel.links import kernel_version
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.net import Endpoint
+from keepalive_py.net import IPVS, Endpoint
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.steps import AddDestination, DeleteDestination, DeleteService, Step
 from keepalive_py.plan.table import Destination, ServiceKey
@@ -62,7 +62,7 @@ class FlowExpiry(Component):
 
     def __init__(self, balancer: LoadBalancer, dataplane: str, state: StateDirectory) -> None:
         self._balancer = balancer
-        self._is_active = dataplane == "ipvs"
+        self._is_active = dataplane == IPVS
         self._switches = IpvsSwitches(state)
         self._errors: dict[str, str] = {}
         self._moves_flows = False

@@ -56,7 +56,7 @@ from keepalive_py.health.report import report
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.health.twins import Twins, find_twins
 from keepalive_py.health.verdict import Reason, Verdict
-from keepalive_py.net import Address
+from keepalive_py.net import IPVS, Address
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.names import names_by_spelling
 from keepalive_py.plan.table import ServiceKey
@@ -115,7 +115,7 @@ class LoadBalancer:
         )
         self.writer.step_error_log.on_error = self.on_step_error
         self.order = ServerOrder(self.flow_expiry.removal_ends_connections)
-        if dataplane.name == "ipvs":
+        if dataplane.name == IPVS:
             self.writer.mirror.reorder = self.order.steps
             self.writer.mirror.around = self.flow_expiry.sparing
         self.table_task = TableTask(self.writer)

@@ -12,7 +12,7 @@ from keepalive_py.config.model import Config, Forwarding
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.kernel.host_network import Host
 from keepalive_py.kernel.timed_thread import timed_in_thread
-from keepalive_py.net import Address, Family
+from keepalive_py.net import IPVS, Address, Family
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system import log
@@ -44,7 +44,7 @@ class NatRoutes(Component):
     name: ClassVar[str] = "nat_routes"
 
     def __init__(self, dataplane: str) -> None:
-        self._is_needed = dataplane == "ipvs"
+        self._is_needed = dataplane == IPVS
         self._translated: set[Pair] = set()  # those with NAT in the last configuration
         self._addresses: set[Address] = set()  # the virtual addresses that are watched
         self._end = 0.0

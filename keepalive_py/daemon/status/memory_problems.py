@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from keepalive_py.component import Component
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.running_config import RunningConfig
+from keepalive_py.net import MEMORY
 from keepalive_py.node.addresses import AddressState
 from keepalive_py.node.component import Node
 from keepalive_py.problem import Problem, Severity, merged
@@ -27,7 +28,7 @@ class MemoryProblems(Component):
             what = "only the health checks run, and no traffic is balanced"
             remedy = "start the daemon without that option to serve clients"
             yield Problem("checks_only", what, "", "--checks-only", remedy, Severity.NOTE)
-        elif self._options.dataplane == "memory":
+        elif self._options.dataplane == MEMORY:
             yield from merged(self._held_addresses())
 
     def _held_addresses(self) -> Iterator[Problem]:

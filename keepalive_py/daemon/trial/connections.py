@@ -9,6 +9,7 @@ from typing import Final, TypeVar
 
 from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.kernel.codecs import conntrack
+from keepalive_py.net import IPVS
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Member, path_of
@@ -53,7 +54,7 @@ class ConnectionReader:
                 members[path] = member if member in wanted else None
             return members[path]
 
-        if self._dataplane == "ipvs":
+        if self._dataplane == IPVS:
             for session in kernel.read_ipvs(self._within_limits, synced_too=synced_too):
                 # An entry without the client's port is a template of persistence.
                 if session.client_port and (member := find_member(session)):

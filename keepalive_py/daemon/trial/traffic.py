@@ -13,14 +13,13 @@ from typing import Final, TypeVar
 from keepalive_py.daemon.trial.connections import ConnectionReader
 from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.daemon.trial.views import MAX_COUNTED
-from keepalive_py.diagnosis.component import KERNEL_DATAPLANES
 from keepalive_py.diagnosis.half_open import HALF_OPEN, UNPROVEN
 from keepalive_py.diagnosis.handshake_counts import STUCK_TIME
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.server_probes import ProbeResult, probe_servers
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.timed_thread import timed_in_thread
-from keepalive_py.net import Address, Protocol
+from keepalive_py.net import KERNEL_DATAPLANES, Address, Protocol
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Member

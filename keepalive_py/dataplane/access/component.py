@@ -10,7 +10,6 @@ from typing import Any, Final, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
-from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.access import rules
 from keepalive_py.dataplane.access.connections import BarredConnections
 from keepalive_py.dataplane.access.policy import Policies
@@ -26,6 +25,7 @@ from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.kernel_resources import ACCESS_TABLE
+from keepalive_py.net import IPVS
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey

@@ -12,7 +12,6 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane import IPVS, NFTABLES
 from keepalive_py.dataplane.capacity import kernel, problems, relief
 from keepalive_py.dataplane.capacity.census import Survey, describe_service
 from keepalive_py.dataplane.capacity.entries import (
@@ -30,7 +29,7 @@ from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
 from keepalive_py.kernel.timed_thread import timed_in_thread
-from keepalive_py.net import Protocol
+from keepalive_py.net import IPVS, KERNEL_DATAPLANES, NFTABLES, Protocol
 from keepalive_py.plan.desired import local_addresses, marked_servers
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -116,7 +115,7 @@ class Capacity(Component):
         uses_resources = bool(config.virtual_servers) and (tracks_all or bool(self._local_addresses))
         if self._forwarder == PATCHED and uses_resources:
             self._condition.start(self._check_patched_kernel, UNKNOWN, every=INTERVAL)
-        elif self._forwarder in (IPVS, NFTABLES) and uses_resources:
+        elif self._forwarder in KERNEL_DATAPLANES and uses_resources:
             self._condition.start(self._check, UNKNOWN, every=INTERVAL)
         else:
             await self.close(keep_table=True)

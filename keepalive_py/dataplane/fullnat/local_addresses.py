@@ -25,7 +25,7 @@ from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL
 from keepalive_py.kernel.links import Listener, Rtnetlink
-from keepalive_py.net import Address
+from keepalive_py.net import KERNEL_DATAPLANES, Address
 from keepalive_py.plan.desired import local_addresses
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
@@ -34,7 +34,6 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.log import LogOnce
 
 FILE: Final = "local_addresses.json"
-KERNEL_DATAPLANES: Final = ("ipvs", "nftables")
 REMOVAL_INTERVAL: Final = 5.0  # s between two attempts to remove addresses that had sessions
 SETTLE_TIME: Final = 0.2  # s in which further changes are collected before the addresses are read
 

@@ -36,7 +36,7 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_socket import NfTables, NftablesMonitor
 from keepalive_py.kernel.nft_table import has_table
 from keepalive_py.kernel_resources import REPLICATION_TABLE
-from keepalive_py.net import Address, Protocol, family_of
+from keepalive_py.net import IPVS, Address, Protocol, family_of
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -287,7 +287,7 @@ class SnatDataplane(Layer):
 class FullnatSnatDataplane(SnatDataplane):
     """A Dataplane. `namespace` is the network namespace (None: that of this process)."""
 
-    name = "ipvs"
+    name = IPVS
 
     def __init__(self, *, namespace: str | None = None) -> None:
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)

@@ -14,7 +14,6 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.capabilities import LIMITS, SYNC_DAEMON, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.limits import rules
@@ -29,7 +28,7 @@ from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.nft_deletions import frees_deleted_elements
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
-from keepalive_py.net import Protocol
+from keepalive_py.net import IPVS, Protocol
 from keepalive_py.plan.desired import marked_servers, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem

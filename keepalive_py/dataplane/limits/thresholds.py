@@ -8,9 +8,9 @@ from typing import Final
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
-from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.interface import Counters, Dataplane
 from keepalive_py.dataplane.layer import Layer
+from keepalive_py.net import IPVS
 from keepalive_py.plan.table import Destination, ServiceKey, Table
 from keepalive_py.problem import Problem
 from keepalive_py.system.conditions import Condition

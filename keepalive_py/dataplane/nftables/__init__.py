@@ -14,7 +14,3 @@
 The kernel's table is the only state: settings and weights are comments of its elements. Neither the mark of
 packets nor that of connections is changed.
 """
-
-from typing import Final
-
-NAME: Final = "nftables"

@@ -15,7 +15,7 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import FLOWTABLE, SPLIT_PERSISTENCE, Capabilities, splits_persistence
-from keepalive_py.dataplane.nftables import NAME, flowtable
+from keepalive_py.dataplane.nftables import flowtable
 from keepalive_py.dataplane.nftables.saved_flowtable import find_saved
 from keepalive_py.dataplane.nftables.support import (
     REMEDY,
@@ -26,6 +26,7 @@ from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel_resources import FLOW_TABLE
+from keepalive_py.net import NFTABLES
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
@@ -41,7 +42,7 @@ class NftablesOptions(Component):
 
     def __init__(self, capabilities: Capabilities, keeper: TableKeeper) -> None:
         self._capabilities = capabilities
-        self._is_active = capabilities.forwarder == NAME
+        self._is_active = capabilities.forwarder == NFTABLES
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
         self._settings, self._flowtable = Condition(), Condition()

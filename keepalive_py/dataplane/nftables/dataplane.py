@@ -17,7 +17,7 @@ from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls, read_sysctl
 from keepalive_py.dataplane.interface import ServiceCounters, StepError
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.dataplane.nftables import NAME, support
+from keepalive_py.dataplane.nftables import support
 from keepalive_py.dataplane.nftables.counters import Statistics
 from keepalive_py.dataplane.nftables.table import ServiceTable
 from keepalive_py.dataplane.step_errors import service_of
@@ -26,7 +26,7 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.kernel_resources import SERVICES_TABLE
-from keepalive_py.net import Protocol
+from keepalive_py.net import NFTABLES, Protocol
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.plan.table import ServiceKey, Table
@@ -53,7 +53,7 @@ TIMEOUTS: Final = {
 class NftablesDataplane(SnatDataplane):
     """A Dataplane with NAT and FULLNAT. `namespace` is the network namespace (None: that of this process)."""
 
-    name = NAME
+    name = NFTABLES
     # The kernel validates all services at each transaction that adds one.
     min_batch = 512  # services
     batch_size = 16384  # steps
@@ -82,7 +82,7 @@ class NftablesDataplane(SnatDataplane):
 class DestinationNat:
     """A Dataplane without local addresses."""
 
-    name = NAME
+    name = NFTABLES
     service_options = frozenset[str]()
     supports_fwmarks = False
 

@@ -11,7 +11,6 @@ from typing import Any, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
-from keepalive_py.dataplane import IPVS
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.session_rules.check_timeouts import Targets, targets_after, targets_of
@@ -19,6 +18,7 @@ from keepalive_py.dataplane.session_rules.shared_servers import count_uses, foll
 from keepalive_py.dataplane.session_rules.wanted import server_inputs
 from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
 from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.net import IPVS
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem

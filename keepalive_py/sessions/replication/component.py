@@ -18,7 +18,7 @@ from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.kernel.nft_table import NamedTable, has_table
-from keepalive_py.net import Address
+from keepalive_py.net import KERNEL_DATAPLANES, MEMORY, Address
 from keepalive_py.plan.desired import slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
@@ -33,7 +33,6 @@ from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.system.worker import WorkerProcess
 
 WORKER: Final = "keepalive_py.sessions.replication.worker"
-DATAPLANES: Final = frozenset({"ipvs", "nftables"})
 MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
 TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
@@ -129,7 +128,7 @@ class SessionReplicator(Component):
 
     def __init__(self, dataplane: str, state: StateDirectory, lack: Callable[[], str] = str) -> None:
         self._dataplane, self._lack = dataplane, lack
-        self._is_supported = dataplane in DATAPLANES
+        self._is_supported = dataplane in KERNEL_DATAPLANES
         self._is_configured = False
         self._condition = Condition()
         self._worker: WorkerProcess | None = None
@@ -174,7 +173,7 @@ class SessionReplicator(Component):
 
     async def prepare(self, config: Config) -> None:
         has_block = session_replication_of(config.extensions) is not None
-        self._is_configured = has_block and self._dataplane != "memory"
+        self._is_configured = has_block and self._dataplane != MEMORY
 
     async def configure(self, config: Config) -> None:
         """Wait at start until this node has the copies that it needs, since virtual addresses are announced

@@ -12,13 +12,14 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataplane import NFTABLES, flows
+from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.capacity import component, entries, growth, kernel
 from keepalive_py.dataplane.capacity.surveys import SurveySchedule
 from keepalive_py.dataplane.session_rules.timeouts import TCP_DEFAULTS
 from keepalive_py.kernel import conntrack
 from keepalive_py.kernel.codecs.conntrack import ASSURED, OFFLOADED, TCP_STATES, Flow, decode, decode_details
 from keepalive_py.kernel.codecs.netlink import attribute
+from keepalive_py.net import NFTABLES
 from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.owners import Owners

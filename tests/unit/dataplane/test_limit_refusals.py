@@ -10,12 +10,13 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.dataplane import DPVS, IPVS, MemoryDataplane
+from keepalive_py.dataplane import MemoryDataplane
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.limits import component
 from keepalive_py.dataplane.limits.component import ServiceLimits
 from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.net import DPVS, IPVS
 
 SYNC_DAEMON = "global_defs {\nlvs_sync_daemon eth0 id 1\n}\n"
 
