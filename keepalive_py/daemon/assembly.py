@@ -194,6 +194,8 @@ class Assembly:
             handshakes=diagnosis.handshakes,
             describe_limits=limits.describe,
             forget_withdrawals=announcer.forget_withdrawals,
+            look_up=self.pools.look_up,
+            open_gateway=host.open_gateway,
         )
         self.create_trial = partial(NodeTrial, trial_parts)
         requests = ConfigRequests(reloader, life_cycle, partial(find_removed, balancer))

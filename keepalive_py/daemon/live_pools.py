@@ -86,6 +86,7 @@ class LivePools(Component):
         self._state = state
         self._rosters = Rosters()
         self._followers = Followers(open_resolver, self._on_dns_change)
+        self.look_up = self._followers.look_up
         self._subscribers: dict[Subscription, list[str]] = {}  # the keys of the rosters
         self._with_news: set[str] = set()  # rosters whose DNS has changed since their last review
         self._with_failures: set[str] = set()  # rosters in which a server may have failed since then

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import os
 import re
+import socket
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -402,3 +404,23 @@ async def test_put_shows_the_changes_and_the_services_that_go(cluster, capsys):
     assert "+ virtual_server 192.0.2.11 80 TCP" in capsys.readouterr().out.splitlines()
     assert await first.ctl("cluster", "config", "put", "--version", "1") == 0
     assert "removes TCP 192.0.2.11:80, which has 0 connections on this node" in capsys.readouterr().out
+
+
+async def test_a_trial_needs_the_answer_of_each_new_endpoint(nodes, etcd, capsys, monkeypatch):
+    node = await nodes.start("lvs1")
+    (file,) = map(Path, node.daemon.runtime.reloader.running.loaded.files)
+    text = file.read_text()
+
+    async def try_endpoint(url):
+        file.write_text(text.replace("    name web\n", f"    name web\n    endpoint {url}\n"))
+        return await node.ctl("reload", "--trial", "0")
+
+    with socket.socket() as closed, monkeypatch.context() as patch:
+        closed.bind(("127.0.0.1", 0))
+        wrong = f"http://127.0.0.1:{closed.getsockname()[1]}"
+        patch.setattr("keepalive_py.daemon.trial.judge.ANSWER_TIME", 0.0)
+        assert await try_endpoint(wrong) == 1
+    assert f"endpoint {wrong}: etcd is not reachable" in capsys.readouterr().err
+    assert node.membership.block.endpoints == tuple(etcd.urls)
+    assert await try_endpoint(etcd.urls[0].replace("127.0.0.1", "localhost")) == 0
+    assert len(node.membership.block.endpoints) == 2

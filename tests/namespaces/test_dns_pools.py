@@ -11,6 +11,7 @@ from lab.dns_cases import check_failures_of_dns, start
 from lab.dns_farm import OLD, DnsFarm, service
 from lab.name_servers import DNS_PORT, Dnsmasq
 
+from keepalive_py.cli.ctl import main
 from keepalive_py.lab.waiting import equal
 
 GUIDE = Path(__file__).parents[2] / "docs/discovery.md"
@@ -32,6 +33,15 @@ def test_the_commands_know_the_servers_of_a_pool(farm, names):
     assert "source: dns shop.service.consul 7000" in farm.ctl("why", OLD[0])
     with farm.load():
         assert "FNAT, real servers: 2" in farm.ctl("doctor")
+
+
+def test_a_trial_undoes_a_name_server_that_does_not_answer(farm, names, capsys):
+    start(farm, names, OLD[:2], service())
+    file, line = farm.daemon.config, f"nameserver 127.0.0.1 {DNS_PORT}"
+    text = file.read_text()
+    file.write_text(text.replace(line, f"nameserver 127.0.0.1 {DNS_PORT + 1}"))
+    assert main(["reload", "--trial", "1", "--control", str(farm.daemon.control)]) == 1
+    assert f"nameserver 127.0.0.1:{DNS_PORT + 1}: gives no usable answer" in capsys.readouterr().err
 
 
 def test_the_examples_of_the_guide_follow_the_records_that_it_shows(farm, tmp_path):

@@ -29,6 +29,7 @@ __all__ = ["Judgement", "judge_change"]
 MIN_STUCK: Final = 2  # handshakes at one server; a single one may be a stray packet
 VRRP_START_TIME: Final = 2.0  # s for which a changed instance may wait for its interface and its trackers
 LISTING_TIME: Final = 10.0  # s for which a changed pool may wait for its first servers and their checks
+ANSWER_TIME: Final = 10.0  # s for which a changed name server or member of etcd may fail to answer
 RIVAL_TIME: Final = 25.0  # s in which VRRP itself notices a second master by its gratuitous ARP
 MIN_DROPPED: Final = 5  # attempts to connect; fewer may be those of one client
 LIMIT_TIME: Final = 2.0  # s over which a limit is judged at least, so that one burst does not decide
@@ -114,12 +115,15 @@ def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 yield from _of_listed_servers(key, service)
     yield from _of_addresses(before, after)
     yield from _of_elections(before, after)
+    yield from _of_sources(after)
     yield from _of_problems(before, after)
     if after.is_overdue:
         yield from _of_open_verdicts(before, after)
 
 
 def _needs_time(before: NodeView, after: NodeView) -> bool:
+    if any(failure is None or after.age < ANSWER_TIME for failure in after.unanswered.values()):
+        return True
     for key, service in after.services.items():
         if key in after.unaffected:
             continue
@@ -594,6 +598,14 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 
 
 # ---------------------------------------------------------------- problems
+
+
+def _of_sources(after: NodeView) -> Iterator[Problem]:
+    for place, failure in after.unanswered.items():
+        if failure is not None and (after.age >= ANSWER_TIME or after.is_overdue):
+            yield _critical(failure)
+        elif after.is_overdue:
+            yield _critical(Problem("verdict_open", "has not answered", place, remedy="check that it runs"))
 
 
 def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:

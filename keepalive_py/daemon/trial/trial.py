@@ -18,6 +18,7 @@ from keepalive_py.daemon.trial.judge import Judgement, judge_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
+from keepalive_py.daemon.trial.sources import ChangedSources, LookUp, OpenGateway
 from keepalive_py.daemon.trial.traffic import Traffic
 from keepalive_py.daemon.trial.views import Counts, NodeView
 from keepalive_py.dataclasses import dataclass, replace
@@ -57,6 +58,8 @@ class TrialParts:
     handshakes: Callable[[], Handshakes]
     describe_limits: DescribeLimits
     forget_withdrawals: Callable[[float], None]
+    look_up: LookUp
+    open_gateway: OpenGateway
 
 
 class NodeTrial:
@@ -69,6 +72,7 @@ class NodeTrial:
         self._checks = PendingChecks(parts.balancer)
         self._counts = ServiceCounts(parts.balancer, parts.describe_limits)
         self._elections = Elections()
+        self._sources = ChangedSources(parts.look_up, parts.open_gateway)
         self._began_at = parts.balancer.engine.clock()
         # The node before the change, which `begin` fills in:
         self._old_written = parts.reloader.running.written
@@ -172,6 +176,7 @@ class NodeTrial:
             start_task(self._keep_reading_connections(traffic), "the connections of a trial"),
             start_task(self._keep_reading_counts(), "the counts of a trial"),
             start_task(self._elections.keep_asking(), "the elections of a trial"),
+            start_task(self._sources.keep_asking(), "the name servers and etcd of a trial"),
         ]
 
     async def _keep_reading_counts(self) -> None:
@@ -193,6 +198,7 @@ class NodeTrial:
                 written = self._reloader.running.written
                 self._unaffected = await asyncio.to_thread(find_unaffected, self._old_written, written)
                 self._elections.choose(self._old_written, written)
+                self._sources.choose(self._old_written, written)
             config = self._reloader.running.config
             if config is not self._services.config:  # the change itself, or a registered server
                 services = await asyncio.to_thread(ConfiguredServices, config)
@@ -215,6 +221,7 @@ class NodeTrial:
             unaffected=self._unaffected,
             addresses=_best_of_each(self._parts.addresses()),
             elections=self._elections.views(),
+            unanswered=dict(self._sources.unanswered),
             problems=self._parts.problems(),
             expected_problems=self._services.config.global_defs.expected_problems,
             blind_spot=traffic.blind_spot,

@@ -109,6 +109,8 @@ class NodeView:
     unaffected: Collection[ServiceKey] = ()  # by the edit
     addresses: Mapping[Address, HeldAddress] = field(default_factory=dict)
     elections: Mapping[Address, Election] = field(default_factory=dict)
+    # The changed name servers and members of etcd that have not answered yet, with their last failure.
+    unanswered: Mapping[str, Problem | None] = field(default_factory=dict)
     problems: Sequence[Problem] = ()
     expected_problems: Sequence[Sequence[str]] = ()  # the lines of `expected_problem`
     blind_spot: str = ""  # why handshakes and probes are unknown

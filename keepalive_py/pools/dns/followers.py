@@ -47,7 +47,7 @@ class Followers:
         await cancel_and_wait([self._tasks.pop(subscription) for subscription in ended])
         for subscription in subscriptions:
             if subscription not in self._followers:
-                follower = Follower(subscription, self._look_up, self._on_change)
+                follower = Follower(subscription, self.look_up, self._on_change)
                 self._followers[subscription] = follower
                 self._tasks[subscription] = start_task(follower.run(), "dns_pool")
 
@@ -56,7 +56,8 @@ class Followers:
         if self._resolver is not None:
             await self._resolver.close()
 
-    async def _look_up(self, question: Question) -> Answer:
+    async def look_up(self, question: Question) -> Answer:
+        """Raises LookupFailed."""
         try:
             resolver = self._resolver or await self.require_resolver()
         except KeepaliveError as error:

@@ -266,6 +266,8 @@ class Node:
             handshakes=Handshakes,
             describe_limits=lambda _: {},
             forget_withdrawals=self.withdrawals.append,
+            look_up=None,
+            open_gateway=None,
         )
         self.trial = NodeTrial(parts)
         await self.clock.run(self.trial.begin(had_quorum))
