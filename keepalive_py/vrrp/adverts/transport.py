@@ -33,7 +33,9 @@ class AdvertWriter:
         self._identification = 0
         self._contents: dict[tuple[int, str], bytes] = {}  # a text is hashed faster than an address
         is_multicast = settings.group is not None
-        self.destinations = (settings.group,) if is_multicast else tuple(p.address for p in settings.peers)
+        # Nodes often share one list of peers. An advert to this node itself would look like another master's.
+        peers = tuple(peer.address for peer in settings.peers if peer.address != source)
+        self.destinations = (settings.group,) if is_multicast else peers
         self._targets = [(destination, str(destination)) for destination in self.destinations]
         self._ttl = MULTICAST_TTL if is_multicast or settings.ttl is None else settings.ttl
 

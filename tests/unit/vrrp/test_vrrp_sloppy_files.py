@@ -104,6 +104,14 @@ def test_the_old_checksum_counts_the_group_of_global_defs():
     assert sent("old_unicast_checksum") == sent("")
 
 
+@pytest.mark.parametrize(
+    ("addresses", "own", "other"), [(FOUR, "10.0.0.1", "10.0.0.2"), (SIX, "fd00::1", "fd00::2")]
+)
+def test_a_node_among_its_own_peers_sends_no_advert_to_itself(addresses, own, other):
+    (router,) = settings(f"{addresses}|unicast_peer {{|{own}|{other}|}}").routers
+    assert [target for _, target in AdvertWriter(router, ip_address(own)).packets(100, 1)] == [other]
+
+
 def test_the_first_prefix_and_the_first_reverse_stay():
     config = read(
         FOUR, "vmac_prefix a|vmac_prefix b", "vrrp_script S {|script /s|weight 1 reverse|weight 7|}"
