@@ -19,7 +19,7 @@ import enum
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from keepalive_py.config.model import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.model import CheckConfig
 from keepalive_py.health.history import History
 from keepalive_py.health.verdict import HOST_IS_GONE, Failed, Passed, Verdict
 
@@ -171,6 +171,7 @@ class CheckerState:
         "failures",
         "history",
         "last",
+        "replaces_failing",
         "saved_name",
         "state",
         "server",
@@ -186,6 +187,7 @@ class CheckerState:
         self.silent_runs = 0  # in a row, in which the host has not answered at all
         self.requested_weight: int | None = None
         self.last: Verdict | None = None
+        self.replaces_failing = False  # its server waits for its first run
         self.saved_name = ""  # `saved_state` computes it once
         self.history: History | None = None
         self.server: ServerState | None = None
@@ -204,6 +206,14 @@ class CheckerState:
         self.failures = self.successes = 0
         self.state = CheckState.UP if isinstance(verdict, Passed) else CheckState.DOWN
         self.requested_weight = verdict.weight if isinstance(verdict, Passed) else None
+
+    def replace_failing(self) -> None:
+        """Start down in the place of a check that was failing, because an edit repairs no server.
+
+        A known result is better. A FILE_CHECK without one has no file, and might never get a result."""
+        if self.last is None and self.config.KIND != "FILE_CHECK":
+            self.state = CheckState.NEW_DOWN
+            self.replaces_failing = True
 
     def remember(self, verdict: Verdict, started: float, ended: float) -> None:
         """Add a run to the history."""
@@ -244,11 +254,6 @@ class CheckerState:
             rising = not self.up and self.successes + 1 < self.config.rise
             return CheckInput.RISING if rising else CheckInput.PASSED
         return CheckInput.FAILED if self.failures < self.config.retry else CheckInput.DECIDED
-
-
-def target_of(config: CheckConfig) -> str:
-    """Return the address and port that a check asks, or ""."""
-    return str(config.target) if isinstance(config, NetworkCheckConfig) else ""
 
 
 def behaviour_of(config: CheckConfig) -> CheckBehaviour:

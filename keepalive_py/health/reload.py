@@ -17,7 +17,7 @@ from typing import NamedTuple, TypeVar
 
 from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.model import Config, GroupMember, RealServer, SorryServer, VirtualServer
-from keepalive_py.health.checker_state import CheckerState, CheckState, target_of
+from keepalive_py.health.checker_state import CheckerState, CheckState
 from keepalive_py.health.events import (
     Event,
     GroupMemberAdded,
@@ -256,19 +256,20 @@ def _keep(
 
 def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     """Keep known checks. A new alpha check keeps a server down that is down, but takes no server out. So does
-    one that replaces a failing check of the same address and port: a longer timeout mends no server."""
+    each new check if a failing one is gone, because it may be the edited form of that."""
     was_alive = server.alive
     partners: Sequence[CheckerState | None] = server.checkers
     if rs.checks != server.rs.checks:
         partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
-    failing = {target_of(each.config) for each in server.checkers if not each.up and each not in partners}
+    is_failing_gone = any(not each.up and each not in partners for each in server.checkers)
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []
     for check, known in zip(rs.checks, partners, strict=True):
         if known is None:
-            stays_down = check.alpha or target_of(check) in failing - {""}
-            checkers.append(new_checker(rs, check, context, up=was_alive or not stays_down))
+            checkers.append(new_checker(rs, check, context, up=was_alive or not check.alpha))
+            if is_failing_gone:
+                checkers[-1].replace_failing()
         else:
             known.adopt(check)
             checkers.append(known)

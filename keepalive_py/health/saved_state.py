@@ -17,7 +17,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py import dataclasses
 from keepalive_py.config.model import CheckConfig, VirtualServer
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.health.checker_state import CheckerState, CheckState, target_of
+from keepalive_py.health.checker_state import CheckerState, CheckState
 from keepalive_py.health.events import Event
 from keepalive_py.health.membership import reapply_guards
 from keepalive_py.health.messages.names import vs_name
@@ -67,8 +67,6 @@ def _server(server: ServerState, offset: float, due: Due) -> Json:
 
 def _check(checker: CheckerState, offset: float, due: Due) -> Json:
     saved: Json = {"name": _name_of(checker), "position": checker.state.name}
-    if not checker.up and (target := target_of(checker.config)):
-        saved["failing"] = target
     next_run = due(checker)
     if next_run is not None:
         saved["due"] = round(next_run + offset, 3)
@@ -144,7 +142,6 @@ class _SavedCheck:
     requested_weight: int | None
     last: Verdict | None
     due: float | None
-    failing: str  # its target
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,12 +212,13 @@ class SavedState:
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
         checks = _by_name(saved.checks)
         pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
-        failing = {each.failing for replaced in checks.values() for each in replaced} - {""}
+        gone = {each.state for replaced in checks.values() for each in replaced}
+        is_failing_gone = CheckState.DOWN in gone or CheckState.NEW_DOWN in gone
         for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
-            elif target_of(checker.config) in failing:  # as in a reload
-                checker.state = CheckState.NEW_DOWN
+            elif is_failing_gone:  # as in a reload
+                checker.replace_failing()
         server.put(server.checkers)
         server.since = min(now, saved.since)
         server.held = saved.held and not server.alive
@@ -283,7 +281,6 @@ def _read_check(saved: Json, offset: float) -> _SavedCheck:
         None if requested is None else _count(requested),
         None if last is None else _read_verdict(last),
         None if due is None else _number(due) - offset,
-        _text(saved.get("failing", "")),
     )
 
 

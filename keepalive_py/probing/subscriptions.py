@@ -20,7 +20,7 @@ from keepalive_py.text import encode_text
 __all__ = ["OnVerdict", "Probes", "phase"]
 
 START_DELAY: Final = 1.0  # seconds from a start or reload to the warmup (as in keepalived)
-JOIN_WARMUP: Final = 0.2  # seconds within which a server that joins a pool has its first checks
+JOIN_WARMUP: Final = 0.2  # seconds within which a server that joins a pool, or is down, has its new checks
 MIN_JOIN_INTERVAL: Final = 1.0  # seconds between two checks of such a server, while they fail
 
 # (check, verdict, started, ended) -> seconds until the next run.
@@ -124,7 +124,7 @@ class Probes:
             assert server.service is not None
             vs = server.service.vs
             identity = f"{vs_name(vs)} {rs_name(vs, server.rs.endpoint)} {index}"
-        if checker in self._joined_at:
+        if checker in self._joined_at or checker.replaces_failing:
             return phase(identity, min(config.warmup, JOIN_WARMUP))
         return START_DELAY + phase(identity, config.warmup)
 

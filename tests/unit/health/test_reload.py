@@ -9,7 +9,7 @@ from config_corpus import in_check
 from health_scenario import REFUSED, VIP, Check, Scenario, config, endpoint, name, rs, vs
 from strategies import loaded
 
-from keepalive_py.config.model import Config, GroupMember, SorryServer, VirtualServer, VirtualServerGroup
+from keepalive_py.config.model import GroupMember, SorryServer, VirtualServer, VirtualServerGroup
 from keepalive_py.health.lifecycle import start
 from keepalive_py.health.reload import identity, paired, reload
 from keepalive_py.health.report import report
@@ -143,15 +143,30 @@ def test_a_server_is_up_at_once_when_its_failing_check_is_removed() -> None:
     assert life.pool() == {1: 1}
 
 
-@pytest.mark.parametrize(("port", "is_alive"), [(80, False), (81, True)])
-def test_a_changed_check_of_the_same_port_holds_a_failed_server_down(port: int, is_alive: bool) -> None:
-    def with_check(lines: str) -> Config:
-        return loaded(in_check("TCP_CHECK", lines)).config
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (("TCP_CHECK", ""), ("TCP_CHECK", "connect_timeout 9")),
+        (("TCP_CHECK", ""), ("TCP_CHECK", "connect_port 81")),
+        (("MISC_CHECK", 'misc_path "/bin/true 30"'), ("MISC_CHECK", 'misc_path "/bin/true 60"')),
+        (("MISC_CHECK", "misc_path /bin/true"), ("PING_CHECK", "")),
+    ],
+)
+@pytest.mark.parametrize("is_failing", [True, False])
+def test_an_edited_check_holds_a_failed_server_down(
+    old: tuple[str, str], new: tuple[str, str], is_failing: bool
+) -> None:
+    services, _ = start(loaded(in_check(old[0], old[1] + "\nalpha" * is_failing)).config, 0.0)
+    (service,), _ = reload(services, loaded(in_check(*new)).config, 1.0)
 
-    services, _ = start(with_check("alpha"), 0.0)
-    (service,), _ = reload(services, with_check(f"connect_port {port}\nconnect_timeout 9"), 1.0)
+    assert service.servers[0].alive is not is_failing
 
-    assert service.servers[0].alive is is_alive
+
+def test_a_file_check_without_a_value_holds_no_server_down() -> None:
+    life = Scenario(config(vs(rs(1, Check(name="bad")))), answers={"bad": REFUSED}).until(1.0)
+    (service,), _ = reload(life.services, config(vs(rs(1, Check(kind="FILE_CHECK", name="new")))), 1.0)
+
+    assert service.servers[0].alive
 
 
 def test_a_new_alpha_check_holds_a_failed_server_down() -> None:

@@ -113,11 +113,13 @@ def test_an_upgrade_repeats_only_the_events_of_what_is_new() -> None:
         assert memory.without_repetitions(events) == (events if is_new else [])
 
 
-@pytest.mark.parametrize(("port", "is_alive"), [(80, False), (81, True)])
-def test_a_server_stays_down_through_a_changed_check_of_the_same_port(port: int, is_alive: bool) -> None:
+@pytest.mark.parametrize(
+    "edited", [("TCP_CHECK", "connect_timeout 9"), ("TCP_CHECK", "connect_port 81"), ("PING_CHECK", "")]
+)
+def test_a_server_stays_down_through_an_edited_check(edited: tuple[str, str]) -> None:
     services, _ = start(loaded(in_check("TCP_CHECK", "alpha")).config, 0.0)
-    changed = loaded(in_check("TCP_CHECK", f"connect_port {port}\nconnect_timeout 9")).config
-    assert started_again(changed, kept(services, 0.0))[0].servers[0].alive is is_alive
+    changed = loaded(in_check(*edited)).config
+    assert not started_again(changed, kept(services, 0.0))[0].servers[0].alive
 
 
 def test_failures_in_a_row_are_counted_on() -> None:
@@ -135,7 +137,7 @@ def test_what_is_configured_otherwise_begins_anew() -> None:
     before = Scenario(config(vs(rs(1, Check(name="a")), rs(2))), down={1, 2}).until(10)
     after = config(vs(rs(1, Check(name="b")), rs(2)))
     (service,) = started_again(after, kept(before.services, 10.0))
-    assert decide(service).weights == [1, None]
+    assert decide(service).weights == [None, None]
     assert not service.servers[0].checkers[0].has_run
 
 
