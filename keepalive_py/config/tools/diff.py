@@ -15,8 +15,8 @@ from keepalive_py.config.blocks.virtual_server_group import MemberLine
 from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.model import Config, RealServer, VirtualServer
-from keepalive_py.config.schema.declarations import keywords_of
-from keepalive_py.config.schema.value_types import Block, Lines
+from keepalive_py.config.schema.declarations import Kind, keywords_of
+from keepalive_py.config.schema.value_types import Block, Lines, Script
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Change", "ChangeKind", "diff", "service_name", "shown"]
@@ -166,21 +166,32 @@ def _pairs(
 def _fields(old: Any, new: Any, place: ConfigPath, skip: tuple[str, ...] = ()) -> Iterator[Change]:
     """The fields of two blocks of one class."""
     block: type = type(new)
-    for name, label in _labels(block):
+    for name, label, kind in _labels(block):
         before, after = getattr(old, name), getattr(new, name)
         if before != after and name not in skip:
-            yield Change(ChangeKind.CHANGED, place, label, shown(before), shown(after))
+            yield Change(ChangeKind.CHANGED, place, label, _written(before, kind), _written(after, kind))
 
 
 @cache
-def _labels(block: type) -> tuple[tuple[str, str], ...]:
-    """Return name and keyword of each field that counts."""
+def _labels(block: type) -> tuple[tuple[str, str, Kind | None], ...]:
+    """Return name, keyword and kind of each field that counts."""
     keywords = {keyword.into: keyword for keyword in reversed(list(keywords_of(block)))}  # own ones win
     return tuple(
-        (field.name, keywords[field.name].name if field.name in keywords else field.name)
+        (field.name, keywords[field.name].name, keywords[field.name].kind)
+        if field.name in keywords
+        else (field.name, field.name, None)
         for field in dataclasses.fields(block)
         if field.compare
     )
+
+
+def _written(value: Any, kind: Kind | None) -> str:
+    """Return a command, or the lines of a list, as a file has them, and other values as `shown` does."""
+    if kind is not None and isinstance(value, Script):
+        return kind.write(value)
+    if isinstance(kind, Lines) and isinstance(value, tuple) and value and dataclasses.is_dataclass(value[0]):
+        return ", ".join(map(kind.entry.write, value))
+    return shown(value)
 
 
 def shown(value: Any) -> str:
@@ -199,6 +210,8 @@ def shown(value: Any) -> str:
         return (
             " ".join(sorted(map(shown, value)) if isinstance(value, frozenset) else map(shown, value)) or "()"
         )
+    if isinstance(value, Script):
+        return value.command
     if dataclasses.is_dataclass(value) and type(value).__str__ is object.__str__:
         return _block_shown(value)
     return str(value)

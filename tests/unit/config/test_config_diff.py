@@ -162,3 +162,14 @@ def test_a_block_of_an_extension_is_compared_by_keyword_and_keeps_its_secrets():
         "~ webhook: url ******** -> ********",
         "~ webhook: timeout 1 -> 2",
     ]
+
+
+def test_commands_and_lists_are_shown_as_they_are_written():
+    def instance(word, address):
+        lines = f'notify_master "/bin/echo {word}"\nvirtual_ipaddress {{\n{address}/24\n10.0.0.9\n}}'
+        return loaded(f"vrrp_instance a {{\ninterface lo\nvirtual_router_id 1\n{lines}\n}}").config
+
+    assert sorted(map(str, diff(instance("a", "10.0.0.1"), instance("b", "10.0.0.2")))) == [
+        "~ vrrp_instance a: notify_master '/bin/echo a' -> '/bin/echo b'",
+        "~ vrrp_instance a: virtual_ipaddress 10.0.0.1/24, 10.0.0.9/32 -> 10.0.0.2/24, 10.0.0.9/32",
+    ]
