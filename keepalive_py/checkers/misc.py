@@ -185,6 +185,13 @@ def evaluate(result: Exit, dynamic: bool) -> Verdict:
     return Failed(Reason.EXIT_STATUS, f"exit status {status}", exit_status=status)
 
 
+def exit_status_of(verdict: Verdict | None) -> int:
+    """Return the exit status behind a verdict of `evaluate`, or 0 if it has none."""
+    if isinstance(verdict, Passed) and verdict.weight is not None:
+        return verdict.weight + 2
+    return (verdict.exit_status or 0) if isinstance(verdict, Failed) else 0
+
+
 def sharing_key(config: MiscCheck) -> object:
     return (config.identity(), config.timeout or config.service_delay_loop, *config.script.environment)
 

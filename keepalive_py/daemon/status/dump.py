@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py import dataclasses
-from keepalive_py.checkers.misc import MiscCheck
+from keepalive_py.checkers.misc import MiscCheck, exit_status_of
 from keepalive_py.checkers.web.http import HttpCheckConfig
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.model import (
@@ -254,6 +254,8 @@ def checkers(service: ServiceState, row: Json) -> Lines:
             yield f" {row['service']} -> {server_row['server']}"
             yield f"   Enabled = {yes(not row['suspended'])}"
             yield from health_checker(checker.config, check_row)
+            if isinstance(checker.config, MiscCheck):
+                yield f"   Last status = {exit_status_of(checker.last)}"
 
 
 def health_checker(check: CheckConfig, row: Json) -> Lines:
