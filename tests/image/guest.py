@@ -253,6 +253,8 @@ def reboot(links: str) -> None:
             "before": before,
             "after": process(),
         }
+    done = run("apt-get", "install", "--yes", "keepalived")
+    report("a tool installs keepalived", status=done.returncode, output=done.stdout[-2000:])
     active = []
     for action in ("stop", "start"):
         run("systemctl", action, "keepalived")

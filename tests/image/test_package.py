@@ -181,6 +181,7 @@ def test_the_package_is_installed_upgraded_and_removed_under_load(
     assert steps["rights"]["protected"] == "no"
     assert_unnoticed(steps["install the links"])
     assert steps["install the links"]["before"] == steps["install the links"]["after"]
+    assert "0 newly installed, 0 to remove" in steps["a tool installs keepalived"]["output"]
     assert steps["as keepalived"]["version"].startswith("Keepalived v2.")
     assert steps["as keepalived"]["active"] == ["inactive", "active"]
     assert steps["as keepalived"]["name"] == "keepalived"

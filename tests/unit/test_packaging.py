@@ -1,11 +1,13 @@
 """What can be said about packaging/build without a download. `tox -e packages` tests its results."""
 
 import configparser
+import os
 import re
 import shutil
 import subprocess
 from pathlib import Path
 
+import pytest
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
@@ -28,3 +30,29 @@ def test_the_pins_meet_the_requirements():
     for directory in (ROOT / "packaging/pins").iterdir():
         pins = dict(re.findall(r"(\S+)==(\S+)", (directory / "wheels.txt").read_text().lower()))
         assert [each for each in required if pins.get(each.name, "0") not in each.specifier] == []
+
+
+@pytest.mark.needs("apt-get")
+@pytest.mark.parametrize("has_pin", [True, False])
+def test_installing_keepalived_leaves_the_package_of_links(tmp_path, has_pin):
+    """Apt makes its plan from a database and a repository of this test."""
+    links = ROOT / "packaging/links"
+    control = re.sub(r"(?m)^(Depends|Suggests):.*\n", "", (links / "DEBIAN/control").read_text())
+    control = re.sub(r"@\w+@", "1", control.replace("@ARCHITECTURE@", "all"))
+    (tmp_path / "status").write_text(f"{control}Status: install ok installed\n")
+    real = "Package: keepalived\nVersion: 1:2.2.7-1\nArchitecture: all\nFilename: none.deb\nSize: 1\n"
+    (tmp_path / "Packages").write_text(real)
+    (tmp_path / "sources.list").write_text(f"deb [trusted=yes] file:{tmp_path} ./\n")
+    (tmp_path / "lists/partial").mkdir(parents=True)
+    settings = dict.fromkeys(("Dir::Etc", "Dir::State", "Dir::Cache"), tmp_path)
+    settings["Dir::State::status"] = tmp_path / "status"
+    if has_pin:
+        settings["Dir::Etc::PreferencesParts"] = links / "etc/apt/preferences.d"
+    (tmp_path / "apt.conf").write_text("".join(f'{name} "{path}";\n' for name, path in settings.items()))
+    environment = {**os.environ, "APT_CONFIG": str(tmp_path / "apt.conf")}
+    subprocess.run(["apt-get", "update"], env=environment, check=True, capture_output=True)
+    plan = subprocess.check_output(
+        ["apt-get", "--simulate", "install", "keepalived"], env=environment, text=True
+    )
+    steps = re.findall(r"(?m)^(?:Remv|Inst) \S+", plan)
+    assert steps == ([] if has_pin else ["Remv keepalive-py-keepalived", "Inst keepalived"])
