@@ -13,6 +13,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, main_directory
 from keepalive_py.net import AUTO, DPVS, MEMORY
+from keepalive_py.notify.omega import ignored_omega
 from keepalive_py.notify.script_text import all_scripts
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, is_installed, is_lost_include
 
@@ -47,6 +48,7 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
         *ready.remarks,
         *fullnat_remarks(ready.config, options.dataplane),
         *script_remarks(ready.config),
+        *omega_remarks(ready.config, options),
     ):
         print(remark, file=out)
     refused, unused = misfits(ready.config, options.dataplane)
@@ -101,6 +103,12 @@ def script_remarks(config: Config | None) -> list[str]:
     from keepalive_py.notify.script_needs import unmet_needs  # imports ctypes
 
     return [f"warning: {problem}; {problem.remedy}" for problem in unmet_needs(config)]
+
+
+def omega_remarks(config: Config | None, options: Options) -> list[str]:
+    if config is None:
+        return []
+    return [f"warning: {problem}; {problem.remedy}" for problem in ignored_omega(config, options)]
 
 
 def fullnat_remarks(config: Config | None, dataplane: str = AUTO) -> list[str]:

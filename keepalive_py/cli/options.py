@@ -229,6 +229,8 @@ OWN_FLAGS: tuple[Flag, ...] = (
          store_template("template")),
     Flag("", "values", "FILE", "read the values for --template from FILE, in YAML or JSON",
          store_template("values")),
+    Flag("", "release-ipvs", "", "undo an earlier --dont-release-ipvs, so that `omega` works",
+         store("keep_table", False)),
     Flag("", "watch", "", "reload when a configuration file changes", store("watch", True)),
     Flag("", "strict", "", "refuse a configuration with any error", store("strict", True)),
     Flag("", "max-removals", "PERCENT",

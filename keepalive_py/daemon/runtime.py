@@ -47,6 +47,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.boundary_scripts import run_boundary_script
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.notifier import Notifier
+from keepalive_py.notify.omega import ignored_omega
 from keepalive_py.system import conditions, log, succession, upgrade
 from keepalive_py.system.gc_control import gc_frozen_after
 from keepalive_py.system.late_imports import ProgramReplaced
@@ -167,7 +168,7 @@ class DaemonRuntime:
         launch = host.create_launcher(engine, self.credentials)
         notifier = Notifier(
             launch, host.find_account, time.time, host.open_fifo, host.send_mail, self.credentials.objection,
-            host.examine_scripts,
+            lambda config: [*host.examine_scripts(config), *ignored_omega(config, self.options)],
         )  # fmt: skip
         vrrp_options = VrrpOptions(
             self.state,

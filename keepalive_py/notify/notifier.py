@@ -59,6 +59,8 @@ class Notifier(Component):
         self.wall_time = wall_time
         self.settings = GlobalDefs()
         self.scripts = NotifyScripts(launch)
+        # Scripts such as quorum_down often move an address, so they never wait behind those of servers.
+        self.service_scripts = NotifyScripts(launch, self.scripts.failures)
         self.mailer = Mailer(self.settings.mail, transmit=transmit)
         self.fifos: dict[NotifyFifo, KeptFifo] = {}
 
@@ -96,21 +98,27 @@ class Notifier(Component):
             with log.guard(self.name):  # an exception must not lose the notifications for the others
                 self._write_to_fifos(event)
                 script = event_messages.script(event)
-                if script is not None:
+                if script is not None and event_messages.is_about_service(event):
+                    self.service_scripts.run(script)
+                elif script is not None:
                     self.scripts.run(script)
                 if self.mailer.configured:
                     self._send_mail(event)
 
     def status(self) -> Mapping[str, Any]:
         return {
-            "notify_scripts": self.scripts.started,
+            "notify_scripts": self.scripts.started + self.service_scripts.started,
             "fifo_lines_lost": sum(fifo.lost for fifo in self.fifos.values()),
             "mails_waiting": len(self.mailer.waiting),
         }
 
     async def close(self, *, keep_table: bool) -> None:
         """Wait STOP_TIMEOUT for scripts and mails, then end those that remain."""
-        await asyncio.gather(self.scripts.finish(STOP_TIMEOUT), self.mailer.close(STOP_TIMEOUT))
+        await asyncio.gather(
+            self.scripts.finish(STOP_TIMEOUT),
+            self.service_scripts.finish(STOP_TIMEOUT),
+            self.mailer.close(STOP_TIMEOUT),
+        )
         for settings in list(self.fifos):
             self.fifos.pop(settings).close()
 

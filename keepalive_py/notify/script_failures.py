@@ -33,10 +33,9 @@ class ScriptFailures:
         program = script.argv[0]
         if failure:
             self._failed[program] = script, (version := version_of(program))
-            evidence, remedy = (
-                f"{script.command}: {failure}",
-                with_rights_remedy(f"mend {program}, and do what it should have done"),
-            )
+            evidence = f"{script.command}: {failure}"
+            line = f"the command at {script.where.file}:{script.where.line}" if script.where else program
+            remedy = with_rights_remedy(f"fix {line}, and do what it should have done")
             problem = Problem("script_failed", "the script has failed", program, evidence, remedy)
             self._condition.report(problem, lasts=None if version is None else REPORT_TIME)
             self._condition.retry(self._look)

@@ -52,11 +52,11 @@ Launch = Callable[[Script, Callable[[], None]], Running]
 
 
 class NotifyScripts:
-    """The queued and the running scripts."""
+    """The queued and the running scripts. Several queues can share their `failures`."""
 
-    def __init__(self, launch: Launch) -> None:
+    def __init__(self, launch: Launch, failures: ScriptFailures | None = None) -> None:
         self.launch = launch
-        self.failures = ScriptFailures()
+        self.failures = failures or ScriptFailures()
         self._backlog = Condition()
         self.waiting: collections.deque[Script] = collections.deque()
         self.running: dict[int, Running] = {}

@@ -28,6 +28,7 @@ from keepalive_py.cli.takeover.vrrp_facts import Facts, read_facts
 from keepalive_py.daemon.keepalived_beside import vrrp_sockets
 from keepalive_py.daemon.paths import RUN_DIR, control_name, paths
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.notify.omega import ignored_omega
 from keepalive_py.notify.script_text import (
     addresses_keepalived,
     all_scripts,
@@ -44,6 +45,7 @@ NOT_INHERITED: Final = re.compile(
     r"INVOCATION_ID|PIDFILE|(RUNTIME|STATE|CACHE|LOGS|CONFIGURATION)_DIRECTORY|DAEMON_ARGS|KEEPALIVED_OPTIONS"
     r"|KEEPALIVE_PY_STATE_DIRECTORY"
 )
+RELEASE_IPVS: Final = "--release-ipvs"
 # The tools with which a script does not reach our daemon under the name of keepalived's unit.
 FAIL_WITH_ALIAS: Final = r"journalctl"
 FAIL_WITHOUT_ALIAS: Final = r"journalctl|systemctl|service|init\.d|rc\.d"
@@ -88,11 +90,15 @@ class Preparation:
                 our_unit = Unit.read(new.unit)
         unit_arguments = our_unit.arguments() if our_unit else []
         self._arguments = [*old_arguments, *unit_arguments, *extra]
-        self.command = [*program, *self._arguments]
         self.options = command_line.parse(self._arguments).options
 
         self._enter_surroundings_of_old()
         self.config = check_config(new, self._arguments, self.options, is_forced=self.is_forced)
+        if self._would_lose_omega(unit_arguments):
+            extra = [RELEASE_IPVS, *extra]
+            self._arguments = [*old_arguments, *unit_arguments, *extra]
+            self.options = command_line.parse(self._arguments).options
+        self.command = [*program, *self._arguments]
         if vrrp_sockets() and not self.config.vrrp_instances:
             raise KeepaliveError(f"{old.program.name} runs VRRP, and {new.name} would not with these options")
         self.control = paths(self.options, self.config.global_defs).control
@@ -102,6 +108,15 @@ class Preparation:
             self.units = UnitSwitch(old.unit, new.unit, files)
         elif old.unit:
             self.units = UnitSwitch(old.unit, replaced_unit(), {})
+
+    def _would_lose_omega(self, unit_arguments: Sequence[str]) -> bool:
+        """Tell whether the options of our unit would keep `omega` from running the scripts of a stop."""
+        if self._old_keeps_table() or not any(vs.omega for vs in self.config.virtual_servers):
+            return False
+        return command_line.parse(unit_arguments).options.keep_table
+
+    def _old_keeps_table(self) -> bool:
+        return command_line.parse(self.old.words).options.keep_table
 
     def _enter_surroundings_of_old(self) -> None:
         os.chdir(self.old.directory)
@@ -150,9 +165,12 @@ class Preparation:
         return any(any(block.scripts()) for block in blocks)
 
     def _differences_from_keepalived(self, baseline: Baseline) -> Iterator[str]:
-        old_keeps_table = command_line.parse(self.old.words).options.keep_table
-        if self.options.keep_table and not old_keeps_table and self.config.virtual_servers:
+        if self.options.keep_table and not self._old_keeps_table() and self.config.virtual_servers:
             yield "stop: the IPVS table stays, because of --dont-release-ipvs"
+            for problem in ignored_omega(self.config, self.options):
+                yield f"Warning: {problem}"
+        elif RELEASE_IPVS in self._arguments:
+            yield f"stop: the services are removed and `omega` runs its scripts, because of {RELEASE_IPVS}"
         for places in find_places(all_scripts(self.config), self._needs_real_keepalived).values():
             yield f"Warning: {places} needs keepalived's program, init script, journal or number of processes"
         if baseline.facts is None:

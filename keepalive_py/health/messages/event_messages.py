@@ -79,6 +79,11 @@ def script(event: Event) -> Script | None:
     return choose(event) if choose is not None and _notifies(event) else None
 
 
+def is_about_service(event: Event) -> bool:
+    """Tell whether the event concerns a whole virtual server, and not one of its real servers."""
+    return isinstance(event, QuorumGained | QuorumLost | Failover | Failback | ServiceWithdrawn)
+
+
 def mail(event: Event, defs: GlobalDefs, router_id: str) -> MailText | None:
     """Return the mail to send if `smtp_alert` is set for the server."""
     if isinstance(event, CheckReported):

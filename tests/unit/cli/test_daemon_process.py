@@ -129,6 +129,22 @@ def test_an_upgrade_in_place_keeps_the_process_and_what_it_knows(daemon: Daemon,
     assert not daemon.pid_file.exists()
 
 
+@pytest.mark.parametrize("options", [(), ("-I",)], ids=["plain", "keeping the table"])
+def test_omega_runs_at_a_stop_that_removes_the_table_and_never_at_an_upgrade(
+    daemon: Daemon, tmp_path: Path, options: tuple[str, ...]
+) -> None:
+    withdrawn = tmp_path / "withdrawn"
+    lines = f'omega\nquorum_down "/bin/touch {withdrawn}"\nreal_server 127.0.0.1 1 {{\n}}'
+    daemon.config.write_text(f"virtual_server 10.0.0.1 80 {{\nprotocol TCP\n{lines}\n}}\n")
+    daemon.start(*options)
+    daemon.send(upgrade.SIGNAL)
+    daemon.says("Startup complete", times=2)
+    assert not withdrawn.exists()
+    assert any("`omega` has no effect" in line for line in daemon.lines()) is bool(options)
+    assert daemon.stop() == 0
+    assert withdrawn.exists() is not bool(options)
+
+
 def test_an_upgrade_that_could_not_go_on_is_refused(daemon: Daemon) -> None:
     daemon.start()
     good = daemon.config.read_text()

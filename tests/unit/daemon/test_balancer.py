@@ -12,6 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from daemon_rig import REFUSED, Start, config_of, virtual_server
+from until import until
 
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.balancer.ha_suspend import HaSuspend
@@ -148,6 +149,7 @@ virtual_server 10.0.0.1 80 {{
         run(script)
 
     rig.components.get(Notifier).scripts.run = looked  # type: ignore[method-assign]
+    rig.components.get(Notifier).service_scripts.run = looked  # type: ignore[method-assign]
     reader = os.open(fifo, os.O_RDONLY | os.O_NONBLOCK)
     await rig.fails(A)
     vs = "[10.0.0.1]:tcp:80"
@@ -366,6 +368,18 @@ async def test_a_stop_removes_what_is_ours(start: Start) -> None:
     assert list(await rig.table()) == ["TCP 10.9.9.9:80"]
     assert f"Shutting down service [{A}]:tcp:80 from VS [10.0.0.1]:tcp:80" in rig.lines
     assert rig.scripts == []
+
+
+async def test_the_edited_check_of_a_failed_server_runs_at_once(start: Start) -> None:
+    def with_script(command: str) -> str:
+        return virtual_server(A).replace("TCP_CHECK {", f'MISC_CHECK {{\n misc_path "{command}"')
+
+    rig = await start(with_script("/bin/false"))
+    await rig.fails(A)
+    await rig.reload(config_of(with_script("/bin/true")))
+    (server,) = rig.balancer.services[0].servers
+    await until(lambda: server.alive)
+    assert server.checkers[0].has_run
 
 
 async def test_keep_table_removes_nothing_and_tells_nobody(start: Start) -> None:

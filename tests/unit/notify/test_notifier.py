@@ -15,12 +15,13 @@ from until import until
 
 from keepalive_py.config.model import Config, GlobalDefs, Mail, NotifyFifo, RealServer, VirtualServer
 from keepalive_py.config.schema.value_types import Script
-from keepalive_py.health.events import ServerDown, ServerUp
+from keepalive_py.dataclasses import replace
+from keepalive_py.health.events import ServerDown, ServerUp, ServiceWithdrawn
 from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.notify import notifier as notifier_module
 from keepalive_py.notify.notifier import Notifier
-from keepalive_py.notify.scripts import LaunchFailed
+from keepalive_py.notify.scripts import MAX_QUEUED_SCRIPTS, MAX_RUNNING, LaunchFailed
 from keepalive_py.system import keeper, log
 from keepalive_py.system.accounts import Account
 
@@ -118,6 +119,14 @@ async def test_an_event_runs_its_script_and_writes_to_both_fifos(
     notifier.on_events([WENT_DOWN, WENT_UP])
     assert [each.script for each in started] == [DOWN]
     assert read(both) == read(own) == LINE + LINE.replace(b"DOWN", b"UP")
+
+
+async def test_quorum_down_waits_behind_no_script_of_a_server(notifier, started):
+    withdraw = Script(argv=("/bin/withdraw",), command="/bin/withdraw")
+    stopped = ServiceWithdrawn(at=0.0, reason=Reason.STOP, vs=replace(VS, quorum_down=withdraw))
+    notifier.on_events([*[WENT_DOWN] * (MAX_RUNNING + MAX_QUEUED_SCRIPTS + 1), stopped])
+    assert [each.script for each in started] == [*[DOWN] * MAX_RUNNING, withdraw]
+    assert notifier.status()["notify_scripts"] == MAX_RUNNING + 1
 
 
 async def test_a_failure_with_one_event_does_not_lose_the_others(notifier, started):

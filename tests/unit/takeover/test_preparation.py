@@ -215,3 +215,17 @@ def test_without_a_dump_no_master_without_addresses_is_known(host, monkeypatch):
     monkeypatch.setattr(preparation, "read_facts", Mock(side_effect=KeepaliveError("no dump")))
     text = "vrrp_instance cloud {\ninterface eth0\nvirtual_router_id 8\nno_virtual_ipaddress\n}\n"
     assert host.prepare(text, is_back=True).masters_without_address() == []
+
+
+@pytest.mark.parametrize(
+    ("line", "extra", "keeps_table", "told"),
+    [
+        ("", [], True, "stop: the IPVS table stays"),
+        ("omega", [], False, "`omega` runs its scripts"),
+        ("omega", ["-I"], True, "`omega` has no effect"),
+    ],
+)
+def test_a_takeover_keeps_the_effect_of_omega(host, line, extra, keeps_table, told):
+    plan = host.prepare(SERVICE.replace("{", f"{{\n{line}\n", 1), unit="keepalived.service", extra=extra)
+    assert plan.options.keep_table is keeps_table
+    assert told in "\n".join(plan.differences())
