@@ -11,6 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason
 from keepalive_py.problem import Problem
 
 if TYPE_CHECKING:
@@ -36,28 +37,10 @@ class Component:
 
     name: ClassVar[str]
 
-    async def reload_obstacle(self, config: Config) -> str:
-        """Return why a reload to `config` must be refused even if it is confirmed, or "". Change nothing."""
-        return ""
-
-    async def reload_loss(self, config: Config) -> str:
-        """Return a new part of `config` that this host would leave out, or "". A start would run without it,
-        so an operator can confirm the reload. Change nothing."""
-        return ""
-
-    async def reload_losses(self, config: Config) -> Sequence[str]:
-        """Return all such parts. Override this in place of `reload_loss` if there can be several."""
-        loss = await self.reload_loss(config)
-        return [loss] if loss else []
-
-    async def reload_deviations(self, config: Config) -> Sequence[str]:
-        """Return what the dataplane would do in another way than `config` says. A reload then needs a
-        confirmation. A rollback does not: it takes none, and must work in an emergency."""
-        return []
-
-    async def reload_closures(self, config: Config) -> Sequence[str]:
-        """Return the running services that would serve no client if `config` were confirmed."""
-        return []
+    async def review_reload(self, config: Config) -> Sequence[Reason]:
+        """Return what speaks against a reload to `config`, and not against the running configuration. Change
+        nothing."""
+        return ()
 
     async def prepare(self, config: Config) -> None:
         """Get ready for `config` while IPVS still has the table of the previous configuration."""

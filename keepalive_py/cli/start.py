@@ -91,7 +91,7 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     gc.collect()  # each dataclass with slots leaves its first class behind
     gc.freeze()
     with gc_frozen_after():
-        ready = load_at_start(options)
+        ready = load_at_start(options, is_upgrade=upgrade.IS_SUCCESSOR)
     if ready.instead_of is not None:
         log.log_diagnostics(ready.instead_of.errors)
         log.event(f"Generation {ready.generation} runs instead of the files: {ready.why}", is_error=True)

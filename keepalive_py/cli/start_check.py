@@ -41,7 +41,7 @@ def rehearse(options: Options) -> None:
     if options.log_file is not None and not is_writable(options.log_file):
         raise KeepaliveError(f"cannot open the log file {options.log_file}")
     options = start.with_absolute_paths(options)
-    ready = load_at_start(options, read_only=True)
+    ready = load_at_start(options, read_only=True, is_upgrade=True)
     if (why := start_obstacle(options, ready)) or ready.config is None:
         raise KeepaliveError(why)
     if name := options.namespace or ready.settings.net_namespace:

@@ -135,14 +135,16 @@ class Configurations(Protocol):
     def stop_trials(self, reason: str) -> None:
         """Have the running trial and the waiting ones fail at once."""
 
-    async def apply(self, *, confirm: bool) -> Json:
+    async def apply(self, *, confirm: bool, keep_rollback: bool = False) -> Json:
         """Reload, and return the new status and whether the reload has finished."""
 
-    async def try_files(self, seconds: float, *, confirm: bool, accept: bool = False) -> Json:
+    async def try_files(
+        self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
+    ) -> Json:
         """Reload, and go back if clients are worse off within so many seconds. Returns as `apply` does."""
 
     async def refusal_of_files(self) -> str:
-        """Return why a trial would not apply the files now, or "". A start then holds them back too."""
+        """Return why a trial would not apply the files now, or "". Damaged ones are put on hold."""
 
     async def runs_text(self, path: str, content: bytes) -> bool:
         """Return whether the running configuration has read this content from the file. Raises OSError."""

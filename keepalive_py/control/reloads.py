@@ -44,6 +44,7 @@ class ReloadRequest:
     generation: int = 0  # run this one instead of the files
     shared: SharedFile | None = None
     is_confirmed: bool = False  # accept the reasons of the last refusal
+    ends_rollback: bool = False  # return to the files, if none has changed since an operator's rollback
     trial_seconds: float | None = None
     accepted: tuple[Effect, ...] = ()  # they do not fail the trial
     accepts_shown: bool = False  # neither do those for which these files have failed a trial on this node

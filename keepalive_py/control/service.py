@@ -8,6 +8,7 @@ from typing import Any, cast
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.control import ControlApi, Webhook
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.control.backend import Backend
 from keepalive_py.control.http.errors import ErrorFunction
 from keepalive_py.control.http.tcp_listener import TcpListener
@@ -33,9 +34,10 @@ class ControlService(Component):
         hooks = cast("tuple[Webhook, ...]", config.extensions.get("webhook", ()))
         await self.webhooks.configure(hooks, self.host.event_log)
 
-    async def reload_deviations(self, config: Config) -> list[str]:
+    async def review_reload(self, config: Config) -> list[Reason]:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))
-        return await self.tcp.find_new_mistakes(blocks[0]) if blocks else []
+        mistakes = await self.tcp.find_new_mistakes(blocks[0]) if blocks else []
+        return reasons_of(ReasonKind.DEVIATION, *mistakes)
 
     async def configure(self, config: Config) -> None:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))

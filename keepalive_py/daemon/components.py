@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import FINAL_KINDS, Reason
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
@@ -57,30 +58,15 @@ class Components:
         """Return the component of this class. Raises StopIteration."""
         return next(component for component in self if isinstance(component, kind))
 
-    async def reload_obstacle(self, config: Config) -> str:
-        """Return the first objection to a reload, or ""."""
+    async def review_reload(self, config: Config) -> list[Reason]:
+        """Return the reasons of all components, or only those of the first that rules the reload out."""
+        reasons: list[Reason] = []
         for component in self:
-            if why := await component.reload_obstacle(config):
-                return why
-        return ""
-
-    async def reload_losses(self, config: Config) -> tuple[str, ...]:
-        losses: list[str] = []
-        for component in self:
-            losses += await component.reload_losses(config)
-        return tuple(losses)
-
-    async def reload_deviations(self, config: Config) -> tuple[str, ...]:
-        deviations: list[str] = []
-        for component in self:
-            deviations += await component.reload_deviations(config)
-        return tuple(deviations)
-
-    async def reload_closures(self, config: Config) -> tuple[str, ...]:
-        services: list[str] = []
-        for component in self:
-            services += await component.reload_closures(config)
-        return tuple(services)
+            found = await component.review_reload(config)
+            if any(reason.kind in FINAL_KINDS for reason in found):
+                return list(found)
+            reasons += found
+        return reasons
 
     async def prepare(self, config: Config) -> None:
         for component in self:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.net import Family
 from keepalive_py.problem import Problem
 from keepalive_py.system import late_imports, log
@@ -29,9 +30,11 @@ class DbusComponent(Component):
         self._missing: Problem | None = None
         vrrp.observers.append(self._on_vrrp)
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def review_reload(self, config: Config) -> list[Reason]:
         """D-Bus is imported when it is enabled, because its library is optional."""
-        return late_imports.obstacle() if config.global_defs.enable_dbus and self._service is None else ""
+        if not config.global_defs.enable_dbus or self._service is not None:
+            return []
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
 
     async def prepare(self, config: Config) -> None:
         defs = config.global_defs

@@ -19,6 +19,7 @@ from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.overrides.remaining import count_of_server
 from keepalive_py.daemon.reload.loading import LoadedConfig
@@ -45,6 +46,7 @@ from keepalive_py.pools.server_health import failures_of
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.switch_interval import TimeSlice
@@ -168,13 +170,15 @@ class LivePools(Component):
         self._with_failures.update(changed)  # a start or a reload can bring failed servers without an event
         return changed
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def review_reload(self, config: Config) -> list[Reason]:
         if any(vs.has_dns_pools for vs in config.virtual_servers):
             try:
                 await self._followers.require_resolver()
+            except ProgramReplaced as error:
+                return [Reason(ReasonKind.NEEDS_RESTART, str(error))]
             except KeepaliveError as error:
-                return str(error)
-        return ""
+                return [Reason(ReasonKind.OBSTACLE, str(error))]
+        return []
 
     async def configure(self, config: Config) -> None:
         await self._followers.follow(self._subscribers)

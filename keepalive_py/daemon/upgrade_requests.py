@@ -7,7 +7,9 @@ import contextlib
 from collections.abc import Awaitable, Callable
 
 from keepalive_py.control.reloads import ReloadRequest
+from keepalive_py.daemon.reload.holds import State
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
+from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
@@ -52,11 +54,21 @@ async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
             loaded = await reloader.load(ReloadRequest())
         except DiskStalled as error:
             return evidence_of(error)
-        verdict = judge(reloader.options, reloader.running.loaded, loaded)
-        why = "" if verdict.pending else f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
-        if why:
-            await life_cycle.remember_refusal(loaded, verdict)
+        why = await _refusal_of_files(reloader, life_cycle, loaded)
     why = why or await upgrade.obstacle()
     for component in reloader.components:
         why = why or await component.prepare_upgrade()
     return why
+
+
+async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: LoadedConfig) -> str:
+    """An upgrade is no start, so it must not apply files that a reload refuses. It puts none on hold."""
+    if reloader.history.is_saved and await life_cycle.holds_on(files):
+        return ""  # the new program finds the hold, and continues with the running generation
+    running = reloader.running.loaded
+    verdict = judge(reloader.options, running, files, life_cycle.hold_reasons(files))
+    if verdict.refusal:
+        return f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
+    if life_cycle.state is State.REFUSED_BY_HOST and files.capture.digest != running.capture.digest:
+        return "the last reload was refused for a reason of this host; reload successfully first"
+    return ""

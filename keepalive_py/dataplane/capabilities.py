@@ -15,6 +15,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.access.policy import Policies
@@ -260,13 +261,15 @@ class Capabilities(Component):
         kernel = " on a standard kernel" if self.forwarder == PATCHED and IPVS in feature.needs else ""
         return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
 
-    async def reload_losses(self, config: Config) -> list[str]:
+    async def review_reload(self, config: Config) -> list[Reason]:
         """What the running configuration has already is no reason, as with errors."""
         harms = await self.find_harms(config)
         known = set(await self.find_harms(self._config)) if harms else ()
-        return [harm for harm in harms if harm not in known]
+        losses = [Reason(ReasonKind.HOST_LOSS, harm) for harm in harms if harm not in known]
+        return losses + reasons_of(ReasonKind.OUTAGE, *await self._find_outages(config))
 
-    async def reload_closures(self, config: Config) -> list[str]:
+    async def _find_outages(self, config: Config) -> list[str]:
+        """Return the running services that would serve no client."""
         closed = await self._find_closed(config)
         if not closed:
             return []

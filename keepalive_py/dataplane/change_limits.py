@@ -12,6 +12,7 @@ from typing import ClassVar, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.dataplane import agent_of
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.health.decision import Decision
@@ -68,10 +69,10 @@ class ChangeLimits(Component):
     async def prepare_pools(self, change: PoolChange) -> None:
         self._config = change.config
 
-    async def reload_deviations(self, config: Config) -> list[str]:
+    async def review_reload(self, config: Config) -> list[Reason]:
         if self._dataplane != DPVS:
             return []
-        return self._find_impossible(config) + self._find_resets(config)
+        return reasons_of(ReasonKind.DEVIATION, *self._find_impossible(config), *self._find_resets(config))
 
     def _find_impossible(self, config: Config) -> list[str]:
         """Return the changes that DPVS cannot make, except those that the running file asks for already."""

@@ -7,6 +7,7 @@ from typing import ClassVar
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.dataplane.claims import Claim, claim_of
 from keepalive_py.dataplane.table_managers import OURS, TableManaged, TableMark, find_conflicts
 from keepalive_py.net import IPVS, KERNEL_DATAPLANES
@@ -40,14 +41,14 @@ class TableClaim(Component):
             return Claim()
         return await asyncio.to_thread(claim_of, config, in_ipvs=self._dataplane == IPVS)
 
-    async def reload_obstacle(self, config: Config) -> str:
-        """Return the conflict that a reload would cause, or ""."""
+    async def review_reload(self, config: Config) -> list[Reason]:
+        """Return the conflict that a reload would cause."""
         claim = await self._claim_of(config)
         added = Claim(claim.services - self._claim.services, "" if self._claim.whole else claim.whole)
         if not added:
-            return ""
+            return []
         conflicts = await asyncio.to_thread(find_conflicts, added, self._namespace, own=self._claim)
-        return str(TableManaged(conflicts)) if conflicts else ""
+        return [Reason(ReasonKind.OBSTACLE, str(TableManaged(conflicts)))] if conflicts else []
 
     async def configure(self, config: Config) -> None:
         """Tell other daemons what this configuration uses."""

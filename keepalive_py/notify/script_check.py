@@ -55,6 +55,11 @@ class ScriptChecker:
     unproven: int = 0
     retried: frozenset[Script] = frozenset()
     of_checks: set[str] = field(default_factory=set)  # the programs of removed checks
+    required: set[Script] = field(default_factory=set)  # those that do more than notify
+
+    def may_arrive_later(self, script: Script) -> bool:
+        """Return whether it is a missing notify script, which a tool may install after the file."""
+        return script not in self.required and self.known[script].status is ScriptStatus.NOT_FOUND
 
     def refused(self) -> frozenset[Script]:
         return frozenset(script for script, decision in self.known.items() if decision.script is None)
@@ -117,7 +122,7 @@ class ScriptChecker:
         }
 
     def track_script(self, name: str, script: Script | None) -> Script | None:
-        vetted = None if script is None else self.evaluate(script)
+        vetted = None if script is None else self.require(script)
         if vetted is None or vetted.script is None:
             self.remark(f"Disabling track script {name}: it cannot run, and instances do not track it")
         return None if vetted is None else vetted.script
@@ -137,7 +142,7 @@ class ScriptChecker:
 
     def boundary_script(self, script: Script | None) -> Script | None:
         vetted = self.script(script)
-        self.wrong |= script is not None and self.evaluate(script).status is ScriptStatus.NO_USER
+        self.wrong |= script is not None and self.require(script).status is ScriptStatus.NO_USER
         return vetted
 
     def fifo(self, fifo: NotifyFifo | None) -> NotifyFifo | None:
@@ -169,7 +174,7 @@ class ScriptChecker:
         script = getattr(check, "script", None)
         if not isinstance(script, Script):
             return check
-        vetted = self.evaluate(script)
+        vetted = self.require(script)
         if vetted.script is None:
             words = " ".join(f"'{word}'" for word in script.argv)
             why = WHY_REMOVED[vetted.status].format(words)
@@ -188,7 +193,7 @@ class ScriptChecker:
     def script(self, script: Script | None, use: str = "notify") -> Script | None:
         if script is None:
             return None
-        vetted = self.evaluate(script)
+        vetted = self.evaluate(script) if use == "notify" else self.require(script)
         if vetted.status is ScriptStatus.NO_USER:
             self.remark(f"Failed to set default user for {use} script {script.command} - ignoring")
         return vetted.script
@@ -196,6 +201,10 @@ class ScriptChecker:
     def status_of(self, script: Script) -> ScriptStatus:
         """Return the status of a script without logging. keepalived may run the script beside us."""
         return (self.known.get(script) or vet(script, self.policy)).status
+
+    def require(self, script: Script) -> ScriptDecision:
+        self.required.add(script)
+        return self.evaluate(script)
 
     def evaluate(self, script: Script) -> ScriptDecision:
         vetted = self.known.get(script)

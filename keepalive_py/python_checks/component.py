@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.probing import Engine
 from keepalive_py.system import late_imports
 
@@ -32,11 +33,13 @@ class PythonChecks(Component):
             self._workers = sys.modules[WORKERS].Workers(self._engine)
         return self._workers
 
-    async def reload_obstacle(self, config: Config) -> str:
-        return late_imports.obstacle() if config.has_python_checks() else ""
-
-    async def reload_losses(self, config: Config) -> list[str]:
-        return await (await self._load()).try_out(config) if config.has_python_checks() else []
+    async def review_reload(self, config: Config) -> list[Reason]:
+        if not config.has_python_checks():
+            return []
+        if obstacle := late_imports.obstacle():
+            return [Reason(ReasonKind.NEEDS_RESTART, obstacle)]
+        workers = await self._load()
+        return reasons_of(ReasonKind.HOST_LOSS, *await workers.try_out(config))
 
     async def prepare(self, config: Config) -> None:
         if self._workers is not None or config.has_python_checks():

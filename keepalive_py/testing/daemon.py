@@ -323,7 +323,7 @@ class Daemon(Faults, Expectations):
     def refusal(self) -> str:
         """Why the last reload was refused, or ""."""
         rejected = self.runtime.life_cycle.rejected
-        return "" if rejected is None else rejected.why
+        return "" if rejected is None else rejected.verdict.refusal
 
     async def reload(
         self,
@@ -337,7 +337,7 @@ class Daemon(Faults, Expectations):
         self._require_running()
         self.runtime.set_source(config, values)
         self._note("reload")
-        reload = self.runtime.life_cycle.submit(ReloadRequest(is_confirmed=confirm))
+        reload = self.runtime.life_cycle.submit(ReloadRequest(is_confirmed=confirm, ends_rollback=True))
         result = await self._run(reload.result())
         await self.wait_synced()
         return not result.failure

@@ -14,6 +14,8 @@ from keepalive_py.checkers.called.python import PythonCheck
 from keepalive_py.checkers.operations import ANYWHERE, Call
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason as ReloadReason
+from keepalive_py.config.reasons import ReasonKind, reasons_of
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import Reason, Unknown, Verdict
@@ -71,9 +73,10 @@ class SimulatedPythonChecks(Component):
         self._tasks: set[asyncio.Task[None]] = set()
         engine.start_call = self._start_call
 
-    async def reload_losses(self, config: Config) -> list[str]:
+    async def review_reload(self, config: Config) -> list[ReloadReason]:
         """Return why each function cannot be used, unless that is so already."""
-        return [mistake for mistake in self._try_out(config)[1] if mistake not in self._mistakes]
+        new = [mistake for mistake in self._try_out(config)[1] if mistake not in self._mistakes]
+        return reasons_of(ReasonKind.HOST_LOSS, *new)
 
     async def prepare(self, config: Config) -> None:
         self._importer, self._mistakes = self._try_out(config.filled_from or config)

@@ -15,7 +15,7 @@ from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
-from keepalive_py.daemon.reload.loading import LoadedConfig, read_recorded, selected
+from keepalive_py.daemon.reload.loading import LoadedConfig, lacks_main_file, read_recorded, selected
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
@@ -49,6 +49,7 @@ def loaded(
         known=config.known,
         capture=capture,
         begun=begun,
+        lacks_main_file=config.config is None and lacks_main_file(options, capture),
     )
 
 

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.net import Address
@@ -122,9 +123,11 @@ class VrrpComponent(Component):
     async def prepare(self, config: Config) -> None:
         self._trackers.hold_services()
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def review_reload(self, config: Config) -> list[Reason]:
         starts_process = self._worker is None and build_settings(config, "").is_used
-        return late_imports.obstacle() if starts_process else ""
+        if not starts_process:
+            return []
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
 
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""

@@ -1,8 +1,8 @@
 """The daemon of a simulated host: the real life cycle and history, with a model of files and clients.
 
 The first word of a file says how it behaves. `invalid` has a loss, so that a reload refuses it and a start
-runs it. `unusable` has one that only a running daemon finds. `bad` cuts clients off, and `only NAME` does so
-on that node.
+runs it. `unusable` has one that only a running daemon finds. `damaged` has one that puts it on hold when it
+is refused. `bad` cuts clients off, and `only NAME` does so on that node.
 """
 
 import asyncio
@@ -12,7 +12,9 @@ from types import SimpleNamespace
 from unittest import mock
 
 from keepalive_py.component import Component
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.reloads import Standing, TrialResult
 from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
@@ -22,7 +24,7 @@ from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.sources.capture import ConfigSnapshot
-from keepalive_py.system import disk
+from keepalive_py.system import disk, log
 
 OPTIONS = Options(config_history=4)
 CONFIG, UNUSABLE = Config(), Config()
@@ -47,6 +49,7 @@ def without_disk():
         mock.patch.multiple(reloader, loading_config=contextlib.nullcontext, diff=nothing),
         mock.patch.object(config_requests, "loading_config", contextlib.nullcontext),
         mock.patch.object(reload_checks, "changes_by_absence", nothing),
+        mock.patch.object(log, "log_diagnostics", nothing),
         mock.patch.object(os.path, "realpath", str),
     ):
         yield
@@ -89,11 +92,19 @@ class ModelDaemon(Component):
 
     def _load(self, _options, capture=None, known=None):
         paths = self._host.paths
+        is_reload = capture is None and hasattr(self, "requests")
         capture = capture or ConfigSnapshot(paths[0], texts={path: self._world.files[path] for path in paths})
+        if is_reload:
+            self._world.on_read(self._host, capture.texts)
         texts = capture.texts.values()
         losses = tuple(text.decode() for text in texts if text.startswith(b"invalid"))
         config = UNUSABLE if any(text.startswith(b"unusable") for text in texts) else CONFIG
-        return LoadedConfig(config, (), disabled=losses, capture=capture)
+        cut = tuple(
+            Diagnostic(Severity.ERROR, "missing-brace", text.decode())
+            for text in texts
+            if text.startswith(b"damaged")
+        )
+        return LoadedConfig(config, cut, disabled=losses, capture=capture)
 
     def _on_read(self, loaded, _running):
         self._last_read = loaded.capture.texts
@@ -101,8 +112,9 @@ class ModelDaemon(Component):
     async def _grow_for(self, _config):
         pass
 
-    async def reload_loss(self, config):
-        return "a check cannot run" if config is UNUSABLE and self.running.written is not UNUSABLE else ""
+    async def review_reload(self, config):
+        is_lost = config is UNUSABLE and self.running.written is not UNUSABLE
+        return [Reason(ReasonKind.HOST_LOSS, "a check cannot run")] if is_lost else []
 
     async def configure(self, _config):
         if self.request.standing is not Standing.NEW:
@@ -113,6 +125,8 @@ class ModelDaemon(Component):
     def record(self, kind, *_, **__):
         if kind == "reload_refused" and not self.request.generation:
             self._world.on_refused(self._host, self._last_read)
+        elif kind == "reload_complete":
+            self._world.on_complete(self._host)
 
     async def write_down(self):
         pass

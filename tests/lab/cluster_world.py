@@ -99,6 +99,8 @@ class World:
         self.on_pool: Callable[[Host], None] = lambda _: None
         self.on_running: Callable[[Host], None] = lambda _: None
         self.on_refused: Callable[[Host, dict[str, bytes]], None] = lambda *_: None
+        self.on_read: Callable[[Host, dict[str, bytes]], None] = lambda *_: None
+        self.on_complete: Callable[[Host], None] = lambda _: None
         self.on_passed: Callable[[Host], None] = lambda _: None
         self.fails_trials = False
         self.counts = Counter[str]()  # of what the history has exercised
@@ -195,7 +197,7 @@ class Host:
             self.membership = None
 
     def fails_with(self, text: bytes) -> bool:
-        return text.startswith((b"bad", b"invalid", f"only {self.name}".encode()))
+        return text.startswith((b"bad", b"invalid", b"damaged", f"only {self.name}".encode()))
 
     # ------------------------------------------------------------ the daemon
 

@@ -5,7 +5,10 @@
 
 Each operator has an own file on each node, and both edit the shared one. The invariants:
 
-- refused: no edit that was refused, or has not passed its trial, runs unless an operator asks for just that.
+- held: no text that was refused as damaged, has not passed its trial or was rolled back runs, unless an
+  operator asks for just that.
+- refused: no reload applies a refused text without a confirmation.
+- start: a start runs the files, unless one of them is held.
 - lost: an acknowledged change stays until an operator takes it back, and no edit vanishes.
 - undo: no undo fails, and all nodes reach it. Each history ends with one, while every trial would fail.
 """
@@ -22,7 +25,7 @@ from lab.cluster_world import Host, World
 from lab.etcd_model import URLS
 
 OPERATORS = ("shop", "blog")
-KINDS = ("good", "good", "good", "good", "bad", "bad", "invalid", "unusable")
+KINDS = ("good", "good", "good", "good", "bad", "bad", "invalid", "unusable", "damaged")
 STEPS = 30
 PAUSES = (0.01, 0.03, 0.1, 0.2, 0.4, 1.0, 2.5)  # seconds between two steps
 MAX_CALM_TIME = 60  # seconds in which the nodes have to connect and agree
@@ -43,13 +46,19 @@ class History:
         self.shared_edits = set()
         self.last_shared_edit = {}  # by host
         self.ran = {}  # the texts that have run last, by host
-        self.held = defaultdict(set)  # the edits that must not run, by host; each is a set of texts
+        self.held = defaultdict(set)  # the files that must not run, by host; each is a path with its text
+        self.may_be_held = defaultdict(set)  # those, with the other files of their edits
+        self.rolled_back = {}  # all files at the last rollback, by host
         self.acknowledged = {}  # the text of each own file
         self.completed = set()  # the edits of the shared file whose rollout was acknowledged
         self.last_undo = 0  # its version
         self.undos = 0
         self.rollbacks = 0
-        world.on_running, world.on_refused, world.on_passed = self._on_running, self._hold, self._release
+        world.on_running = self._on_running
+        world.on_refused = self._on_refused
+        world.on_read = self._on_read
+        world.on_passed = self._release
+        world.on_complete = self._on_complete
 
     async def run(self):
         for host in self.hosts:
@@ -193,42 +202,69 @@ class History:
 
     # ------------------------------------------------------------ invariants
 
-    def _hold(self, host, texts):
-        if edit := frozenset(texts.items() - host.daemon.texts.items()):
-            self.world.counts["refusals"] += 1
-            self.held[host].add(edit)
+    def _on_refused(self, host, texts):
+        edit = texts.items() - host.daemon.texts.items()
+        damaged = {(path, text) for path, text in edit if text.startswith(b"damaged")}
+        self.world.counts["refusals"] += 1
+        self.held[host] |= damaged
+
+    def _on_read(self, host, texts):
+        request = host.daemon.request
+        edit = texts.items() - host.daemon.texts.items()
+        is_trial = request is not None and request.trial_seconds is not None
+        if is_trial or any(text.startswith(b"damaged") for _, text in edit):
+            self.may_be_held[host] |= edit
 
     def _release(self, host):
-        """Files that were refused for the sake of a held edit are free once that one is accepted."""
-        accepted = [edit for edit in self.held[host] if edit <= host.daemon.texts.items()]
-        self.held[host] = {edit for edit in self.held[host] if not any(part <= edit for part in accepted)}
+        """The texts that run are accepted. If all files are, each held file has changed."""
+        self.held[host] -= host.daemon.texts.items()
+        if host.daemon.running.loaded.instead_of is None:
+            self.held[host].clear()
+
+    def _on_complete(self, host):
+        files, request = host.daemon.running.loaded.instead_of, host.daemon.request
+        if request.generation:
+            self.world.counts["rollbacks"] += 1
+            self.rolled_back[host] = files.capture.texts
+            self.held[host] |= files.capture.texts.items() - host.daemon.texts.items()
+        elif files is None and request.trial_seconds is None:
+            self.may_be_held[host].clear()
 
     def _on_running(self, host):
         texts, request = host.daemon.texts, host.daemon.request
-        new = frozenset(texts.items() - self.ran.get(host, {}).items())
+        files = host.daemon.running.loaded.instead_of
+        new = texts.items() - self.ran.get(host, {}).items()
         self.ran[host] = texts
         self.world.note(f"{host.name} runs {list(texts.values())}")
         for path, text in texts.items():
             lost = changes_in(self.acknowledged.get(path, b"")) - changes_in(text)
             self.world.check(not lost, f"lost: {path} runs without the acknowledged edits {lost}")
-        for edit in self.held[host]:
-            is_wrong = edit <= texts.items() and not self._is_asked_for(host, edit, request, new)
-            self.world.check(not is_wrong, f"refused: {host.name} runs {sorted(edit)}")
+        for path, text in self.held[host] & texts.items():
+            self.world.check(self._is_asked_for(host, path, text, request), f"held: {host.name} runs {text}")
+        if request is None and files is not None:
+            has_cause = not self.may_be_held[host].isdisjoint(files.capture.texts.items())
+            self.world.check(has_cause, f"start: {host.name} does not run {files.capture.texts}")
+            self.world.counts["starts under a hold"] += 1
+        if request is not None and files is None and request.standing is Standing.NEW:
+            is_refused = any(text.startswith((b"invalid", b"damaged")) for _, text in new)
+            self.world.check(request.is_confirmed or not is_refused, f"refused: {host.name} runs {new}")
         if request is None or request.trial_seconds is None:
             self._release(host)
-        elif new and host.daemon.running.loaded.instead_of is None:
-            self.held[host].add(new)  # until it passes
+        elif files is None:
+            self.held[host] |= new  # until it passes
+        if request is not None and request.generation:
+            self.may_be_held[host] |= files.capture.texts.items() - texts.items()
 
-    def _is_asked_for(self, host, edit, request, new):
+    def _is_asked_for(self, host, path, text, request):
         if request is None:
             return False
         if request.is_confirmed or request.generation:
             return True
-        is_shared = host.path in dict(edit)
         if request.standing is not Standing.NEW:
-            return is_shared
-        has_loss = any(text.startswith(b"invalid") for _, text in edit & new)
-        return request.trial_seconds is not None and not has_loss and (is_shared or request.shared is None)
+            return path == host.path
+        if request.trial_seconds is not None and not text.startswith(b"damaged"):
+            return True
+        return request.ends_rollback and host.daemon.texts == self.rolled_back.get(host)
 
     def _is_settled(self):
         if not all(host.is_ready and not host.membership.etcd_error for host in self.hosts):

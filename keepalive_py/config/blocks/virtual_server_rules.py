@@ -47,7 +47,8 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     values, head = draft.values, draft.head
     group = context.groups.get(head.group) if head.group is not None else None
     if head.group is not None and group is None:
-        draft.warn("unknown-group", f"there is no virtual_server_group {head.group}: it is left out")
+        summary = f"there is no virtual_server_group {head.group}: it is left out"
+        draft.warn("unknown-group", summary, drops_block=True)
         return None
     primaries, backups = values.pop("real_servers", []), values.pop("backup_servers", [])
     primaries += values.pop("dns_pools", [])
@@ -61,7 +62,9 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
         # A server that is lost to an error has a diagnostic of its own.
         summary = f"{draft.title} has no real servers: it is left out"
-        draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups))
+        draft.report(
+            "no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups), drops_block=True
+        )
         context.empty_services.append(
             VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)
         )
@@ -117,7 +120,8 @@ def _build_servers(
         server = _repair_port(draft, server, service, group)
         if server.endpoint in servers:
             note = "keepalived keeps both, though the kernel has one destination for them"
-            draft.warn("duplicate", f"{draft.title} is {server.endpoint}, like one above: left out", note)
+            summary = f"{draft.title} is {server.endpoint}, like one above: left out"
+            draft.warn("duplicate", summary, note, drops_block=True)
         servers.setdefault(server.endpoint, server)
         if isinstance(repeated, RepeatedServer) and draft.diagnostics.count == problems:
             copies.add(repeated.template, server)
@@ -130,7 +134,7 @@ def _without_nat64(servers: list[Any]) -> list[Any]:
     for server in servers:
         if isinstance(server, Draft) and (address := server.values.get("nat64_address")):
             summary = f"{address} is not of the virtual server's family"
-            server.report("family", summary, f"the server is left out: {NAT64_NEEDS}")
+            server.report("family", summary, f"the server is left out: {NAT64_NEEDS}", drops_block=True)
         else:
             kept.append(server)
     return kept
@@ -183,7 +187,8 @@ def _drop_duplicates(
     for server in servers:
         if server.head in seen:
             draft = server.draft(service) if isinstance(server, RepeatedServer) else server
-            draft.report("duplicate", f"{server.title} is already a server here: this one is left out")
+            summary = f"{server.title} is already a server here: this one is left out"
+            draft.report("duplicate", summary, drops_block=True)
         else:
             seen[server.head] = server
     return list(seen.values())

@@ -82,6 +82,7 @@ class Diagnostic:
     the summary names. `replacement` is a text for `subject` that ends the problem; "" removes the line.
     `may_recur`: it concerns one line and costs no block or entry, so a file that runs with it may get it
     again, as with each new server of a generator. `is_secret`: no output may show the line of `subject`.
+    again, as with each new server of a generator. `drops_block`: a whole block of the text is left out.
     """
 
     severity: Severity
@@ -101,6 +102,7 @@ class Diagnostic:
     omitted_count: int = field(default=0, compare=False, repr=False)
     paths: tuple[str, ...] = ()
     is_secret: bool = field(default=False, compare=False, repr=False)
+    drops_block: bool = False
 
     @property
     def is_loss(self) -> bool:
@@ -196,4 +198,5 @@ def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) ->
         omitted=omitted,
         omitted_count=count,
         loses=any(each.is_loss for each in (worst, *omitted)),
+        drops_block=any(each.drops_block for each in omitted),
     )

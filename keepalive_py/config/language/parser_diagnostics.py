@@ -97,6 +97,7 @@ class ParserDiagnostics:
         context: Draft | None = None,
         loses: bool | None = None,
         may_recur: bool = False,
+        drops_block: bool = False,
     ) -> None:
         self.diagnostics.add(
             Diagnostic(
@@ -110,6 +111,7 @@ class ParserDiagnostics:
                 exit_class=exit_class,
                 loses=loses,
                 may_recur=may_recur,
+                drops_block=drops_block,
             )
         )
 
@@ -145,6 +147,7 @@ class ParserDiagnostics:
                 or (False if is_harmless(bad, keyword, draft) else bad.loses),
                 may_recur=spares_its_block(line, bad, keyword),
                 keyword=keyword.name,
+                drops_block=bad.used is UNSET and opens_block(line, keyword),
             )
         )
 
@@ -183,6 +186,7 @@ class ParserDiagnostics:
             context=draft,
             loses=loses,
             may_recur=not opens_block(line, keyword),
+            drops_block=opens_block(line, keyword),
         )
 
     def hide(self, line: LogicalLine) -> None:
@@ -237,6 +241,7 @@ class ParserDiagnostics:
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
                 loses=code == "unknown-block" or not (word.text in OBSOLETE or is_remark(word.text)),
                 may_recur=code == "unknown-keyword" and not is_hidden,
+                drops_block=code == "unknown-block",
             )
         )
 

@@ -413,6 +413,7 @@ class Draft:
         may_recur: bool = False,
         at: Span | None = None,
         keyword: str = "",
+        drops_block: bool = False,
     ) -> None:
         """Add a diagnostic `at` a line, at the line that set `field`, or at the block's own line."""
         self.diagnostics.add(
@@ -428,10 +429,19 @@ class Draft:
                 loses=loses,
                 keyword=keyword,
                 may_recur=may_recur,
+                drops_block=drops_block,
             )
         )
 
-    def warn(self, code: str, summary: str, *notes: str, field: str = "", may_recur: bool = False) -> None:
+    def warn(
+        self,
+        code: str,
+        summary: str,
+        *notes: str,
+        field: str = "",
+        may_recur: bool = False,
+        drops_block: bool = False,
+    ) -> None:
         """Add a warning that keepalived does not have, so that `-t` does not count it."""
         self.report(
             code,
@@ -441,11 +451,12 @@ class Draft:
             severity=Severity.WARNING,
             exit_class=None,
             may_recur=may_recur,
+            drops_block=drops_block,
         )
 
     def refuse(self, code: str, summary: str, *notes: str, field: str = "") -> None:
         """Report an error and drop the block."""
-        self.report(code, summary, *notes, field=field)
+        self.report(code, summary, *notes, field=field, drops_block=True)
         self.refused = True
 
     def is_second(self, name: str) -> bool:

@@ -33,6 +33,12 @@ ACCEPT: Final = Field(
     type="boolean",
     default=False,
 )
+KEEP_ROLLBACK: Final = Field(
+    name="keep_rollback",
+    doc="Fail while a rollback holds the files. Otherwise a reload of the unchanged files returns to them.",
+    type="boolean",
+    default=False,
+)
 CANDIDATE: Final = Field(name="candidate", doc="Token of a file that `config validate` offers.", default="")
 
 
@@ -58,11 +64,15 @@ async def preview(call: Call) -> Response:
 
 
 async def apply(call: Call) -> Response:
-    if call.body["trial_seconds"] is not None:
-        return await call.host.config_state().try_files(
-            call.body["trial_seconds"], confirm=call.body["confirm"], accept=call.body["accept"]
+    body, configurations = call.body, call.host.config_state()
+    if body["trial_seconds"] is not None:
+        return await configurations.try_files(
+            body["trial_seconds"],
+            confirm=body["confirm"],
+            accept=body["accept"],
+            keep_rollback=body["keep_rollback"],
         )
-    return await call.host.config_state().apply(confirm=call.body["confirm"])
+    return await configurations.apply(confirm=body["confirm"], keep_rollback=body["keep_rollback"])
 
 
 async def rollback(call: Call) -> Response:
@@ -77,7 +87,7 @@ CONFIG: Final = (
         method="GET",
         path="/v1/config",
         summary="Return the running configuration, and a reload that was refused or waits for confirmation.",
-        answer="Digest, generation and files, the last refusal, a pending reload, the last changes.",
+        answer="Digest, generation and files, the last refusal, holds, a pending reload, the last changes.",
         role=Role.READER,
         scope=Scope.NODE,
         handler=status,
@@ -119,7 +129,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL, ACCEPT),
+        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK),
         handler=apply,
         errors=(409,),
     ),

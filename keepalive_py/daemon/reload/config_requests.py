@@ -13,15 +13,13 @@ from keepalive_py.control.http.errors import ApiError, bad_request, unavailable
 from keepalive_py.control.reloads import Reload, ReloadRequest, TrialResult
 from keepalive_py.daemon.paths import paths
 from keepalive_py.daemon.reload.candidate import Candidate
+from keepalive_py.daemon.reload.holds import State
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig, load, usual_target
 from keepalive_py.daemon.reload.preview import MAX_SHOWN, describe, pending_json
-from keepalive_py.daemon.reload.reload_checks import (
-    Verdict,
-)
+from keepalive_py.daemon.reload.reload_checks import Verdict
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.shared_text import has_text
-from keepalive_py.daemon.reload.states import State
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import disk
 from keepalive_py.system.conditions import evidence_of
@@ -56,13 +54,13 @@ class ConfigRequests:
         return ReloadState(
             generation.number if generation else 0,
             self._reloader.running.loaded.capture.digest,
-            rejected.why if rejected else "",
+            rejected.verdict.refusal if rejected else "",
         )
 
     def status(self) -> Json:
         reloader, life_cycle = self._reloader, self._life_cycle
         running, rejected, options = reloader.running.loaded, life_cycle.rejected, reloader.options
-        pending = rejected.pending if rejected is not None else None
+        pending = rejected.verdict.pending if rejected is not None else None
         return {
             "file": options.template or options.config_file,
             "files": list(running.files),
@@ -73,6 +71,7 @@ class ConfigRequests:
             "verified": reloader.verified,
             "refused": None if rejected is None else rejected.as_json(),
             "pending_confirmation": None if pending is None else pending_json(pending),
+            "holds": [hold.as_json() for hold in life_cycle.holds],
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
             "warnings": life_cycle.warnings[:MAX_SHOWN],
             "waived": [reason.text for reason in life_cycle.waived] if rejected is None else [],
@@ -82,8 +81,8 @@ class ConfigRequests:
         rejected = self._life_cycle.rejected
         return {
             **self._running(),
-            "refused": None if rejected is None else rejected.why,
-            "pending_confirmation": rejected is not None and rejected.pending is not None,
+            "refused": None if rejected is None else rejected.verdict.refusal,
+            "pending_confirmation": rejected is not None and rejected.verdict.pending is not None,
         }
 
     def _running(self) -> Json:
@@ -133,7 +132,7 @@ class ConfigRequests:
         with loading_config():
             preview = await asyncio.to_thread(describe, running, loaded, verdict)
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
-        failures = [] if is_on_trial else [each.text for each in self._life_cycle.failed_trials(loaded)]
+        failures = [] if is_on_trial else [each.text for each in self._life_cycle.hold_reasons(loaded)]
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
         return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
 
@@ -163,16 +162,25 @@ class ConfigRequests:
         candidate.path = candidate.path or usual_target(options)
         return reloader.with_offered_pools(load(options, candidate=candidate))
 
-    async def apply(self, *, confirm: bool) -> Json:
+    async def apply(self, *, confirm: bool, keep_rollback: bool = False) -> Json:
         """Reload. `confirm` accepts the reasons of the last refusal, or any if there was none."""
-        return await self._answer(self.submit(ReloadRequest(is_confirmed=confirm)))
+        return await self._answer(
+            self.submit(ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback))
+        )
 
-    async def try_files(self, seconds: float, *, confirm: bool, accept: bool = False) -> Json:
+    async def try_files(
+        self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
+    ) -> Json:
         """Reload as a trial. Raises ApiError."""
         if self._trial is not None and not self._trial.outcome.done():
             raise ApiError(409, "trial-running", "another reload is on trial", "wait for its result")
         self._trial = self.submit(
-            ReloadRequest(is_confirmed=confirm, trial_seconds=seconds, accepts_shown=accept)
+            ReloadRequest(
+                is_confirmed=confirm,
+                trial_seconds=seconds,
+                accepts_shown=accept,
+                ends_rollback=not keep_rollback,
+            )
         )
         return await self._answer(self._trial)
 
@@ -199,7 +207,7 @@ class ConfigRequests:
     async def refusal_of_files(self) -> str:
         running, loaded, verdict = await self._judge(lambda: self._load(""))
         if verdict.refusal and running is not None:
-            await self._life_cycle.remember_refusal(loaded, verdict)
+            await self._life_cycle.note_refusal(loaded, verdict)
         return verdict.refusal
 
     async def runs_text(self, path: str, content: bytes) -> bool:

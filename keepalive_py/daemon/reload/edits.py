@@ -33,6 +33,10 @@ class WrittenFiles:
             if not is_bundled(path) and not is_pool_file(path, self._state_directory)
         }
 
+    def unchanged(self, edit: Edit) -> Edit:
+        """Return the part of an edit that these files have."""
+        return {path: digest for path, digest in edit.items() if self._digest(path) == digest}
+
     def lacking(self, edit: Edit) -> Edit:
         """Return the part of an edit that these files do not have."""
         return {path: digest for path, digest in edit.items() if self._digest(path) != digest}

@@ -13,13 +13,12 @@ from typing import Any, Final
 from keepalive_py.dataclasses import asdict, dataclass, replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system.state_directory import StateDirectory
-from keepalive_py.system.stored import Format, Json, renamed, typed
+from keepalive_py.system.stored import Format, Json, renamed
 
-__all__ = ["DEFAULT_KEPT", "Generation", "Generations", "Pin"]
+__all__ = ["DEFAULT_KEPT", "Generation", "Generations"]
 
 DEFAULT_KEPT: Final = 10
 DIRECTORY: Final = "config"
-PIN: Final = Format(f"{DIRECTORY}/pin.json", 2)
 DESCRIPTION: Final = Format(f"{DIRECTORY}/N.json", 2, {1: lambda saved: renamed(saved, since="applied_at")})
 TEXTS: Final = Format(f"{DIRECTORY}/N.files.json", 2)
 NAME: Final = re.compile(r"(\d{1,15})\.json")
@@ -57,14 +56,6 @@ class Generation:
         )
 
 
-@dataclass(frozen=True, slots=True)
-class Pin:
-    """A start runs `generation`, the last accepted one, as long as the files have this digest."""
-
-    generation: int
-    digest: str
-
-
 class Generations:
     """`kept`: the maximum number of generations."""
 
@@ -91,10 +82,16 @@ class Generations:
         return self.directory.load(_numbered(TEXTS, number), lambda saved: _parse_texts(saved, generation))
 
     def add(
-        self, capture: ConfigSnapshot, applied_at: float, services: int, servers: int, origin: str = "files"
+        self,
+        capture: ConfigSnapshot,
+        applied_at: float,
+        services: int,
+        servers: int,
+        origin: str = "files",
+        keep: int = 0,
     ) -> Generation | None:
         """Save a new generation, unless it equals the newest but for registered servers. Returns None if it
-        cannot be written."""
+        cannot be written. Generation `keep` stays, however old it is."""
         newest = self.newest()
         if newest is not None and self.is_same(newest, capture):
             return newest
@@ -104,7 +101,7 @@ class Generations:
             return None
         if not self.directory.save(_numbered(DESCRIPTION, number), made.as_json()):
             return None
-        self._forget_old()
+        self._forget_old(keep)
         return made
 
     def mark_failed(self, number: int) -> None:
@@ -124,27 +121,15 @@ class Generations:
             return False
         return saved.digest_without_pools(state) == digest
 
-    def pin(self) -> Pin | None:
-        return self.directory.load(
-            PIN, lambda saved: Pin(typed(saved["generation"], int), typed(saved["digest"], str))
-        )
-
-    def set_pin(self, pin: Pin | None) -> None:
-        if pin is None:
-            self.directory.remove(PIN.name)
-        else:
-            self.directory.save(PIN, asdict(pin))
-
     def _numbers(self) -> list[int]:
         names = (NAME.fullmatch(name) for name in self.directory.names(DIRECTORY))
         return [int(name.group(1)) for name in names if name]
 
-    def _forget_old(self) -> None:
+    def _forget_old(self, keep: int) -> None:
         """Remove the description first: a listed generation must be complete."""
-        pin = self.pin()
         for number in sorted(self._numbers(), reverse=True)[self.kept :]:
-            if pin is not None and number == pin.generation:
-                continue  # the next start needs it
+            if number == keep:
+                continue
             self.directory.remove(f"{DIRECTORY}/{number}.json")
             self.directory.remove(f"{DIRECTORY}/{number}.files.json")
 

@@ -1,109 +1,71 @@
-"""The configurations that ran before, kept in the state directory; and the choice of the one to start
-with."""
+"""The configurations that ran before, kept in the state directory; and the choice of the one to start with.
+
+A start runs the files, unless they are on hold. Then it runs the newest generation without a held text.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import partial
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.generations import Generation, Generations, Pin
-from keepalive_py.daemon.reload.held_edits import HeldEdits
+from keepalive_py.daemon.reload.earlier_pin import PIN, pin_as_hold
+from keepalive_py.daemon.reload.generations import Generation, Generations
+from keepalive_py.daemon.reload.holds import Hold, Holds, State
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
 from keepalive_py.daemon.reload.pool_update import with_pools
-from keepalive_py.daemon.reload.reload_checks import judge
-from keepalive_py.daemon.reload.states import RULES, State, Treatment
+from keepalive_py.daemon.reload.reload_checks import is_damaged, judge
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
-from keepalive_py.sources.rendered import is_bundled
 from keepalive_py.system import disk, log
 from keepalive_py.system.saved_pools import read_pools
 from keepalive_py.system.state_directory import StateDirectory, state_directory
 
-__all__ = ["ConfigHistory", "choose_at_start", "load_at_start", "load_generation", "refusal_at_start"]
+__all__ = ["ConfigHistory", "choose_at_start", "holds_in_force", "load_at_start", "load_generation"]
 
 
-def load_at_start(options: Options, *, read_only: bool = False) -> LoadedConfig:
-    """Return the configuration to start with: that of the files, unless their state holds them back."""
-    return choose_at_start(options, state_directory(options, read_only=read_only), load)
+def load_at_start(options: Options, *, read_only: bool = False, is_upgrade: bool = False) -> LoadedConfig:
+    """Return the configuration to start with."""
+    return choose_at_start(options, state_directory(options, read_only=read_only), load, is_upgrade)
 
 
-def choose_at_start(options: Options, directory: StateDirectory, load: Load) -> LoadedConfig:
-    """Follow `states.RULES`. With `--last-good`, files that would run are judged first."""
+def choose_at_start(
+    options: Options, directory: StateDirectory, load: Load, is_upgrade: bool = False
+) -> LoadedConfig:
+    """`--last-good` and an upgrade in place also leave out files that a reload would refuse."""
     files = load(options, known=KnownBlocks())
-    generations = Generations(directory, options.config_history)
-    state, why = _saved_state(files.capture, generations)
-    treatment = RULES[state].at_start
-    if treatment is Treatment.RUN and not options.last_good:
+    history = ConfigHistory(directory, options.config_history)
+    history.read_holds(files.capture)
+    recorded = history.holds.on(files.capture)
+    is_strict = options.last_good or is_upgrade
+    accepted = history.last_accepted() if recorded or is_strict else None
+    if accepted is None or accepted.digest == files.capture.digest:
         return files
-    accepted = _last_accepted(generations, state)
-    if accepted is None or (treatment is not Treatment.HOLD and accepted.digest == files.capture.digest):
-        return files
-    good = load_generation(options, generations, accepted.number, files, why, load)
+    good = load_generation(options, history.generations, accepted.number, files, "", load)
     if good is None:
         return files
-    if treatment is Treatment.HOLD:
-        return replace(good, pinned=True)
-    why = refusal_at_start(options, good, files)
-    return replace(good, why=why) if why else files
+    if holds := holds_in_force(options, history.holds, good, files):
+        return replace(good, why=holds[0].summary)
+    if is_strict and (why := _refusal(options, good, files)):
+        return replace(good, why=why)
+    if is_upgrade and recorded:
+        return replace(good, why=recorded[0].why)
+    return files
 
 
-def _last_accepted(generations: Generations, state: State) -> Generation | None:
-    """That is the newest one, unless it was on trial, or an operator has chosen a number."""
-    newest, pin = generations.newest(), generations.pin()
-    pinned = None if pin is None else generations.find(pin.generation)
-    if newest is None or pinned is None:
-        return newest
-    return pinned if state is State.ROLLED_BACK or pinned.digest != newest.digest else newest
+def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files: LoadedConfig) -> list[Hold]:
+    """Return the holds that keep a start from running the files. Damage can end while some files of its edit
+    stay, so it is looked for again. Without a main file the node is retired, and nothing may run. Blocks."""
+    found = [] if files.lacks_main_file else holds.on(files.capture)
+    return [hold for hold in found if hold.state is not State.REFUSED or is_damaged(options, running, files)]
 
 
-def _saved_state(files: ConfigSnapshot, generations: Generations) -> tuple[State, str]:
-    """Return the state in which the last daemon has left these files, and the reason."""
-    edits = HeldEdits(generations.directory)
-    edits.load()
-    held, pin = edits.find(files), generations.pin()
-    if held is not None and RULES[held.state].at_start is Treatment.HOLD:
-        return held.state, held.summary
-    if pin is not None and pin.digest in _possible_pin_digests(files, generations):
-        why = f"an operator went back to generation {pin.generation}, and the files did not change since"
-        return State.ROLLED_BACK, why
-    return (State.EDITED, "") if held is None else (held.state, held.summary)
-
-
-def refusal_at_start(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
-    """Return why a start that judges the files runs `good` instead, or ""."""
+def _refusal(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
     # The interfaces of a namespace are unknown until the daemon has entered it.
     is_elsewhere = options.namespace or files.settings.net_namespace
     verdict = judge(options, good, replace(files, references=()) if is_elsewhere else files, is_start=True)
     return str(verdict.pending or verdict.refusal)
-
-
-def _pin_digest(files: ConfigSnapshot, state: str, bundled: dict[str, str]) -> str:
-    """Hash the operator's files with `bundled` in place of our templates, which an upgrade changes."""
-    if files.inputs is not None:
-        own = {path: text for path, text in files.inputs.texts.items() if not is_bundled(path)}
-        files = replace(files, inputs=files.inputs._replace(texts=own | bundled))
-    return files.digest_without_pools(state)
-
-
-def _possible_pin_digests(files: ConfigSnapshot, generations: Generations) -> Iterator[str]:
-    """Yield the digests that this release and earlier ones give these files in a pin."""
-    state = generations.directory.path
-    yield _pin_digest(files, state, {})
-    yield files.digest_without_pools(state)
-    yield files.digest
-    if files.inputs is None or not any(map(is_bundled, files.inputs.texts)):
-        return
-    # Up to 0.6.0 the bundled template of that time counted, and the side file beside the values did not.
-    if files.extra is None:
-        files = replace(files, texts={})
-    for generation in generations.all():
-        saved = generations.texts(generation.number)
-        inputs = saved.inputs.texts if saved and saved.inputs else {}
-        if bundled := {path: text for path, text in inputs.items() if is_bundled(path)}:
-            yield _pin_digest(files, state, bundled)
 
 
 def load_generation(
@@ -128,23 +90,56 @@ class ConfigHistory:
 
     def __init__(self, directory: StateDirectory, max_generations: int) -> None:
         self.generations = Generations(directory, max_generations)
-        self.held = HeldEdits(directory)
+        self.holds = Holds(directory)
         self.current: Generation | None = None  # the running one
         self._directory = directory
         self._last: tuple[LoadedConfig, float, int] | None = None
 
-    async def save(self, loaded: LoadedConfig, applied_at: float, fallback: int = 0) -> None:
-        """Save the configuration that runs now. While it is on trial, a start runs generation `fallback`."""
-        self._last = loaded, applied_at, fallback
+    @property
+    def is_saved(self) -> bool:
+        """Whether a new process would find the running generation and the holds."""
+        return self.current is not None and not self._directory.unsaved
+
+    def read_holds(self, files: ConfigSnapshot) -> bool:
+        """Return whether one of them comes from a pin. Blocks."""
+        self.holds.load()
+        rollback = pin_as_hold(self.generations, self.holds, files)
+        if rollback is not None:
+            self.holds.all.append(rollback)
+        return rollback is not None
+
+    def recall(self, files: ConfigSnapshot) -> None:
+        """Read the holds, and put an end to the pin of an earlier release. Blocks."""
+        if not self.read_holds(files) or self.holds.save(self.holds.all):
+            self._directory.remove(PIN.name)
+
+    def last_accepted(self) -> Generation | None:
+        """Return the newest generation without a held text, which one on trial has. Blocks."""
+        saved = self.generations.all()
+        for generation in saved:
+            originals = [each for each in saved if generation.origin == f"generation {each.number}"]
+            for each in (*originals, generation):  # operators know a repeated one by its first number
+                texts = self.generations.texts(each.number)
+                if texts is not None and not self.holds.on(texts):
+                    return each
+        return None
+
+    async def save(self, loaded: LoadedConfig, applied_at: float, keep: int = 0) -> None:
+        """Save the configuration that runs now. While it is on trial, a start needs generation `keep`."""
+        keep = keep or loaded.generation
+        self._last = loaded, applied_at, keep
         if self._directory and loaded.config is not None:
-            add = partial(self._add_as_current, loaded, loaded.config, applied_at, fallback)
+            add = partial(self._add_as_current, loaded, loaded.config, applied_at, keep)
             await disk.start(self._directory.path, add, key=self).wait_async()
 
-    def _add_as_current(self, loaded: LoadedConfig, config: Config, applied_at: float, fallback: int) -> None:
+    def _add_as_current(self, loaded: LoadedConfig, config: Config, applied_at: float, keep: int) -> None:
         """Run as one job, so that the number of the generation never comes from a listing that has failed."""
+        services = config.virtual_servers
+        servers = sum(len(vs.real_servers) for vs in services)
         with log.guard("the configuration history"):
-            self.generations.set_pin(self._pin_for(loaded, fallback))
-            self.current = self._add(loaded, config, applied_at)
+            self.current = self.generations.add(
+                loaded.capture, applied_at, len(services), servers, loaded.origin, keep
+            )
 
     async def mark_failed(self, generation: Generation) -> None:
         mark = partial(self.generations.mark_failed, generation.number)
@@ -153,15 +148,3 @@ class ConfigHistory:
     async def retry(self) -> None:
         if self.current is None and self._last is not None:
             await self.save(*self._last)
-
-    def _pin_for(self, loaded: LoadedConfig, fallback: int) -> Pin | None:
-        if fallback:
-            return Pin(fallback, _pin_digest(loaded.capture, self._directory.path, {}))
-        if loaded.instead_of is not None and loaded.pinned:
-            return Pin(loaded.generation, _pin_digest(loaded.instead_of.capture, self._directory.path, {}))
-        return None
-
-    def _add(self, loaded: LoadedConfig, config: Config, applied_at: float) -> Generation | None:
-        services = config.virtual_servers
-        servers = sum(len(vs.real_servers) for vs in services)
-        return self.generations.add(loaded.capture, applied_at, len(services), servers, loaded.origin)

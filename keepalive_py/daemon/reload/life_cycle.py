@@ -1,4 +1,9 @@
-"""The life cycle of a configuration. `states` has its table, and `Reloader` does the steps.
+"""The life cycle of a configuration. `Reloader` does the steps.
+
+- A reload applies all files, or changes nothing and fails. A confirmation overrides a refusal.
+- A start runs the files on the disk, unless they are on hold (`history`).
+- A hold has three causes: a refused text that is damaged, a change that a trial or `--rollback` has undone,
+  and an operator's rollback. It ends when each of its files has changed, or with a confirmation (`holds`).
 
 A signal, `--watch`, the API and a rollout each submit a request. Requests are served one after the other, and
 a trial belongs to its request. So going back takes away nothing but the change that was tried.
@@ -9,41 +14,37 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final
 
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, Standing, TrialResult
-from keepalive_py.daemon.reload.held_edits import HeldEdit
-from keepalive_py.daemon.reload.history import refusal_at_start
+from keepalive_py.daemon.reload.history import holds_in_force
+from keepalive_py.daemon.reload.holds import UNDONE, Hold, State
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.rejected import RejectedReload
 from keepalive_py.daemon.reload.reload_checks import (
     CONFIRM,
-    Reason,
+    END_HOLD,
     Verdict,
+    is_damaged,
     judge,
     new_warnings,
-    start_obstacle,
 )
 from keepalive_py.daemon.reload.reloader import MAX_LOGGED, Reloader
-from keepalive_py.daemon.reload.states import RULES, State, Treatment
 from keepalive_py.dataclasses import replace
-from keepalive_py.system import disk, log
+from keepalive_py.system import disk, log, upgrade
 from keepalive_py.system.conditions import evidence_of
 from keepalive_py.system.late_imports import ProgramReplaced
 from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 __all__ = ["LifeCycle"]
 
-UNDONE: Final = "the kernel refused a step, all of it is undone"
 INTERRUPTED: Final = "the daemon has ended during the trial"
 INTERNAL_ERROR: Final = "internal error, see the log"
-TRY_AGAIN: Final = (
-    "the files still have the edit: correct it, and try it again; "
-    "`keepalive-ctl reload --confirm` applies it without a trial"
-)
 LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
+HOST_KINDS: Final = {ReasonKind.OBSTACLE, ReasonKind.HOST_LOSS, ReasonKind.DEVIATION}
 NOTHING_READ: Final = LoadedConfig(None, ())
 
 
@@ -65,57 +66,99 @@ class LifeCycle:
         self, reloader: Reloader, signalled: asyncio.Event, create_trial: Callable[[], ChangeTrial]
     ) -> None:
         self.state = State.ACCEPTED  # of the files as they were read last
+        self.holds: list[Hold] = []  # on those files
+        self.has_started_on_hold = False  # and no configuration was accepted since
         self.rejected: RejectedReload | None = None  # the last one, until a reload succeeds
         self.waived: tuple[Reason, ...] = ()  # by a confirmation of the last reload
         self.warnings: list[str] = []  # that were new at the last reload
         self._reloader = reloader
         self._running = reloader.running
         self._history = reloader.history
-        self._held = reloader.history.held
+        self._holds = reloader.history.holds
         self._signalled = signalled
         self._create_trial = create_trial
         self._reloads: deque[QueuedReload] = deque()  # the first one is being served
         self._submitted = asyncio.Event()
+        self._last_failure: Hold | None = None  # of a trial; `--accept` needs its effects after the hold ends
 
     # ------------------------------------------------------------ start
 
     async def recall(self) -> None:
         """Continue in the state for which `history.load_at_start` has chosen the running configuration."""
-        await asyncio.to_thread(self._held.load)
         loaded = self._running.loaded
-        if loaded.instead_of is None:
+        files = loaded.instead_of
+        await asyncio.to_thread(self._history.recall, (files or loaded).capture)
+        if files is None:
             return
-        self._describe_files(
-            loaded.instead_of, otherwise=State.ROLLED_BACK if loaded.pinned else State.REFUSED
-        )
+        await self._set_state(files, State.REFUSED)
+        self.has_started_on_hold = bool(self.holds) and not upgrade.IS_SUCCESSOR
+        if self.state is not State.ROLLED_BACK:
+            verdict = judge(self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True)
+            remedy = verdict.remedy if verdict.is_final or ReasonKind.HOLD in verdict.kinds else CONFIRM
+            self.rejected = RejectedReload.create(files, Verdict(loaded.why, remedy, reasons=verdict.reasons))
 
     async def on_started(self) -> None:
         """Report and save the first configuration."""
         files = self._running.loaded.instead_of
-        if self.state is State.FAILED and files is not None:
+        if files is None:
+            await self._holds.replace(())
+        elif self.state is State.FAILED:
             tried = await asyncio.to_thread(self._history.generations.newest)
             if tried is not None and tried.digest == files.capture.digest:
                 await self._history.mark_failed(tried)
         await self._reloader.on_started()
-        if self.state is State.ACCEPTED:
-            await self._held.forget_refusals()
-            await self._held.release(self._running.loaded.capture)
 
-    def _describe_files(self, files: LoadedConfig, otherwise: State) -> None:
-        """Take the state of files that do not run, and show the reasons as their refusal did."""
-        loaded = self._running.loaded
-        options = self._reloader.options
-        held = self._held.find(files.capture)
-        self.state = otherwise if held is None else held.state
-        if held is None and otherwise is not State.REFUSED:
-            return
-        objections = self.failed_trials(files)
-        reasons = judge(options, loaded, files, objections=objections, is_start=True).reasons
-        remedy = TRY_AGAIN if objections else CONFIRM
-        if start_obstacle(options, files):
-            remedy = ""
-        why = loaded.why if held is None else held.summary
-        self.rejected = RejectedReload.create(files, Verdict(why, remedy, reasons=reasons))
+    # ------------------------------------------------------------ holds
+
+    async def holds_on(self, files: LoadedConfig) -> list[Hold]:
+        arguments = self._reloader.options, self._holds, self._running.loaded, files
+        return await asyncio.to_thread(holds_in_force, *arguments)
+
+    async def _set_state(self, files: LoadedConfig, without_hold: State) -> None:
+        self.holds = await self.holds_on(files)
+        self.state = self.holds[0].state if self.holds else without_hold
+
+    async def _new_hold(self, state: State, files: LoadedConfig, why: str) -> Hold:
+        running = self._running.loaded.capture
+        return await asyncio.to_thread(self._holds.create, state, files.capture, running, why)
+
+    def hold_reasons(self, files: LoadedConfig, allowed: Collection[Hold] = ()) -> list[Reason]:
+        """Return why a reload holds these files back, whatever else speaks against them."""
+        holds = [hold for hold in self._holds.on(files.capture) if hold not in allowed]
+        texts = dict.fromkeys(hold.summary for hold in holds if hold.blocks_reloads)
+        return reasons_of(ReasonKind.HOLD, *texts)
+
+    async def _allowed_holds(self, request: ReloadRequest, files: LoadedConfig) -> list[Hold]:
+        """Return the holds whose edit this request asks for on purpose."""
+        holds = self._holds.on(files.capture)
+        if request.generation or request.standing is not Standing.NEW:
+            return holds  # it takes only the texts that it names from the disk
+        failed = [hold for hold in holds if hold.state is State.FAILED]
+        if request.shared is not None:
+            names = await disk.run_reader(partial(self._reloader.shared_text(request.shared).names_in, files))
+            tried_again = [hold for hold in failed if not names.isdisjoint(hold.edit)]
+            return tried_again + [hold for hold in holds if names.issuperset(hold.edit)]
+        allowed = [] if request.trial_seconds is None else failed
+        if holds and request.ends_rollback:  # only if no file has changed since
+            edit = (await self._new_hold(State.ROLLED_BACK, files, "")).edit
+            if any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._holds.all):
+                allowed += [hold for hold in holds if hold.state is State.ROLLED_BACK]
+        return allowed
+
+    async def note_refusal(self, files: LoadedConfig, verdict: Verdict) -> None:
+        """Set the state of refused files, and put them on hold if they are damaged or were undone."""
+        if verdict.is_undone:
+            await self._holds.add(await self._new_hold(State.REFUSED_BY_HOST, files, verdict.refusal))
+        elif verdict.is_confirmed and ReasonKind.OBSTACLE not in verdict.kinds:
+            await self._holds.release(files.capture)  # only the restart is missing
+        elif await asyncio.to_thread(is_damaged, self._reloader.options, self._running.loaded, files):
+            await self._holds.add(await self._new_hold(State.REFUSED, files, verdict.refusal))
+        if ReasonKind.NEEDS_RESTART in verdict.kinds:
+            await self._set_state(files, State.NEEDS_RESTART)
+        elif verdict.kinds and verdict.kinds <= HOST_KINDS:
+            await self._set_state(files, State.REFUSED_BY_HOST)
+        else:
+            await self._set_state(files, State.REFUSED)
 
     # ------------------------------------------------------------ requests
 
@@ -199,9 +242,11 @@ class LifeCycle:
                 await self._reloader.reread_files()
                 return await self._refuse(request, loaded, verdict)
             if request.trial_seconds is None:
-                return await self._apply(request, loaded, verdict) or await self._accept(request, loaded)
-            if loaded.instead_of is None:
-                await self._held.forget_refusals()  # now, since a later refusal is that of later files
+                if undone := await self._apply(request, loaded, verdict):
+                    return await self._refuse(request, loaded, undone)
+                await self._accept(request, loaded)
+                self._reloader.report_complete()
+                return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
         return await self._try(reload, request.trial_seconds, loaded, verdict)
 
     # ------------------------------------------------------------ verdicts
@@ -210,81 +255,32 @@ class LifeCycle:
         request = reload.request
         try:
             loaded = await self._reloader.read(request)
-            objections = await self._objections(request, loaded)
+            holds = self.hold_reasons(loaded, await self._allowed_holds(request, loaded))
         except ProgramReplaced as error:
             return NOTHING_READ, Verdict(str(error))
         except disk.DiskStalled as error:
             return NOTHING_READ, Verdict(evidence_of(error), "mend the disk, and reload")
         ask = partial(
-            self._reloader.verdict,
-            loaded,
-            objections=objections,
-            limits_removals=request.standing is Standing.NEW,
+            self._reloader.verdict, loaded, holds=holds, limits_removals=request.standing is Standing.NEW
         )
-        verdict = await ask(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, objections))
+        verdict = await ask(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
         if verdict.refusal and request.shared is not None and request.standing is Standing.WAY_BACK:
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
                 verdict = await ask(is_confirmed=True)
-        if verdict.remedy == CONFIRM and verdict.reasons == objections:
-            verdict = replace(verdict, remedy=TRY_AGAIN)
         return loaded, verdict
 
-    def _shown_to(self, reload: QueuedReload, objections: tuple[Reason, ...]) -> tuple[Reason, ...] | None:
+    def _shown_to(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
         """Return the reasons that a confirmation accepts; None for all. A trial may have failed meanwhile."""
         if reload.last_refusal is not None:
-            return reload.last_refusal.reasons
-        return () if objections and reload.has_waited else None
-
-    def failed_trials(self, files: LoadedConfig) -> tuple[Reason, ...]:
-        """Return why a plain reload holds these files back, whatever else speaks against them."""
-        written = self._held.written(files.capture)
-        return tuple(dict.fromkeys(Reason(held.part_in(written).summary) for held in self._failed_in(files)))
-
-    def _failed_in(self, files: LoadedConfig) -> list[HeldEdit]:
-        return [held for held in self._held.all_in(files.capture) if held.holds_reloads]
-
-    async def _objections(self, request: ReloadRequest, loaded: LoadedConfig) -> tuple[Reason, ...]:
-        """A trial may try a failed edit again, but a rollout only one of the shared file."""
-        if request.generation or request.standing is not Standing.NEW:
-            return ()
-        if request.shared is None:
-            return self.failed_trials(loaded) if request.trial_seconds is None else ()
-        shared = self._reloader.shared_text(request.shared)
-        names = await disk.run_reader(partial(shared.names_in, loaded))
-        return tuple(Reason(held.summary) for held in self._failed_in(loaded) if names.isdisjoint(held.edit))
+            return reload.last_refusal.verdict.reasons
+        return () if holds and reload.has_waited else None
 
     async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:
-            for held in self._failed_in(loaded):  # what is left of a partly reverted edit now stands alone
-                await self._held.add(held.part_in(self._held.written(loaded.capture)))
-            self.state = await self.remember_refusal(loaded, verdict)
+            await self.note_refusal(loaded, verdict)
         self._reject(loaded, verdict)
         return TrialResult(failure=f"reload refused: {verdict.refusal}")
-
-    async def remember_refusal(self, files: LoadedConfig, verdict: Verdict) -> State:
-        """Keep a start from running files whose refusal an operator is told, and return their state."""
-        state = await self._state_after(files, verdict)
-        if RULES[state].at_start is Treatment.RUN:
-            for held in self._held.all_in(files.capture):
-                await self._held.discard(held)
-        elif state is not State.FAILED:
-            await self._held.add(await self._held_as(state, files, verdict.refusal))
-        return state
-
-    async def _state_after(self, files: LoadedConfig, verdict: Verdict) -> State:
-        if verdict.needs_restart and verdict.is_confirmed:
-            return State.NEEDS_RESTART
-        if await asyncio.to_thread(refusal_at_start, self._reloader.options, self._running.loaded, files):
-            return State.REFUSED_BY_HOST if verdict.is_undone else State.REFUSED
-        if self._failed_in(files) and not verdict.is_undone:
-            return State.FAILED
-        return State.NEEDS_RESTART if verdict.needs_restart else State.REFUSED_BY_HOST
-
-    async def _held_as(self, state: State, files: LoadedConfig, why: str) -> HeldEdit:
-        new = self._held.written(files.capture)
-        old = self._held.written(self._running.loaded.capture)
-        return await asyncio.to_thread(lambda: HeldEdit(state, new.edit_since(old), old.edit_since(new), why))
 
     def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
         self.rejected = RejectedReload.create(loaded, verdict)
@@ -292,10 +288,8 @@ class LifeCycle:
 
     # ------------------------------------------------------------ changes
 
-    async def _apply(
-        self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict
-    ) -> TrialResult | None:
-        """Run a configuration that has passed the judge. Return the result if the kernel refuses it."""
+    async def _apply(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> Verdict | None:
+        """Run a configuration that has passed the judge. Return the refusal if `--rollback` undoes it."""
         log.log_diagnostics(loaded.diagnostics)
         for remark in loaded.remarks:
             log.event(remark)
@@ -307,8 +301,7 @@ class LifeCycle:
         refused_step = await self._reloader.apply(loaded)
         if refused_step and self._may_undo(request, loaded):
             await self._reloader.go_back(previous, applied_at)
-            undone = Verdict(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
-            return await self._refuse(request, loaded, undone)
+            return Verdict(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
         await self._reloader.verify()
         self.rejected = None
         self.warnings = new_warnings(previous, loaded)
@@ -316,22 +309,25 @@ class LifeCycle:
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:
         last = self.rejected
-        was_undone = last is not None and last.is_undone and last.digest == loaded.capture.digest
+        was_undone = last is not None and last.verdict.is_undone and last.digest == loaded.capture.digest
         is_insisting = (request.is_confirmed and was_undone) or request.standing is Standing.WAY_BACK
         return self._reloader.options.rollback and not is_insisting
 
-    async def _accept(self, request: ReloadRequest, loaded: LoadedConfig) -> TrialResult:
-        await self._reloader.save()
-        await self._held.release(loaded.capture)
-        if request.generation:
-            self.state = State.ROLLED_BACK
-        elif loaded.instead_of is not None:
-            self._describe_files(loaded.instead_of, otherwise=State.EDITED)
+    async def _accept(self, request: ReloadRequest, loaded: LoadedConfig) -> None:
+        files = loaded.instead_of or loaded
+        if files is loaded:
+            await self._holds.replace(())
         else:
-            await self._held.forget_refusals()
-            self.state = State.ACCEPTED
-        self._reloader.report_complete()
-        return TrialResult(unverified=tuple(reason.text for reason in self.waived[:MAX_LOGGED]))
+            await self._holds.release(loaded.capture)
+        if request.generation:
+            await self._holds.add(await self._new_hold(State.ROLLED_BACK, files, loaded.why))
+            self.holds = await self.holds_on(files)
+            self.state = State.ROLLED_BACK
+        else:
+            await self._set_state(files, State.ACCEPTED if files is loaded else State.EDITED)
+        if request.generation or not self.holds:
+            self.has_started_on_hold = False
+        await self._reloader.save()  # last, or a crash could leave a hold on the newest generation
 
     # ------------------------------------------------------------ trials
 
@@ -340,27 +336,34 @@ class LifeCycle:
     ) -> TrialResult:
         request = reload.request
         reloader = self._reloader
-        shown = tuple(dict.fromkeys(effect for held in self._failed_in(files) for effect in held.effects))
+        on_trial = await self._new_hold(State.FAILED, files, INTERRUPTED)
+        earlier = self._holds.on(files.capture)
+        if self._last_failure is not None and self._last_failure.edit == on_trial.edit:
+            earlier.append(self._last_failure)  # the files may have been restored and edited again
+        shown = tuple(dict.fromkeys(effect for hold in earlier for effect in hold.effects))
         accepted = shown if request.accepts_shown else request.accepted
-        on_trial = replace(await self._held_as(State.ON_TRIAL, files, INTERRUPTED), effects=shown)
-        await self._held.add(on_trial)  # first, so that a crash leaves a verdict
+        on_trial = replace(on_trial, effects=shown)
+        await self._holds.add(on_trial)  # first, so that a crash leaves the hold
         self.state = State.ON_TRIAL
+        self.holds = []
         trial = await self._begin_trial(request)
         async with reloader.changing():
             way_back = self._way_back(files) if on_trial.edit else self._running.loaded
-            if refusal := await self._apply(request, await reloader.with_present_pools(files), verdict):
-                await self._held.discard(on_trial)
-                return refusal
-            await reloader.save(fallback=way_back.generation if on_trial.edit else 0)
+            if undone := await self._apply(request, await reloader.with_present_pools(files), verdict):
+                await self._holds.discard(on_trial)
+                return await self._refuse(request, files, undone)
+            await reloader.save(keep=way_back.generation)
             reloader.report_complete()
         result = await self._watch(trial.watch(seconds, accepted), reload, on_trial)
         if not result.failure:
-            await self._pass(files)
+            async with reloader.lock:
+                await self._accept(request, files)
+            log.info("The reload has passed its trial")
             if reloader.options.watch and not on_trial.edit:
                 return result._replace(unverified=(LOADED_BY_WATCH, *result.unverified))
             return result
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
-        failed = replace(on_trial, state=State.FAILED, why=result.failure, effects=result.effects)
+        failed = replace(on_trial, why=result.failure, effects=result.effects)
         await trial.undo(partial(self._fail, files, failed, way_back))
         return result
 
@@ -376,13 +379,9 @@ class LifeCycle:
         """Return the running configuration as it runs again after `files` have failed."""
         number = 0 if self._history.current is None else self._history.current.number
         why = "they have failed their trial"
-        return replace(
-            self._running.loaded, generation=number, instead_of=files, why=why, pinned=bool(number)
-        )
+        return replace(self._running.loaded, generation=number, instead_of=files, why=why)
 
-    async def _watch(
-        self, verdict: Awaitable[TrialResult], reload: Reload, on_trial: HeldEdit
-    ) -> TrialResult:
+    async def _watch(self, verdict: Awaitable[TrialResult], reload: Reload, on_trial: Hold) -> TrialResult:
         watching = asyncio.ensure_future(verdict)
         attending = start_task(self._attend_to_waiting(reload, on_trial), "the reloads behind a trial")
         try:
@@ -394,7 +393,7 @@ class LifeCycle:
         finally:
             await cancel_and_wait([watching, attending])
 
-    async def _attend_to_waiting(self, reload: Reload, on_trial: HeldEdit) -> None:
+    async def _attend_to_waiting(self, reload: Reload, on_trial: Hold) -> None:
         """Do what cannot wait for the trial: revoke tokens, and go back if the edit has been reverted."""
         while True:
             await self._submitted.wait()
@@ -405,26 +404,20 @@ class LifeCycle:
                 async with self._reloader.changing():
                     await self._reloader.reread_files()
                     files = await self._reloader.load(ReloadRequest())
-                if on_trial.is_reverted_in(self._held.written(files.capture)):
+                if on_trial.before and not self._holds.written(files.capture).lacking(on_trial.before):
                     reload.stop_trial("an operator has reverted the edit")
 
-    async def _pass(self, files: LoadedConfig) -> None:
-        await self._held.release(files.capture)  # first, or a crash could leave a verdict on what runs
-        async with self._reloader.lock:
-            await self._reloader.save()
-        self.state = State.ACCEPTED if files.instead_of is None else State.EDITED
-        log.info("The reload has passed its trial")
-
-    async def _fail(self, files: LoadedConfig, failed: HeldEdit, way_back: LoadedConfig) -> None:
+    async def _fail(self, files: LoadedConfig, failed: Hold, way_back: LoadedConfig) -> None:
         tried = self._history.current
         async with self._reloader.changing():
             await self._reloader.go_back(way_back)
-        await self._held.add(failed)
+        await self._holds.add(failed)
+        self._last_failure = failed
         if tried is not None and tried != self._history.current:
             await self._history.mark_failed(tried)
-        self.state = State.FAILED
+        await self._set_state(files, State.FAILED)
         refusal = f"its trial has failed, and it is undone: {failed.why}"
         self._reject(
             replace(files, diagnostics=()),
-            Verdict(refusal, TRY_AGAIN, reasons=(*self.failed_trials(files), *self.waived)),
+            Verdict(refusal, END_HOLD, reasons=(*self.hold_reasons(files), *self.waived)),
         )

@@ -53,6 +53,7 @@ EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
 PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
 PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSSL that have it"
+NO_FILE = {SourceProblem.MISSING, SourceProblem.NULL}
 LEFT_OUT = {  # the problems by the code of the error
     "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
     "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
@@ -79,7 +80,7 @@ class LoadedConfig:
     generation: int = 0  # number of the saved configuration; 0: that of the files
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # the reason for that
-    pinned: bool = False  # because of an operator
+    lacks_main_file: bool = False  # or the template, or its values
     lacks_interface: bool = False  # keepalived checks no scripts then
     known: KnownBlocks | None = None  # virtual servers that the next reading can find again
     left_out: tuple[Problem, ...] = ()  # the scripts and keys that the host may still provide
@@ -161,7 +162,15 @@ def load(
         exposed = filter(None, map(exposure, ready.files))
         unread = unread_side_file(options, ready.files)
         ready = dataclasses.replace(ready, remarks=(*ready.remarks, *exposed, *unread))
+        if ready.config is None:
+            ready = dataclasses.replace(ready, lacks_main_file=lacks_main_file(options, recorded))
     return dataclasses.replace(ready, capture=recorded, begun=begun)
+
+
+def lacks_main_file(options: Options, recorded: ConfigSnapshot) -> bool:
+    if options.template is None:
+        return not recorded.texts and set(recorded.problems.values()) <= NO_FILE
+    return not all(map(os.path.exists, filter(None, (options.template, options.values))))
 
 
 def read_recorded(
@@ -284,7 +293,7 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
     """Return the same configuration with the scripts and keys that can be used now."""
     assert before.unvetted is not None
     after = vet_on_host(before.unvetted, before.refused_scripts, before.config)
-    kept = ("files", "watched", "begun", "capture", "generation", "instead_of", "why", "pinned")
+    kept = ("files", "watched", "begun", "capture", "generation", "instead_of", "why")
     return dataclasses.replace(after, **{name: getattr(before, name) for name in kept})
 
 
@@ -381,8 +390,9 @@ def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Referen
     for script, decision in vetting.known.items():
         account = ":".join(filter(None, (script.user, script.group)))
         name = f"{script.argv[0]} as {account}" if account else script.argv[0]
-        lack = "" if decision.script else f"cannot run: {decision.reason}"
-        found[name] = Reference("script", name, "", script.where, lack)
+        lack = "" if decision.script or vetting.may_arrive_later(script) else f"cannot run: {decision.reason}"
+        if lack or name not in found:
+            found[name] = Reference("script", name, "", script.where, lack)
     return tuple(found.values())
 
 

@@ -96,7 +96,6 @@ class PoolUpdate:
             generation=running.generation,
             instead_of=running.instead_of,
             why=running.why,
-            pinned=running.pinned,
         ), ""
 
     def _with_files(self, capture: ConfigSnapshot, pools: Collection[str]) -> ConfigSnapshot:

@@ -8,7 +8,7 @@ from typing import Any
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.preview import MAX_SHOWN
-from keepalive_py.daemon.reload.reload_checks import PendingReload, Reason, Verdict
+from keepalive_py.daemon.reload.reload_checks import Verdict
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["RejectedReload"]
@@ -16,38 +16,25 @@ __all__ = ["RejectedReload"]
 
 @dataclass(frozen=True, slots=True)
 class RejectedReload:
-    """A configuration that does not run. `pending`: it only waits for confirmation."""
+    """A configuration that does not run."""
 
     at: float
-    why: str
     digest: str
     diagnostics: tuple[dict[str, Any], ...]
-    pending: PendingReload | None = None
-    remedy: str = ""
-    reasons: tuple[Reason, ...] = ()  # what a confirmation may accept
-    is_undone: bool = False  # because the kernel refused a step; a confirmation applies it without an undo
+    verdict: Verdict
 
     @classmethod
     def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
         mistakes = [*loaded.losses, *(each for each in loaded.errors if not each.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
-        return cls(
-            time.time(),
-            verdict.refusal,
-            loaded.capture.digest,
-            diagnostics,
-            verdict.pending,
-            verdict.remedy,
-            verdict.reasons,
-            verdict.is_undone,
-        )
+        return cls(time.time(), loaded.capture.digest, diagnostics, verdict)
 
     def as_json(self) -> dict[str, Any]:
         return {
             "at": round(self.at, 3),
-            "why": self.why,
-            "remedy": self.remedy,
-            "reasons": [reason.text for reason in self.reasons],
+            "why": self.verdict.refusal,
+            "remedy": self.verdict.remedy,
+            "reasons": [reason.text for reason in self.verdict.reasons],
             "digest": self.digest,
             "diagnostics": list(self.diagnostics),
         }

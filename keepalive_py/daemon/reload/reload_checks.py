@@ -12,32 +12,29 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import attrgetter
-from typing import Final, NamedTuple
+from typing import Final
 
+from keepalive_py.config.damage import has_new_damage, loses_access_list
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.model import Config
+from keepalive_py.config.reasons import FINAL_KINDS, Reason, ReasonKind, reasons_of
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.absences import changes_by_absence
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.removals import Removals, removals
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
-__all__ = [
-    "CONFIRM",
-    "HostFacts",
-    "PendingReload",
-    "Reason",
-    "Verdict",
-    "judge",
-    "new_warnings",
-    "start_obstacle",
-]
+__all__ = ["PendingReload", "Verdict", "is_damaged", "judge", "new_warnings", "start_obstacle"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
+END_HOLD: Final = (
+    "the files still have the edit: correct it, and try it again; "
+    "`keepalive-ctl reload --confirm` applies it without a trial"
+)
 MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Verdict.reasons` has all
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
@@ -72,27 +69,6 @@ class PendingReload:
 
 
 @dataclass(frozen=True, slots=True)
-class HostFacts:
-    """What the running components know about a new configuration. `obstacle`: why this process cannot run it.
-    `losses`: the new parts of it that this host would leave out. Missing interfaces, addresses, scripts and
-    files are in `LoadedConfig.references`. `closures`: the running services that would serve no client.
-    `deviations`: what the dataplane would do in another way than the file says."""
-
-    obstacle: str = ""
-    losses: tuple[str, ...] = ()
-    closures: tuple[str, ...] = ()
-    deviations: tuple[str, ...] = ()
-    needs_restart: bool = False  # a new process would not have the obstacle
-
-
-class Reason(NamedTuple):
-    """One reason against a configuration. If `text` only sums up, `digest` binds it to these very files."""
-
-    text: str
-    digest: str = ""
-
-
-@dataclass(frozen=True, slots=True)
 class Verdict:
     """`refusal` is "" if the configuration may run. `remedy` is the way on, unless the refusal names it.
     `reasons` are all that speak against it; without a refusal, a confirmation has waived them."""
@@ -103,80 +79,84 @@ class Verdict:
     reasons: tuple[Reason, ...] = ()
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
-    needs_restart: bool = False  # a new process could run it
-    is_confirmed: bool = False  # an operator has accepted the reasons, and only the restart is missing
+    is_confirmed: bool = False  # an operator has accepted the reasons, and only an obstacle is left
+
+    @property
+    def kinds(self) -> set[ReasonKind]:
+        return {reason.kind for reason in self.reasons}
 
 
 def judge(
     options: Options,
     running: LoadedConfig | None,
     new: LoadedConfig,
-    facts: HostFacts | None = None,
+    known: Sequence[Reason] = (),
     *,
-    objections: Sequence[Reason] = (),
     is_confirmed: bool = False,
     shown: Collection[Reason] | None = None,
     is_start: bool = False,
 ) -> Verdict:
     """Tell whether `new` may replace `running`. If nothing runs, each loss is new. With `is_start` a new
     process will run it, so that any setting can change. `shown` are the reasons of the last refusal, which
-    limit what `is_confirmed` accepts; None if there was none. `objections` are earlier verdicts."""
+    limit what `is_confirmed` accepts; None if there was none. `known` are the reasons of holds and
+    components."""
     if running is None or running.config is None:
         running, is_start = LoadedConfig(Config(), ()), True
-    old, facts = running.config or Config(), facts or HostFacts()
     has_run = bool(new.generation)  # a saved configuration ran before, in spite of its errors
     if new.config is None or (not has_run and start_obstacle(options, new)):
         return Verdict(start_obstacle(options, new), CORRECT, is_final=True)
-    obstacles = [
-        Reason(f"Cannot change {title} at a reload - please restart keepalive-py")
-        for title, value_of in FIXED_SETTINGS.items()
-        if not is_start and value_of(old) != value_of(new.config)
-    ]
-    if facts.obstacle:
-        obstacles.append(Reason(facts.obstacle))
-    losses = list(objections)
-    path = old.global_defs.reload_check_config
-    if path is not None and new.exit_status_of_test and not is_start:
-        losses.append(Reason(f"New config failed validation, see {path} for details", new.capture.digest))
-    if not has_run:
-        losses += map(Reason, dict.fromkeys(_losses(running, new)))
-        losses += map(Reason, facts.deviations)
-    losses += map(Reason, facts.losses)
+    found = [*known, *(() if is_start else _against_a_reload(running, new))]
     pending = None if has_run else removal_limit_exceeded(options, running, new)
-    removals = [] if pending is None else [Reason(str(pending), pending.digest)]
-    reasons = (*obstacles, *losses, *removals)
+    if pending is not None:
+        found.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
+    if not has_run:
+        found += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
+    ignored = (ReasonKind.OUTAGE, ReasonKind.DEVIATION) if has_run else (ReasonKind.OUTAGE,)
+    reasons = tuple(each for kind in ReasonKind if kind not in ignored for each in found if each.kind is kind)
+    if not reasons:
+        return Verdict()
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
-    if obstacles:
-        remedy = "mend the cause, and reload" if facts.obstacle else ""
-        return Verdict(
-            _in_one_line(reasons),
-            remedy,
-            reasons=reasons,
-            is_final=True,
-            needs_restart=facts.needs_restart or not facts.obstacle,
-            is_confirmed=has_consent,
-        )
-    if not reasons or has_consent:
+    verdict = Verdict(_in_one_line(reasons), reasons=reasons)
+    if not verdict.kinds.isdisjoint(FINAL_KINDS):
+        remedy = "fix the cause, and reload" if ReasonKind.OBSTACLE in verdict.kinds else ""
+        return replace(verdict, remedy=remedy, is_final=True, is_confirmed=has_consent)
+    if has_consent:
         return Verdict(reasons=reasons)
-    if not losses:
+    if verdict.kinds == {ReasonKind.REMOVALS}:
         refusal = f"{pending}: apply it with `keepalive-ctl reload --confirm`"
         return Verdict(refusal, pending=pending, reasons=reasons)
-    remedy = "mend the cause, or choose another generation" if has_run else CONFIRM
-    if facts.closures and not has_run:
-        remedy = _warning_of(facts.closures)
+    if has_run:
+        return replace(verdict, remedy="fix the cause, or choose another generation")
+    remedy = _remedy(verdict.kinds, [each.text for each in known if each.kind is ReasonKind.OUTAGE])
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
-    refusal = _in_one_line(reasons)
-    errors = [] if has_run else _new_errors(running, new)
-    if errors and reasons[0].text == errors[0]:
-        refusal = f"{len(errors)} new error(s), the first: {refusal}"
-    return Verdict(refusal, remedy, reasons=reasons)
+    errors = _new_errors(running, new)
+    count = (
+        f"{len(errors)} new error(s), the first: " if errors and reasons[0].kind is ReasonKind.LOSS else ""
+    )
+    return Verdict(count + verdict.refusal, remedy, reasons=reasons)
 
 
-def _warning_of(closures: Sequence[str]) -> str:
-    more = f" and {len(closures) - MAX_IN_REFUSAL} more" if len(closures) > MAX_IN_REFUSAL else ""
-    names = ", ".join(closures[:MAX_IN_REFUSAL]) + more
-    return f"correct that and reload; a confirmation would close {names} to all clients"
+def _against_a_reload(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
+    """Yield the reasons that a start does not have."""
+    assert running.config is not None
+    assert new.config is not None
+    for title, value_of in FIXED_SETTINGS.items():
+        if value_of(running.config) != value_of(new.config):
+            text = f"Cannot change {title} at a reload - please restart keepalive-py"
+            yield Reason(ReasonKind.NEEDS_RESTART, text)
+    path = running.settings.reload_check_config
+    if path is not None and new.exit_status_of_test:
+        text = f"New config failed validation, see {path} for details"
+        yield Reason(ReasonKind.FAILED_TEST, text, new.capture.digest)
+
+
+def _remedy(kinds: set[ReasonKind], outages: Sequence[str]) -> str:
+    if outages:
+        more = f" and {len(outages) - MAX_IN_REFUSAL} more" if len(outages) > MAX_IN_REFUSAL else ""
+        names = ", ".join(outages[:MAX_IN_REFUSAL]) + more
+        return f"correct that and reload; a confirmation would close {names} to all clients"
+    return END_HOLD if kinds == {ReasonKind.HOLD} else CONFIRM
 
 
 def _in_one_line(reasons: Sequence[Reason]) -> str:
@@ -184,6 +164,18 @@ def _in_one_line(reasons: Sequence[Reason]) -> str:
     if len(reasons) > MAX_IN_REFUSAL:
         texts.append(f"{len(reasons) - MAX_IN_REFUSAL} more, which `keepalive-ctl reload` lists")
     return "; also: ".join(texts)
+
+
+def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> bool:
+    """Return whether a start must not run refused files. Otherwise it skips their mistakes."""
+    assert running.config is not None
+    if files.config is None:
+        return not files.lacks_main_file
+    return (
+        has_new_damage(running.diagnostics, files.diagnostics)
+        or loses_access_list(running.config, files.config)
+        or removal_limit_exceeded(options, running, files) is not None
+    )
 
 
 def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.config.tools.diff import Change, diff
 from keepalive_py.control.reloads import ReloadRequest, SharedFile
 from keepalive_py.daemon.components import BasicParts, Components
@@ -21,12 +22,7 @@ from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
-from keepalive_py.daemon.reload.reload_checks import (
-    HostFacts,
-    Reason,
-    Verdict,
-    judge,
-)
+from keepalive_py.daemon.reload.reload_checks import Verdict, judge
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.reload.shared_text import SharedText
 from keepalive_py.daemon.status import dump
@@ -109,8 +105,9 @@ class Reloader:
         async with self.lock:
             if self.running.loaded is not before or after.config is None:
                 return
-            facts = await self._host_facts(after.config)
-            if why := facts.obstacle or "; ".join(facts.losses):
+            reasons = await self._review(after.config)
+            warnings = (ReasonKind.DEVIATION, ReasonKind.OUTAGE)
+            if why := "; ".join(reason.text for reason in reasons if reason.kind not in warnings):
                 raise KeepaliveError(why)
             self.is_reloading = True
             try:
@@ -124,11 +121,11 @@ class Reloader:
         self._watch.start(self.running.loaded)
         await self.save()
 
-    async def save(self, fallback: int = 0) -> None:
-        """Save the running configuration. While it is on trial, a start runs the generation `fallback`."""
+    async def save(self, keep: int = 0) -> None:
+        """Save the running configuration. While it is on trial, a start needs generation `keep`."""
         if self._balancer is not None:
             await self._balancer.save_owned(self.running.config)
-        await self.history.save(self.running.loaded, self.applied_at, fallback)
+        await self.history.save(self.running.loaded, self.applied_at, keep)
 
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         """Change the pools of the running configuration, and return those that it refuses, with the reason.
@@ -210,9 +207,7 @@ class Reloader:
     def _load_generation(self, number: int, files: LoadedConfig) -> LoadedConfig:
         why = f"an operator went back to generation {number}"
         older = load_generation(self.options, self.history.generations, number, files, why, self.load_config)
-        if older is None:
-            return replace(files, config=None, why=f"generation {number} is gone or damaged")
-        return replace(older, pinned=True)
+        return older or replace(files, config=None, why=f"generation {number} is gone or damaged")
 
     def shared_text(self, shared: SharedFile) -> SharedText:
         return SharedText(shared, self.options, self.running.loaded, self.history, self.load_config)
@@ -221,7 +216,7 @@ class Reloader:
         self,
         loaded: LoadedConfig,
         *,
-        objections: Sequence[Reason] = (),
+        holds: Sequence[Reason] = (),
         is_confirmed: bool = False,
         shown: Collection[Reason] | None = None,
         limits_removals: bool = True,
@@ -229,33 +224,21 @@ class Reloader:
         """Judge a configuration; the caller holds `lock`. The components try out users' code, so they get
         only one that could run, at least after a confirmation."""
         options = self.options if limits_removals else replace(self.options, max_removals=None)
-        ask = partial(
-            judge,
-            options,
-            self.running.loaded,
-            loaded,
-            objections=objections,
-            is_confirmed=is_confirmed,
-            shown=shown,
-        )
-        verdict = await asyncio.to_thread(ask)
+        ask = partial(judge, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown)
+        verdict = await asyncio.to_thread(ask, holds)
         if loaded.config is None or verdict.is_final:
             return verdict
-        facts = await self._host_facts(loaded.config)
-        return verdict if facts == HostFacts() else await asyncio.to_thread(ask, facts)
+        reasons = await self._review(loaded.config)
+        return await asyncio.to_thread(ask, (*holds, *reasons)) if reasons else verdict
 
-    async def _host_facts(self, config: Config) -> HostFacts:
+    async def _review(self, config: Config) -> list[Reason]:
         try:
             await self._grow_for(config)
+        except ProgramReplaced as error:
+            return [Reason(ReasonKind.NEEDS_RESTART, str(error))]
         except KeepaliveError as error:
-            return HostFacts(obstacle=str(error), needs_restart=isinstance(error, ProgramReplaced))
-        if obstacle := await self.components.reload_obstacle(config):
-            return HostFacts(obstacle=obstacle, needs_restart=obstacle == str(ProgramReplaced()))
-        return HostFacts(
-            losses=await self.components.reload_losses(config),
-            closures=await self.components.reload_closures(config),
-            deviations=await self.components.reload_deviations(config),
-        )
+            return [Reason(ReasonKind.OBSTACLE, str(error))]
+        return await self.components.review_reload(config)
 
     async def apply(self, loaded: LoadedConfig) -> str:
         """Run a configuration, and return the first step that the kernel has refused for it, or ""."""

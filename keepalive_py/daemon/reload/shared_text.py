@@ -14,12 +14,13 @@ from typing import Final
 
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.characters import clean_text
+from keepalive_py.config.reasons import Reason
 from keepalive_py.control.reloads import SharedFile, Standing
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
-from keepalive_py.daemon.reload.reload_checks import Reason, judge
+from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -42,12 +43,12 @@ class SharedText:
         self._options = replace(options, max_removals=None)
         self._running = running
         self._generations = history.generations
-        self._held = history.held
+        self._holds = history.holds
         self._load = load
 
     def names_in(self, *configs: LoadedConfig) -> set[str]:
         """Return the names by which they have read the file, also through links."""
-        names = {name for config in configs for name in self._held.written(config.capture).texts}
+        names = {name for config in configs for name in self._holds.written(config.capture).texts}
         with disk.using(self._path):
             target = os.path.realpath(self._path)
             return {name for name in names if os.path.realpath(name) == target}
@@ -59,15 +60,15 @@ class SharedText:
     def load(self, files: LoadedConfig) -> LoadedConfig:
         """Return what is to run; `files` is the configuration on the disk."""
         names = self.names_in(files, self._running)
-        edit = self._held.written(files.capture).edit_since(self._held.written(self._running.capture))
+        edit = self._holds.written(files.capture).edit_since(self._holds.written(self._running.capture))
         is_overwritten = self._is_overwritten_in(files)
         if (self._gets_trial or names.issuperset(edit)) and not is_overwritten:
             return files
         alone = self._load_alone(files.capture, names)
         if alone.config is not None and alone.capture.digest == files.capture.digest:
             return files
-        has_failed = any(held.holds_reloads for held in self._held.all_in(files.capture))
-        if not has_failed and not is_overwritten and not self._fits(alone) and self._fits(files):
+        is_held = any(hold.blocks_reloads for hold in self._holds.on(files.capture))
+        if not is_held and not is_overwritten and not self._fits(alone) and self._fits(files):
             return files
         if alone.config is None:
             return alone
@@ -90,10 +91,10 @@ class SharedText:
 
     def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
         names = self.names_in(loaded)
-        texts = self._held.written(loaded.capture).texts
+        texts = self._holds.written(loaded.capture).texts
         for generation in self._generations.all():
             snapshot = None if generation.has_failed_trial else self._generations.texts(generation.number)
-            saved = {} if snapshot is None else self._held.written(snapshot).texts
+            saved = {} if snapshot is None else self._holds.written(snapshot).texts
             if any(saved.get(name) == texts[name] for name in names):
                 return self._load(self._options, snapshot)
         return None

@@ -122,20 +122,30 @@ class BalancerProblems(Component):
         main = options.template or options.config_file
         for path in filter(None, (main, options.values)):
             if path in self._reloader.running.loaded.files and _has_vanished(path):
-                what = "the file has vanished, so a reload is refused and a restart fails"
+                restart = "runs an earlier configuration" if options.last_good else "fails"
+                what = f"the file has vanished, so a reload is refused and a restart {restart}"
                 remedy = f"put it back; if a package was removed, look for {path}.rpmsave"
                 yield Problem("config_missing", what, path, remedy=remedy)
 
     def _configuration(self) -> Iterator[Problem]:
-        rejected = self._life_cycle.rejected
-        if rejected is not None and rejected.pending is not None:
+        rejected, holds = self._life_cycle.rejected, self._life_cycle.holds
+        remedy = "correct the files and reload, or run them with `keepalive-ctl reload --confirm`"
+        if holds and self._life_cycle.has_started_on_hold:
+            what = "the daemon has started with an earlier configuration, because the files are on hold"
+            yield Problem("config_on_hold", what, "", holds[0].summary, remedy, Severity.CRITICAL)
+        elif holds and rejected is None:
+            what = "an earlier configuration runs, also after a restart, because the files are on hold"
+            yield Problem("config_on_hold", what, "", holds[0].summary, remedy)
+        if rejected is None:
+            return
+        verdict = rejected.verdict
+        if verdict.pending is not None:
             what = "the last reload waits for confirmation"
-            yield Problem("reload_pending", what, "", rejected.why, "see keepalive-ctl config status")
-        elif rejected is not None:
+            yield Problem("reload_pending", what, "", verdict.refusal, "see keepalive-ctl config status")
+        else:
             what = "the last reload was refused, the previous configuration keeps running"
-            yield Problem(
-                "reload_refused", what, "", rejected.why, rejected.remedy or "correct the files, and reload"
-            )
+            remedy = verdict.remedy or "correct the files, and reload"
+            yield Problem("reload_refused", what, "", verdict.refusal, remedy)
 
 
 def _has_vanished(path: str) -> bool:

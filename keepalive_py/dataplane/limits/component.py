@@ -13,6 +13,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.blocks.session_replication import session_replication_of
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capabilities import LIMITS, SYNC_DAEMON, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
@@ -90,10 +91,10 @@ class ServiceLimits(Component):
         self._dropped = Counter[tuple[int, str]]()
         self._dropped_at: dict[tuple[int, str], float] = {}
 
-    async def reload_losses(self, config: Config) -> list[str]:
+    async def review_reload(self, config: Config) -> list[Reason]:
         known = {service.keys for service in self._with_unseen_copies(self._config)}
         added = [service for service in self._with_unseen_copies(config) if service.keys not in known]
-        return [f"{service.keys[0]}: {UNSEEN_COPIES}" for service in added]
+        return [Reason(ReasonKind.HOST_LOSS, f"{service.keys[0]}: {UNSEEN_COPIES}") for service in added]
 
     def _with_unseen_copies(self, config: Config) -> list[LimitedService]:
         """Return the services whose rules cannot tell a replicated flow of UDP from a new one."""

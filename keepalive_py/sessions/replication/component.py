@@ -14,6 +14,7 @@ from keepalive_py.config.blocks.cluster import cluster_of
 from keepalive_py.config.blocks.session_replication import SessionReplication, session_replication_of
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
+from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
 from keepalive_py.dataclasses import asdict, replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Rtnetlink
@@ -155,9 +156,11 @@ class SessionReplicator(Component):
             if self._config is not None:
                 await self.configure(self._config)
 
-    async def reload_obstacle(self, config: Config) -> str:
+    async def review_reload(self, config: Config) -> list[Reason]:
         starts_process = self._is_supported and not self._worker and session_replication_of(config.extensions)
-        return late_imports.obstacle() if starts_process else ""
+        if not starts_process:
+            return []
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
 
     @property
     def stop_obstacle(self) -> str:

@@ -8,7 +8,8 @@ from lab.life_cycle_simulation import simulate
 from keepalive_py.cluster.rollout import Rollout
 from keepalive_py.cluster.trials import Trials
 from keepalive_py.control.reloads import Standing
-from keepalive_py.daemon.reload.held_edits import HeldEdits
+from keepalive_py.daemon.reload import life_cycle
+from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.shared_text import SharedText
 
@@ -21,9 +22,10 @@ def test_no_history_has_a_violation():
 @pytest.mark.parametrize(
     ("owner", "safeguard", "without", "invariant"),
     [
-        (HeldEdits, "load", lambda _: None, "refused:"),
-        (LifeCycle, "failed_trials", lambda *_: (), "refused:"),
-        (SharedText, "load", lambda _, files: files, "refused:"),
+        (Holds, "load", lambda _: None, "held:"),
+        (LifeCycle, "hold_reasons", lambda *_: [], "held:"),
+        (life_cycle, "is_damaged", lambda *_: False, "held:"),
+        (SharedText, "load", lambda _, files: files, "held:"),
         (Trials, "_keep_edit", AsyncMock(), "lost:"),
         (Rollout, "_standing", lambda *_: Standing.NEW, "undo:"),
     ],

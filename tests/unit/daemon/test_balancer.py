@@ -201,7 +201,8 @@ async def test_what_the_kernel_refused_is_refused_the_second_time_too(start: Sta
         await rig.runtime.life_cycle.submit(ReloadRequest()).result()
         assert rig.runtime.life_cycle.rejected is not None
         assert (
-            rig.runtime.life_cycle.rejected.why == f"the kernel refused a step, all of it is undone: {step}"
+            rig.runtime.life_cycle.rejected.verdict.refusal
+            == f"the kernel refused a step, all of it is undone: {step}"
         )
     assert rig.balancer.writer.step_error_log.logged == {}
 
@@ -530,7 +531,7 @@ async def test_a_confirmation_applies_what_was_undone(start: Start, tmp_path: Pa
     reloader.options = replace(reloader.options, rollback=True)
     rig.runtime.set_config(tmp_path / "lb.conf", virtual_server(A).replace("lb_algo rr", "lb_algo sh"))
     await rig.runtime.backend.config_state().apply(confirm=True)  # too early: nothing was undone yet
-    assert rig.runtime.life_cycle.rejected.is_undone
+    assert rig.runtime.life_cycle.rejected.verdict.is_undone
 
     await rig.runtime.backend.config_state().apply(confirm=True)
 

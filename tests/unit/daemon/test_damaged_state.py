@@ -16,7 +16,9 @@ from daemon_rig import config_of, virtual_server
 from keepalive_py.config.model import Config
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.daemon.overrides.store import OverrideStore
+from keepalive_py.daemon.reload.earlier_pin import pin_as_hold
 from keepalive_py.daemon.reload.generations import Generations
+from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.health.override import Action, Override
 from keepalive_py.kernel.address_ownership import Ownership, boot_id
@@ -71,7 +73,7 @@ virtual_server fwmark 3 {
 
 def look_at_generations(directory: StateDirectory) -> None:
     generations = Generations(directory)
-    generations.pin()
+    pin_as_hold(generations, Holds(directory), ConfigSnapshot("lb.conf"))
     for each in (*generations.all(), generations.find(1)):
         if each is not None:
             generations.texts(each.number)

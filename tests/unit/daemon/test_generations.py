@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from keepalive_py.config.language.source import Documents, SourceProblem
-from keepalive_py.daemon.reload.generations import Generations, Pin
+from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.sources.capture import ConfigSnapshot, RecordingSource, SnapshotSource
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format
@@ -83,25 +83,14 @@ def test_texts_that_somebody_changed_are_not_those_that_ran(kept: Generations) -
     assert kept.texts(1) is None
 
 
-def test_a_pin(kept: Generations) -> None:
-    assert kept.pin() is None
-    kept.set_pin(Pin(3, "abc"))
-    assert kept.pin() == Pin(3, "abc")
-    kept.directory.write("config/pin.json", b'{"generation": "x"}')
-    assert kept.pin() is None
-    kept.set_pin(None)
-    assert kept.pin() is None
-
-
 def test_without_a_directory_nothing_is_kept() -> None:
     nowhere = Generations(StateDirectory(""))
     assert nowhere.add(capture("a"), 0.0, 1, 2) is None
-    assert (nowhere.all(), nowhere.pin(), nowhere.texts(1)) == ([], None, None)
+    assert (nowhere.all(), nowhere.texts(1)) == ([], None)
 
 
-def test_the_generation_of_a_rollback_is_not_forgotten(kept: Generations) -> None:
+def test_the_generation_before_a_trial_is_not_forgotten(kept: Generations) -> None:
     for text in "abc":
         kept.add(capture(text), 1.0, 1, 1)
-    kept.set_pin(Pin(1, capture("c").digest))
-    kept.add(capture("a"), 2.0, 1, 1, "generation 1")
+    kept.add(capture("d"), 2.0, 1, 1, keep=1)
     assert kept.texts(1) == capture("a")

@@ -1,6 +1,7 @@
 """What a reload and the next start do with real files in each state."""
 
 import asyncio
+from pathlib import Path
 from unittest import mock
 
 import pytest
@@ -12,11 +13,13 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.trial.trial import NodeTrial
 from keepalive_py.dataclasses import replace
-from keepalive_py.system import log_setup
+from keepalive_py.problem import Severity
+from keepalive_py.system import log_setup, upgrade
 from keepalive_py.testing import run_daemon
 
 FAILURE = TrialResult("clients fail", effects=(("quorum_lost", "shop"),))
 NEEDS_RESTART = "instance blue\n"
+DAMAGE = "virtual_servre 192.0.2.11 80 {\n}\n"
 
 
 def service(team, weight):
@@ -68,8 +71,15 @@ class Node:
     def running(self):
         return weights(self.runtime.running.loaded)
 
-    def at_start(self):
-        return weights(load_at_start(self.runtime.options, read_only=True))
+    async def signal(self):
+        return (await self.requests.submit(ReloadRequest()).result()).failure
+
+    def holds(self):
+        holds = self.requests.status()["holds"]
+        return [(hold["cause"], [Path(file).name for file in hold["files"]]) for hold in holds]
+
+    def at_start(self, **options):
+        return weights(load_at_start(self.runtime.options, read_only=True, **options))
 
 
 @pytest.fixture
@@ -82,34 +92,149 @@ async def node(tmp_path, monkeypatch):
         yield node
 
 
-async def test_a_start_holds_a_refused_file_until_that_file_changes(node):
-    node.edit("blog", 2, "wrong\n")
+@pytest.fixture
+async def rolled_back(node):
+    """An operator has gone back from an edit of the blog's file."""
+    node.runtime.history.generations.kept = 10
+    node.edit("blog", 2)
+    await node.reload()
+    await node.requests.rollback(1)
+    return node
+
+
+async def test_a_start_holds_a_damaged_file_until_that_file_changes(node):
+    node.edit("blog", 2, DAMAGE)
     assert node.at_start() == [2, 1]  # as keepalived does
     assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
+    assert node.holds() == [("damaged", ["team-blog.conf"])]
     node.edit("shop", 3)
     assert node.at_start() == [1, 1]
-    node.edit("blog", 4, "wrong\n")
+    node.edit("blog", 4, DAMAGE)
     assert node.at_start() == [4, 3]
 
 
-async def test_a_confirmation_lets_a_start_run_the_files(node):
+async def test_a_start_runs_a_refused_file_that_is_not_damaged(node):
     node.edit("blog", 2, "wrong\n")
+    assert (await node.reload(), node.holds(), node.at_start()) == ("refused", [], [2, 1])
+
+
+async def test_the_other_files_of_an_edit_are_free_when_its_damage_is_repaired(node):
+    node.edit("blog", 2, DAMAGE)
+    node.edit("shop", 2)
+    await node.reload()
+    node.edit("blog", 2)
+    assert node.at_start() == [2, 2]
+
+
+async def test_a_confirmation_lets_a_start_run_the_files(node):
+    node.edit("blog", 2, DAMAGE)
     await node.reload()
     assert (await node.reload(confirm=True), node.at_start()) == ("accepted", [2, 1])
 
 
 async def test_the_refusal_of_a_publication_counts_too(node):
-    node.edit("blog", 2, "wrong\n")
+    node.edit("blog", 2, DAMAGE)
     assert await node.requests.refusal_of_files()
     assert node.at_start() == [1, 1]
 
 
-async def test_a_change_that_needs_a_restart_is_held_only_for_its_mistakes(node):
-    node.edit("blog", 2, NEEDS_RESTART)
-    assert (await node.reload(), node.at_start()) == ("needs_restart", [2, 1])
+async def test_a_change_that_needs_a_restart_is_held_only_for_its_damage(node):
     node.edit("blog", 2, NEEDS_RESTART + "wrong\n")
+    assert (await node.reload(), node.at_start()) == ("needs_restart", [2, 1])
+    node.edit("blog", 2, NEEDS_RESTART + DAMAGE)
     assert (await node.reload(), node.at_start()) == ("refused", [1, 1])
     assert (await node.reload(confirm=True), node.at_start()) == ("needs_restart", [2, 1])
+
+
+async def test_no_hold_starts_a_node_without_its_main_file(node):
+    (node.directory / "team-blog.conf").unlink()
+    await node.try_files(FAILURE)
+    node.main.unlink()
+    assert (await node.reload(), node.holds()) == ("refused", [])
+    assert load_at_start(node.runtime.options, read_only=True).config is None
+
+
+async def test_an_upgrade_neither_applies_nor_holds_refused_files(node):
+    node.edit("blog", 2, DAMAGE)
+    assert "virtual_servre" in await node.runtime.upgrade_obstacle()
+    assert (node.at_start(), node.at_start(is_upgrade=True)) == ([2, 1], [1, 1])
+
+
+async def test_a_hold_does_not_keep_an_upgrade_out(node, monkeypatch):
+    monkeypatch.setattr(upgrade, "obstacle", mock.AsyncMock(return_value=""))
+    node.edit("blog", 2, DAMAGE)
+    await node.reload()
+    assert (await node.runtime.upgrade_obstacle(), node.at_start(is_upgrade=True)) == ("", [1, 1])
+
+
+async def test_without_saved_generations_a_failed_edit_keeps_an_upgrade_out(node):
+    node.edit("blog", 2)
+    await node.try_files(FAILURE)
+    node.runtime.history.current = None
+    assert "has failed its trial" in await node.runtime.upgrade_obstacle()
+
+
+async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(rolled_back):
+    node = rolled_back
+    assert "an operator went back to generation 1" in await node.signal()
+    assert (await node.requests.apply(confirm=False, keep_rollback=True))["refused"]
+    assert (await node.try_files(TrialResult(), keep_rollback=True))["refused"]
+    node.edit("shop", 3)
+    assert "team-blog.conf is held by a rollback" in await node.signal()
+    assert (await node.reload(), node.running(), node.at_start()) == ("rolled_back", [1, 1], [1, 1])
+    assert node.holds() == [("rolled_back", ["team-blog.conf"])]
+    assert (await node.reload(confirm=True), node.running(), node.at_start()) == ("accepted", [2, 3], [2, 3])
+
+
+async def test_a_direct_reload_of_the_unchanged_files_returns_to_them(rolled_back):
+    await rolled_back.signal()
+    assert (await rolled_back.reload(), rolled_back.at_start()) == ("accepted", [2, 1])
+
+
+async def test_a_rollback_ends_with_a_change_of_its_files(rolled_back):
+    rolled_back.edit("blog", 3)
+    assert (rolled_back.at_start(), await rolled_back.signal()) == ([3, 1], "")
+    rolled_back.edit("blog", 2)
+    assert (rolled_back.at_start(), await rolled_back.signal()) == ([2, 1], "")
+
+
+async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
+    rolled_back.edit("blog", 3)
+    await rolled_back.try_files(FAILURE)
+    rolled_back.edit("blog", 2)
+    assert "held by a rollback" in await rolled_back.signal()
+
+
+async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
+    rolled_back.edit("shop", 3)
+    path = rolled_back.directory / "team-shop.conf"
+    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), Standing.NEW)
+    result = await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
+    assert "held by a rollback" in result.failure
+    assert (await go_back(rolled_back.requests, path), rolled_back.at_start()) == ("", [1, 3])
+
+
+async def test_only_a_start_makes_a_hold_critical(rolled_back):
+    def severities(runtime):
+        return [each.severity for each in runtime.components.problems() if each.kind == "config_on_hold"]
+
+    assert severities(rolled_back.runtime) == [Severity.WARNING]
+    rolled_back.runtime.running.replace(load_at_start(rolled_back.runtime.options))
+    await rolled_back.runtime.life_cycle.recall()
+    await rolled_back.signal()
+    assert severities(rolled_back.runtime) == [Severity.CRITICAL]
+    await rolled_back.reload(confirm=True)
+    assert severities(rolled_back.runtime) == []
+
+
+async def test_the_effects_of_a_failed_edit_can_be_accepted_after_the_files_were_restored(node):
+    node.edit("blog", 2)
+    await node.try_files(FAILURE)
+    node.edit("blog", 1)
+    await node.reload()
+    node.edit("blog", 2)
+    await node.try_files(TrialResult(), accept=True)
+    assert node.accepted == [(), FAILURE.effects]
 
 
 async def test_a_refused_reload_reopens_the_log(node):
@@ -225,11 +350,13 @@ async def test_a_failed_edit_of_two_files_stays_held_if_one_is_only_reverted(nod
     assert await node.reload() == "failed"
 
 
-async def test_a_new_text_in_one_file_of_a_failed_edit_may_be_its_correction(node):
+async def test_a_failed_edit_is_held_until_each_of_its_files_has_changed(node):
     node.edit("blog", 2)
     node.edit("shop", 2)
     await node.try_files(FAILURE)
     node.edit("shop", 3)
+    assert (await node.reload(), node.holds()) == ("failed", [("undone", ["team-blog.conf"])])
+    node.edit("blog", 3)
     assert await node.reload() == "accepted"
 
 

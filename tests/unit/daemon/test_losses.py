@@ -79,7 +79,7 @@ def test_an_error_that_loses_nothing_is_refused_only_with_strict(refusal, edit):
         ("/24", "/24 dev ol", "the interface ol"),
         ("router_id a", "script_user nonexistent", "the account nonexistent"),
         ("retry 2", "bind_if ol", "the interface ol (bind_if)"),
-        ("weight 3", "notify_up /nonexistent", "the script /nonexistent cannot run"),
+        ("weight 3", "notify_up /etc/passwd", "the script /etc/passwd cannot run"),
         ("global_defs", "SSL {\nca /nonexistent\n}\nglobal_defs", "the file /nonexistent"),
         ("global_defs", "track_file f {\nfile /nonexistent\n}\nglobal_defs", "without init_file"),
         ("global_defs", "bfd_instance b {\nneighbor_ip ::1\nmin_rx 10s\n}\nglobal_defs", "`10s`"),

@@ -110,7 +110,7 @@ async def test_a_reload_is_refused_while_the_dataplane_does_not_open(late, tmp_p
     late.host.error = KernelError("read the table", errno.EPERM)
     (tmp_path / "conf").write_text(SERVICE)
     await late.life_cycle.submit(ReloadRequest()).result()
-    assert late.life_cycle.rejected.why.startswith("cannot open the dataplane: read the table")
+    assert late.life_cycle.rejected.verdict.refusal.startswith("cannot open the dataplane: read the table")
     assert late.running.config.virtual_servers == ()
 
     late.host.error = None

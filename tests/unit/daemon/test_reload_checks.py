@@ -10,9 +10,10 @@ import pytest
 from daemon_rig import config_of, virtual_server
 
 from keepalive_py.config.build import SIDE_FILE
+from keepalive_py.config.reasons import ReasonKind, reasons_of
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import HostFacts, judge, removal_limit_exceeded
+from keepalive_py.daemon.reload.reload_checks import judge, removal_limit_exceeded
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.system.state_directory import StateDirectory
@@ -238,16 +239,21 @@ def test_the_side_file_may_go_unless_that_opens_a_service(read, tmp_path):
 
 def test_a_confirmation_overrules_a_loss_on_this_host_but_no_obstacle(read):
     arguments = Options(), read(), read()
-    assert judge(*arguments, HostFacts(losses=("lost",))).refusal == "lost"
-    assert judge(*arguments, HostFacts(losses=("lost",)), is_confirmed=True).refusal == ""
-    assert judge(*arguments, HostFacts(obstacle="taken"), is_confirmed=True).refusal == "taken"
+    assert judge(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost")).refusal == "lost"
+    assert judge(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost"), is_confirmed=True).refusal == ""
+    assert judge(*arguments, reasons_of(ReasonKind.OBSTACLE, "taken"), is_confirmed=True).refusal == "taken"
 
 
 def test_a_refusal_has_the_reasons_of_every_sort(read, tmp_path):
     before = read()
     instance = "vrrp_instance a {\ninterface eht0\nvirtual_router_id 1\nowner_team web\n}\n"
     (tmp_path / "lb.conf").write_text(instance + ONE)
-    arguments = Options(max_removals=10), before, read(), HostFacts(losses=("first lack", "second lack"))
+    arguments = (
+        Options(max_removals=10),
+        before,
+        read(),
+        reasons_of(ReasonKind.HOST_LOSS, "first lack", "second lack"),
+    )
     verdict = judge(*arguments)
     for words in ("owner_team", "eht0", "first lack", "second lack", "would be removed"):
         assert words in verdict.refusal

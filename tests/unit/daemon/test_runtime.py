@@ -83,7 +83,7 @@ async def test_a_preview_says_what_a_reload_would(start: Start, tmp_path: Path) 
         preview = await rig.runtime.backend.config_state().preview()
         await rig.runtime.life_cycle.submit(ReloadRequest()).result()
         assert rig.runtime.life_cycle.rejected is not None
-        assert preview["refused"] == rig.runtime.life_cycle.rejected.why != ""
+        assert preview["refused"] == rig.runtime.life_cycle.rejected.verdict.refusal != ""
 
 
 async def test_reload_check_config_refuses_what_minus_t_would_not_end_well_with(
@@ -98,7 +98,7 @@ async def test_reload_check_config_refuses_what_minus_t_would_not_end_well_with(
     rig.runtime.set_config(tmp_path / "lb.conf", checked(log).replace("protocol TCP\n", ""))
     await rig.runtime.life_cycle.submit(ReloadRequest()).result()
     assert rig.runtime.life_cycle.rejected is not None
-    assert rig.runtime.life_cycle.rejected.why.startswith(
+    assert rig.runtime.life_cycle.rejected.verdict.refusal.startswith(
         f"New config failed validation, see {log} for details"
     )
     assert "lb.conf: Line" in log.read_text()

@@ -15,6 +15,7 @@ from until import until
 from keepalive_py.cli.config_test import fullnat_remarks
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.dpvs import DpvsAgent
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.daemon import dpvs_start
 from keepalive_py.daemon.options import Options
@@ -214,11 +215,11 @@ async def test_weight_0_needs_no_confirmation_if_the_persistence_ends_too(agent,
 async def test_a_confirmation_that_would_close_a_service_is_not_recommended(agent, start):
     lb = await start(service())
     assert not await lb.reload(DPVS + service(first="uthreshold 5"))
-    assert "--confirm" in lb.runtime.life_cycle.rejected.remedy
+    assert "--confirm" in lb.runtime.life_cycle.rejected.verdict.remedy
     assert not await lb.reload(
         DPVS + "deny_address_group bad {\n10.9.9.9\n}\n" + service("daddr_group_name bad")
     )
-    remedy = lb.runtime.life_cycle.rejected.remedy
+    remedy = lb.runtime.life_cycle.rejected.verdict.remedy
     assert "--confirm" not in remedy
     assert "would close TCP 192.0.2.1:80" in remedy
     assert await lb.reload(confirm=True)
@@ -237,8 +238,10 @@ async def test_a_confirmation_that_would_close_a_service_is_not_recommended(agen
 async def test_other_dataplanes_know_the_services_that_would_close(forwarder, text):
     capabilities = Capabilities(forwarder)
     await capabilities.prepare(loaded(service()).config)
-    assert await capabilities.reload_closures(loaded(text).config) == ["TCP 192.0.2.1:80"]
-    assert await capabilities.reload_closures(loaded(service("lvs_sched rr")).config) == []
+    assert Reason(ReasonKind.OUTAGE, "TCP 192.0.2.1:80") in await capabilities.review_reload(
+        loaded(text).config
+    )
+    assert await capabilities.review_reload(loaded(service("lvs_sched rr")).config) == []
 
 
 # ---------------------------------------------------------------- keywords

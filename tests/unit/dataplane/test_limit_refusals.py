@@ -41,9 +41,9 @@ async def test_a_forwarder_without_our_rules_refuses_a_limit(forwarder, keyword)
     config = loaded(f"{keyword} 5").config
     capabilities = Capabilities(forwarder)
 
-    (loss,) = await capabilities.reload_losses(config)
-    assert loss.startswith("TCP 192.0.2.1:80: ")
-    assert f"`{keyword}`" in loss
+    (loss,) = await capabilities.review_reload(config)
+    assert loss.text.startswith("TCP 192.0.2.1:80: ")
+    assert f"`{keyword}`" in loss.text
 
     limits = create_limits(capabilities)
     await capabilities.prepare(config)
@@ -73,10 +73,10 @@ async def test_limits_that_take_long_to_install_are_a_problem_meanwhile(monkeypa
 async def test_udp_is_not_limited_beside_the_sync_daemon_of_ipvs():
     limits = create_limits(Capabilities(IPVS))
 
-    (loss,) = await limits.reload_losses(loaded("max_connections 5", "UDP", SYNC_DAEMON).config)
-    assert "`lvs_sync_daemon`" in loss
-    assert not await limits.reload_losses(loaded("max_connections 5", "TCP", SYNC_DAEMON).config)
-    assert not await limits.reload_losses(loaded("max_connections 5", "UDP").config)
+    (loss,) = await limits.review_reload(loaded("max_connections 5", "UDP", SYNC_DAEMON).config)
+    assert "`lvs_sync_daemon`" in loss.text
+    assert not await limits.review_reload(loaded("max_connections 5", "TCP", SYNC_DAEMON).config)
+    assert not await limits.review_reload(loaded("max_connections 5", "UDP").config)
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import pytest
 
 from keepalive_py.cli import ctl
 from keepalive_py.daemon.options import Options
-from keepalive_py.daemon.reload.generations import Pin
+from keepalive_py.daemon.reload.earlier_pin import PIN
 from keepalive_py.daemon.reload.history import ConfigHistory, load_at_start
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.reload_checks import judge, start_obstacle
@@ -116,12 +116,18 @@ async def test_a_rollback_outlasts_an_upgrade_of_the_bundled_template(tmp_path):
     old = Options(template=str(former), values=str(values), config_id="lb1", state_directory=state)
     new = replace(old, template=find_template("cluster.conf.j2"))
     history = ConfigHistory(state_directory(old), 10)
-    await history.save(first := load(old), 1.0)
-    history.generations.set_pin(Pin(1, first.capture.digest_without_pools(state)))  # as 0.6.0 does
+    await history.save(load(old), 1.0)
+    values.write_text(VALUES + "# a harmful edit\n")
+    digest = load(old).capture.digest_without_pools(state)
+    state_directory(old).save(PIN, {"generation": 1, "digest": digest})  # as 0.6.0 does
 
     upgraded = load_at_start(new)
-    assert (upgraded.pinned, upgraded.settings.router_id) == (True, "good")
-    await history.save(upgraded, 2.0)
-    assert load_at_start(new).pinned
+    assert (upgraded.generation, upgraded.settings.router_id) == (1, "good")
+    history.recall(upgraded.instead_of.capture)
+    assert (state_directory(old).names("config"), load_at_start(new).generation) == (
+        ["1.files.json", "1.json", "held.json"],
+        1,
+    )
+    values.write_text(VALUES)
     side.write_text("# edited\n")
-    assert not load_at_start(new).pinned
+    assert load_at_start(new).generation == 0

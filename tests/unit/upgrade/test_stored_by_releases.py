@@ -25,6 +25,7 @@ from keepalive_py.cluster.roster import ROSTER, Roster
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
+from keepalive_py.daemon.reload.earlier_pin import PIN, parse_pin
 from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.stored_data import Owner, owner_of
@@ -95,7 +96,7 @@ READERS = {
     "drains.json": (lambda state: drains(state, "vrrp-drain.json"), {"192.0.2.10": DRAIN, "all": DRAIN}),
     "vrrp-drain.json": (lambda state: drains(state, "drains.json"), {"all": DRAIN}),
     "config/N.json": (generations, [("generation 1", True, True), *[("files", True, True)] * 2]),
-    "config/pin.json": (lambda state: getattr(Generations(state).pin(), "generation", None), 1),
+    "config/pin.json": (lambda state: state.load(PIN, lambda saved: parse_pin(saved)[0]), 1),
     "health.json": (
         lambda state: bool(state.load(health_store.FILE, lambda saved: health_store._parse(saved, 0, 0))),
         True,

@@ -70,8 +70,7 @@ def status_lines(config: Json) -> Iterator[str]:
         yield f"           differs from the files: {config['instead_of_files']}"
     if config.get("state") == "on_trial":
         yield "           it is on trial, and other reloads wait"
-    if config["refused"]:
-        yield from refusal_lines(config)
+    yield from refusal_lines(config) if config["refused"] else hold_lines(config)
     if not config.get("finished", True):
         yield "the reload is still in progress"
 
@@ -85,8 +84,17 @@ def refusal_lines(config: Json) -> Iterator[str]:
         where = diagnostic["where"]
         position = f"{where['file']}:{where['line']}:{where['column']}: " if where else ""
         yield f"  {position}{diagnostic['severity']}[{diagnostic['code']}]: {diagnostic['summary']}"
+    yield from hold_lines(config)
     if refusal.get("remedy"):
         yield f"hint: {refusal['remedy']}"
+
+
+def hold_lines(config: Json) -> Iterator[str]:
+    causes = {}
+    for hold in config.get("holds", ()):
+        causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
+    for files, cause in causes.items():
+        yield f"on hold    {files} ({cause}): a restart does not run the files"
 
 
 def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import os
 import sys
 from typing import Any, Final
 
@@ -32,6 +33,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     common_arguments(parser)
     parser.add_argument(
         "--confirm", action="store_true", help="accept the reasons that the last refusal has shown"
+    )
+    parser.add_argument(
+        "--keep-rollback", action="store_true", help="fail while a rollback holds the files; for scripts"
     )
     parser.add_argument("--preview", action="store_true", help="show what would change, without a reload")
     parser.add_argument(
@@ -62,16 +66,32 @@ def trial_time(text: str) -> float:
     raise argparse.ArgumentTypeError(f"`{text}` is not a number of seconds from 0 to {MAX_TRIAL_TIME:g}")
 
 
+def is_run_by_systemd() -> bool:
+    """Systemd gives this variable to the commands of ExecReload, in any unit (systemd.exec(5))."""
+    return "MAINPID" in os.environ
+
+
 def run(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if the reload was refused or has failed its trial, 3 if it waits for confirmation."""
     if args.preview:
         return print_preview(client.get("/v1/config/preview"), args)
     if args.accept and args.trial is None:
         args.trial = DEFAULT_TRIAL_TIME
-    if client.get("/v1/config").get("state") == "on_trial":
+    before = client.get("/v1/config")
+    if before.get("state") == "on_trial":
         print("a trial runs, and reloads wait for it; `config rollback N` ends it", file=sys.stderr)
+    keep_rollback = args.keep_rollback or is_run_by_systemd()
+    if keep_rollback and "holds" not in before:  # the daemon is of a release up to 0.7.0
+        if args.keep_rollback and before.get("state") == "rolled_back" and not args.confirm:
+            print(f"keepalive-ctl: a rollback holds the files: {before['instead_of_files']}", file=sys.stderr)
+            return EXIT_REFUSED
+        keep_rollback = False
     reply = client.post(
-        "/v1/config/apply", confirm=args.confirm, trial_seconds=args.trial, accept=args.accept or None
+        "/v1/config/apply",
+        confirm=args.confirm,
+        trial_seconds=args.trial,
+        accept=args.accept or None,
+        keep_rollback=keep_rollback or None,
     )
     config = wait_finished(client, reply)
     trial = config.get("trial") or NO_VERDICT

@@ -522,9 +522,11 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
             draft.report("no-vip", f"vrrp_instance {draft.head} has no virtual_ipaddress")
         if "virtual_router_id" not in values:
-            draft.report("no-vrid", f"vrrp_instance {draft.head} has no virtual_router_id: it does not run")
+            summary = f"vrrp_instance {draft.head} has no virtual_router_id: it does not run"
+            draft.report("no-vrid", summary, drops_block=True)
         elif not values.get("interface") and not values.get("unicast_peers"):
-            draft.report("no-interface", f"vrrp_instance {draft.head} has no interface: it does not run")
+            summary = f"vrrp_instance {draft.head} has no interface: it does not run"
+            draft.report("no-interface", summary, drops_block=True)
 
 
 def _set_family(draft: Draft) -> None:

@@ -1,0 +1,56 @@
+"""Tell a damaged text from one with a mistake that a start may skip, as keepalived does. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from keepalive_py.config.blocks.access_lists import AccessKeywords, AccessList
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.new_diagnostics import new_losses
+from keepalive_py.config.model import Config
+from keepalive_py.config.schema.declarations import keywords_of
+from keepalive_py.config.tools.diff import service_name
+
+__all__ = ["has_new_damage", "loses_access_list"]
+
+NOT_READ_TO_THE_END: Final = frozenset({
+    "bad-sequence", "carriage-return", "definition-too-long", "encoding", "endless-definition",
+    "include-too-wide", "include-unreadable", "missing-brace", "not-text", "nul-byte", "stray-brace",
+    "too-deep", "too-many-files", "too-many-lines", "unfinished-block",
+})  # fmt: skip
+BROKEN_LIST: Final = frozenset({"empty-allow-list", "incomplete-list"})
+ACCESS_KEYWORDS: Final = frozenset(
+    name for keyword in keywords_of(AccessKeywords) for name in (keyword.name, *keyword.aliases)
+)
+
+
+def has_new_damage(before: Sequence[Diagnostic], after: Sequence[Diagnostic]) -> bool:
+    """Return whether a text newly cannot be read to its end, drops a block, or has a broken access list."""
+    return any(map(_is_damage, new_losses(before, after)))
+
+
+def _is_damage(loss: Diagnostic) -> bool:
+    if loss.drops_block or loss.code in NOT_READ_TO_THE_END or loss.code in BROKEN_LIST:
+        return True
+    return loss.replacement in ACCESS_KEYWORDS  # a misspelt keyword, so that a list is not attached
+
+
+def loses_access_list(old: Config, new: Config) -> bool:
+    """Return whether a service that is in both has fewer usable lists than before."""
+    guarded = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
+    for vs in new.virtual_servers if guarded else ():
+        before = guarded.get(service_name(vs))
+        if before is None:
+            continue
+        if _count_usable(vs.allow_list, new.allow_lists) < _count_usable(before.allow_list, old.allow_lists):
+            return True
+        if _count_usable(vs.deny_list, new.deny_lists) < _count_usable(before.deny_list, old.deny_lists):
+            return True
+    return False
+
+
+def _count_usable(names: tuple[str, ...] | None, lists: Mapping[str, AccessList]) -> int:
+    """An entry that could not be read is a text, and closes the service."""
+    attached = [lists[name].entries for name in names or () if name in lists]
+    return sum(1 for entries in attached if entries and not any(isinstance(each, str) for each in entries))

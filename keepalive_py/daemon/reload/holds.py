@@ -1,0 +1,147 @@
+"""The holds on configuration files: the one record of why a start must not run them.
+
+A hold belongs to the files that an edit has changed, and lasts while any of them has that text. So another
+team's edit of its own file does not end it.
+"""
+
+from __future__ import annotations
+
+import enum
+from collections.abc import Iterable
+from functools import partial
+from typing import Final
+
+from keepalive_py.control.reloads import Effect
+from keepalive_py.daemon.reload.edits import Edit, WrittenFiles
+from keepalive_py.dataclasses import asdict, dataclass, replace
+from keepalive_py.sources.capture import ConfigSnapshot
+from keepalive_py.system import disk
+from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.system.stored import Format, Json, parse_each, typed
+
+__all__ = ["UNDONE", "Hold", "Holds", "State"]
+
+FILE: Final = Format("config/held.json", 1)
+MAX_KEPT: Final = 20  # holds in each state
+UNDONE: Final = "the kernel refused a step, all of it is undone"
+
+
+class State(enum.Enum):
+    """The state of the files. The values are in the API and in the state directory."""
+
+    ACCEPTED = "accepted"
+    EDITED = "edited"  # the cluster has gone back, and has left out an edit of another file
+    ON_TRIAL = "on_trial"
+    FAILED = "failed"
+    REFUSED = "refused"
+    REFUSED_BY_HOST = "refused_by_host"  # for a reason that only a running daemon or the kernel can tell
+    NEEDS_RESTART = "needs_restart"
+    ROLLED_BACK = "rolled_back"
+
+
+# The states that a hold can have, the strictest first. Each has its cause and the words for its edit.
+CAUSES: Final = {
+    State.FAILED: ("undone", "has failed its trial"),
+    State.ROLLED_BACK: ("rolled_back", "is held by a rollback"),
+    State.REFUSED_BY_HOST: ("undone", "was undone by --rollback"),
+    State.REFUSED: ("damaged", "is damaged"),
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """`before` has the files of the edit as they ran then. `effects` are those that its trials have shown."""
+
+    state: State
+    edit: Edit
+    before: Edit
+    why: str
+    effects: tuple[Effect, ...] = ()
+
+    @property
+    def blocks_reloads(self) -> bool:
+        """A reload finds damage and a refusal of the kernel by itself, as long as they exist."""
+        return self.state in (State.FAILED, State.ROLLED_BACK)
+
+    @property
+    def summary(self) -> str:
+        first, *others = self.edit
+        files = f"{first} and {len(others)} more" if others else first
+        return f"the edit of {files} {CAUSES[self.state][1]}: {self.why}"
+
+    def as_json(self) -> Json:
+        return {"cause": CAUSES[self.state][0], "files": list(self.edit), "why": self.summary}
+
+
+class Holds:
+    """The holds of this node, the newest first. Without a state directory they last until the daemon ends."""
+
+    def __init__(self, directory: StateDirectory) -> None:
+        self.all: list[Hold] = []
+        self._directory = directory
+
+    def load(self) -> None:
+        """Blocks."""
+        self.all = self._directory.load(FILE, _parse) or []
+
+    def written(self, capture: ConfigSnapshot) -> WrittenFiles:
+        return WrittenFiles(capture, self._directory.path)
+
+    def create(self, state: State, files: ConfigSnapshot, running: ConfigSnapshot, why: str) -> Hold:
+        """Return a hold on the files that differ from those that run. Blocks."""
+        new = self.written(files)
+        old = self.written(running)
+        return Hold(state, new.edit_since(old), old.edit_since(new), why)
+
+    def on(self, capture: ConfigSnapshot) -> list[Hold]:
+        """Return the holds on these files, the strictest first, each without the files that have changed."""
+        files = self.written(capture)
+        parts = [replace(hold, edit=files.unchanged(hold.edit)) for hold in self.all]
+        return [hold for state in CAUSES for hold in parts if hold.state is state and hold.edit]
+
+    async def add(self, new: Hold) -> None:
+        """Add a hold in place of one on the same edit in the same state."""
+        others = [hold for hold in self.all if (hold.state, hold.edit) != (new.state, new.edit)]
+        too_old = [hold for hold in others if hold.state is new.state][MAX_KEPT - 1 :]
+        await self.replace([new, *(hold for hold in others if hold not in too_old)])
+
+    async def discard(self, ended: Hold) -> None:
+        await self.replace(hold for hold in self.all if hold != ended)
+
+    async def release(self, running: ConfigSnapshot) -> None:
+        """Take the texts that run now out of all holds."""
+        files = self.written(running)
+        await self.replace(replace(hold, edit=files.lacking(hold.edit)) for hold in self.all)
+
+    async def replace(self, holds: Iterable[Hold]) -> None:
+        previous = self.all
+        self.all = [hold for hold in holds if hold.edit]
+        if self.all != previous and self._directory:
+            await disk.start(self._directory.path, partial(self.save, self.all), key=self).wait_async()
+
+    def save(self, holds: Iterable[Hold]) -> bool:
+        """Return whether they are on the disk. Blocks."""
+        edits = [{**asdict(hold), "state": hold.state.value} for hold in holds]
+        return self._directory.save(FILE, {"edits": edits})
+
+
+def _parse(saved: Json) -> list[Hold]:
+    return [hold for hold in parse_each(typed(saved["edits"], list), _parse_hold) if hold.edit]
+
+
+def _parse_hold(saved: Json) -> Hold:
+    state = State(saved["state"])
+    why = typed(saved["why"], str)
+    # 0.7.0 also stored running trials, and refusals for the state of the host. Like any refused text, those
+    # are held only if they are damaged. Only their words tell them from an undone change.
+    if state is State.ON_TRIAL:
+        state = State.FAILED
+    elif state not in CAUSES or (state is State.REFUSED_BY_HOST and not why.startswith(UNDONE)):
+        state = State.REFUSED
+    return Hold(
+        state,
+        {path: typed(digest, str) for path, digest in typed(saved["edit"], dict).items()},
+        {path: typed(digest, str) for path, digest in typed(saved["before"], dict).items()},
+        why,
+        tuple((str(kind), str(place)) for kind, place in saved["effects"]),
+    )
