@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from itertools import islice
 from typing import Any, Final, Generic, TypeVar
 
+from keepalive_py.config.language.spelling import nearest
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.http.fields import Field
 from keepalive_py.dataclasses import fields
+from keepalive_py.health.override import as_time
+from keepalive_py.printable import printable
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.stored import NEWER, Format, Json, Unreadable, typed
 
-__all__ = ["Keys", "parse_record"]
+__all__ = ["Keys", "find_mistakes", "parse_record"]
 
 T = TypeVar("T")
 
@@ -20,20 +26,34 @@ FIELD_TYPES: Final[dict[Any, type]] = {"str": str, "int": int, "bool": bool}
 
 
 class Keys(Generic[T]):
-    """Reads the keys of one kind. `unreadable` has the errors of those that are damaged or newer, by name."""
+    """Reads the keys of one kind. `unreadable` has the errors of those that are damaged or newer, by name.
 
-    def __init__(self, kind: Format, parse: Callable[[str, Json], T]) -> None:
+    `lint` names the fields of a readable value that may not have the effect that was meant."""
+
+    def __init__(
+        self,
+        kind: Format,
+        parse: Callable[[str, Json], T],
+        lint: Callable[[str, Json], Iterable[str]] = lambda name, value: (),
+    ) -> None:
         self.unreadable: dict[str, Unreadable] = {}
+        self._warnings: dict[str, str] = {}
         self._kind = kind
         self._parse = parse
+        self._lint = lint
+
+    def clear(self) -> None:
+        self.unreadable.clear()
+        self._warnings.clear()
 
     def read(self, name: str, text: str | None) -> T | None:
         """Return None for a key that is deleted or unreadable."""
         self.unreadable.pop(name, None)
+        self._warnings.pop(name, None)
         if text is None:
             return None
         try:
-            return self._kind.decode(text or "{}", lambda value: self._parse(name, value))
+            return self._kind.decode(text or "{}", partial(self._parse_and_lint, name))
         except Unreadable as error:
             self.unreadable[name] = error
             log.frequent_condition(
@@ -42,17 +62,42 @@ class Keys(Generic[T]):
             )
             return None
 
+    def _parse_and_lint(self, name: str, value: Json) -> T:
+        parsed = self._parse(name, value)
+        if warnings := "; ".join(self._lint(name, value)):
+            self._warnings[name] = warnings
+        return parsed
+
     def problems(self, prefix: str) -> Iterator[Problem]:
+        for name, warnings in islice(self._warnings.items(), MAX_PROBLEMS):
+            where = printable(f"{prefix}{self._kind.name}{name}")
+            what = "a key in etcd may not have the effect that was meant"
+            yield Problem(
+                "etcd_key_doubtful", what, where, printable(warnings), "correct the key with etcdctl"
+            )
         for name, error in islice(self.unreadable.items(), MAX_PROBLEMS):
             yield Problem(
                 "stored_data_unreadable",
                 "this node cannot read the value in etcd",
-                where=f"{prefix}{self._kind.name}{name}",
-                evidence=str(error),
+                where=printable(f"{prefix}{self._kind.name}{name}"),
+                evidence=printable(str(error)),
                 remedy="upgrade this node"
                 if error.kind == NEWER
                 else "correct or delete the key with etcdctl",
             )
+
+
+def find_mistakes(value: Json, checks: Iterable[Field]) -> Iterator[str]:
+    """Yield what the API would say about these fields, and the unknown ones that look like typos of them."""
+    by_name = {field.name: field for field in checks}
+    for name, content in value.items():
+        if name in by_name:
+            try:
+                by_name[name].checked(content)
+            except ApiError as error:
+                yield error.message
+        elif (meant := nearest(name.lower(), by_name)) and meant not in value:
+            yield f"`{name}` is not a known field: did you mean `{meant}`?"
 
 
 def parse_record(kind: type[T], value: Json) -> T:
@@ -62,4 +107,4 @@ def parse_record(kind: type[T], value: Json) -> T:
 
 
 def _checked(value: Any, annotation: object) -> Any:
-    return float(value) if annotation == "float" else typed(value, FIELD_TYPES[annotation])
+    return as_time(value) if annotation == "float" else typed(value, FIELD_TYPES[annotation])

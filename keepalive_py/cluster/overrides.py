@@ -12,17 +12,23 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import re
 import time
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from ipaddress import ip_address
 from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.etcd import EtcdError, Item
-from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.keys import Keys, find_mistakes
 from keepalive_py.cluster.ledger import COVERED, DELETED_BY, Change, Ledger
 from keepalive_py.cluster.write_failures import WriteFailures
+from keepalive_py.control.http.fields import Field
+from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON, WEIGHT
 from keepalive_py.health.override import Key, Override, Overrides, by_precedence, from_json, with_override
+from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import CLOCK_INTERVAL
+from keepalive_py.sessions.model import parse_end
 from keepalive_py.system.stored import Format, Json, Unreadable, typed
 
 __all__ = ["OVERRIDES", "ClusterOverrides", "OverrideTable"]
@@ -31,6 +37,18 @@ OVERRIDES: Final = "overrides/"  # prefix of the keys
 VALUE: Final = Format(OVERRIDES, 1)
 DELETED_LAST_BY: Final = "deleted_last_by"
 UNKNOWN_AUTHOR: Final = "the cluster"
+FIELDS: Final = (
+    ACTION, WEIGHT, REASON, KEEP_OTHERS,
+    Field(name="by", doc="The author."),
+    Field(name="by_team", type="boolean", doc="A token for some services has set it."),
+    Field(name="created_at", type="number", doc="Unix time."),
+    Field(name="expires_at", type="number", doc="Unix time; 0: never."),
+)  # fmt: skip
+# Fields of the API's requests, with what a key has in their place.
+ONLY_IN_REQUESTS: Final = {"seconds": "`expires_at`", "service": "SERVER@SERVICE as the name of the key"}
+SERVICE: Final = re.compile(
+    r"\[(?P<address>[^\]]+)\]:(tcp|udp|sctp):\d+|\[(?![\d.]+\]|.*:.*\]).+\]:\d+|FWM \d+"
+)
 
 
 class OverrideTable(Protocol):
@@ -56,7 +74,7 @@ class ClusterOverrides:
     """Applies the keys to the overrides of this node, and writes those of its operators."""
 
     def __init__(self, table: OverrideTable) -> None:
-        self.keys = Keys(VALUE, parse_value)
+        self.keys = Keys(VALUE, parse_value, lint_value)
         self._table = table
         self._rewrite_at: dict[str, float] = {}  # by name: when an override that covers others expires
         self._changed = asyncio.Event()
@@ -65,7 +83,7 @@ class ClusterOverrides:
         present = self._table.overrides
         values: dict[Key, Value] = {}
         if is_complete:
-            self.keys.unreadable.clear()
+            self.keys.clear()
             self._rewrite_at.clear()
             values = dict.fromkeys(present.by_key, Value())
         for name, item in items.items():
@@ -197,7 +215,42 @@ def parse_value(name: str, value: Json) -> Value:
 def parse_override(name: str, value: Json) -> Override:
     """Raises ValueError."""
     service, server = key_of(name)
-    override = from_json({**value, "service": service, "server": server, "cluster": True})
+    if not name.isprintable():
+        raise ValueError("its name has a control character")
+    if mistake := next(find_mistakes({"action": value.get("action")}, FIELDS), ""):
+        raise ValueError(mistake)
+    weight = value.get("weight") if value["action"] == "weight" else 0
+    if mistake := next(find_mistakes({"weight": weight}, FIELDS), ""):
+        raise ValueError(mistake)
+    override = from_json({**value, "weight": weight, "service": service, "server": server, "cluster": True})
     if override is None:
-        raise ValueError("not an override")
+        raise ValueError("`created_at` or `expires_at` is not a Unix time")
     return override
+
+
+def lint_value(name: str, value: Json) -> Iterator[str]:
+    if DELETED_BY in value:
+        return
+    if not _is_canonical(key_of(name)):
+        yield "it selects no server: name it as 10.0.0.5, 10.0.0.5:80 or 10.0.0.5:80@[192.0.2.10]:tcp:80"
+    for entry in (value, *value.get(COVERED, [])):
+        yield from find_mistakes(entry, FIELDS)
+        if entry.get("weight") and entry["action"] != "weight":
+            yield "`weight` belongs to the action weight, and to no other"
+        for field, instead in ONLY_IN_REQUESTS.items():
+            if entry.get(field):
+                yield f"`{field}` has no effect here: write {instead}"
+
+
+def _is_canonical(key: Key) -> bool:
+    """Tell whether a key is spelled as `Overrides.of` looks it up."""
+    service, server = key
+    spelled = SERVICE.fullmatch(service)
+    try:
+        packed, port = parse_end(server)
+        address = ip_address(packed)
+        if spelled and spelled["address"] and str(ip_address(spelled["address"])) != spelled["address"]:
+            return False
+    except ValueError:
+        return False
+    return server in (str(address), str(Endpoint(address, port))) and bool(spelled or not service)

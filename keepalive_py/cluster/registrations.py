@@ -20,18 +20,21 @@ import re
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping
-from typing import Final, TypeVar
+from typing import Final, TypeVar, cast
 
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
-from keepalive_py.cluster.keys import Keys
+from keepalive_py.cluster.keys import Keys, find_mistakes
 from keepalive_py.cluster.saved_lapses import read_lapses, write_lapses
 from keepalive_py.config.blocks.cluster import NAME
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.http.fields import Field
+from keepalive_py.control.resources.overrides import WEIGHT
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.pools.lapses import Health, Lapses, Limit, settle
 from keepalive_py.problem import Problem
 from keepalive_py.sources.registered import EMPTY_POOL, PoolTexts
 from keepalive_py.system import log
-from keepalive_py.system.saved_pools import read_pools, write_pools
+from keepalive_py.system.saved_pools import format_pool, read_pools, write_pools, write_texts
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable
 from keepalive_py.system.switch_interval import TimeSlice
@@ -49,16 +52,10 @@ REVIEW_RATE: Final = 2000  # servers for each second of a longer interval: a loo
 DEREGISTERED: Final = "deregistered"  # the field
 MAX_NAMED: Final = 5  # servers in a message
 
-MAX_WEIGHT: Final = 65535
+FIELDS: Final = (WEIGHT, Field(name=DEREGISTERED, type="boolean", doc="The server has left its pool."))
+DEFAULT_WEIGHT: Final = 1
 MAX_PORT: Final = 65535
 WORD: Final = re.compile(r"[\w.:/+=,-]+", re.ASCII)
-BLOCK: Final = """\
-real_server {address} {port} {{
-    weight {weight}
-    TCP_CHECK {{
-    }}
-}}
-"""
 
 T = TypeVar("T")
 # Returns what the checks of this node say about these servers.
@@ -76,7 +73,7 @@ class Registrations:
         health: HealthOf = lambda servers: dict.fromkeys(servers, Health.UNUSED),
         limit: Limit = Limit(100, 0),  # noqa: B008  it is frozen
     ) -> None:
-        self.keys = Keys(SERVER, format_server)
+        self.keys = Keys(SERVER, format_server, lint_server)
         self.lapses: dict[str, Lapses] = {}  # by pool
         self.servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
         self._missing: set[str] = set()  # known before, but not in etcd when it was read
@@ -103,7 +100,7 @@ class Registrations:
             # The checks have not run for a while, so a failure starts anew.
             kept = {name: None for name in lapses.kept if name in self.servers}
             self.lapses[pool] = Lapses(kept, lapses.removed)
-        self._is_changed = b"" in self._accepted.files.values()  # as earlier releases wrote an empty pool
+        await asyncio.to_thread(write_texts, self._state, self._accepted)  # other programs read them
 
     def on_configured(self) -> None:
         """Offer refused pools again: they may fit now."""
@@ -138,7 +135,7 @@ class Registrations:
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         time_slice = TimeSlice()
         if is_complete:
-            self.keys.unreadable.clear()
+            self.keys.clear()
             self._leases.clear()
         for name, item in items.items():
             self._apply(name, item)
@@ -316,9 +313,25 @@ def format_server(name: str, fields: Json) -> str:
         raise ValueError("the name of its pool is invalid")
     if not all(WORD.fullmatch(f"{field}={value}") for field, value in fields.items()):
         raise ValueError("each field must be a number or a word")
-    weight = fields.get("weight")  # an invalid one must not prevent a reload
-    weight = weight if type(weight) is int and 0 <= weight <= MAX_WEIGHT else 1
+    if str(fields.get(DEREGISTERED)).lower() in ("true", "1", "yes"):
+        raise ValueError(f"`{DEREGISTERED}` must be the JSON value true")
+    weight = _weight_of(fields)
     return json.dumps({**fields, "address": str(server.address), "port": server.port, "weight": weight})
+
+
+def _weight_of(fields: Json) -> int:
+    """A whole number also counts as a text or a float. An invalid weight must not keep a server out."""
+    text = str(fields.get("weight")).removesuffix(".0")
+    try:
+        return cast(int, WEIGHT.from_text(text))
+    except ApiError:
+        return DEFAULT_WEIGHT
+
+
+def lint_server(name: str, fields: Json) -> Iterator[str]:
+    if fields.get(DEREGISTERED) is not True:
+        for mistake in find_mistakes(fields, FIELDS):
+            yield f"{mistake} (the server is registered with weight {_weight_of(fields)})"
 
 
 def parse_server(text: str) -> Endpoint:
@@ -335,7 +348,7 @@ def texts_of(servers: Mapping[str, str], known: Iterable[str] = ()) -> PoolTexts
     pools: dict[str, list[str]] = {}
     for name in sorted(servers):
         pools.setdefault(pool_of(name), []).append(servers[name])
-    files = {pool: "".join(map(format_block, texts)).encode() for pool, texts in pools.items()}
+    files = {pool: format_pool(map(json.loads, texts)) for pool, texts in pools.items()}
     values = {
         pool: f"[{', '.join(texts)}]" for pool, texts in pools.items()
     }  # faster than to encode them again
@@ -345,8 +358,3 @@ def texts_of(servers: Mapping[str, str], known: Iterable[str] = ()) -> PoolTexts
 def merged(new: Mapping[str, T], old: Mapping[str, T], refused: Collection[str]) -> dict[str, T]:
     kept = {pool: text for pool, text in old.items() if pool in refused}
     return kept | {pool: text for pool, text in new.items() if pool not in refused}
-
-
-def format_block(text: str) -> str:
-    """Return the `real_server` block of a server."""
-    return BLOCK.format_map(json.loads(text))

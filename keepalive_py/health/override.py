@@ -30,6 +30,7 @@ from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.actors import end_of, replaces
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
+from keepalive_py.printable import printable
 
 Key = tuple[str, str]
 
@@ -114,16 +115,18 @@ def from_json(value: Any) -> Override | None:
     if not isinstance(value, dict):
         return None
     try:
-        weight = int(value.get("weight", 0))
+        weight = value.get("weight", 0)
+        if type(weight) is not int or not 0 <= weight <= MAX_WEIGHT:
+            return None
         return Override(
             action=Action(value["action"]),
             server=str(value["server"]),
             service=str(value.get("service", "")),
-            weight=min(max(weight, 0), MAX_WEIGHT),
-            by=str(value.get("by", "")),
-            reason=str(value.get("reason", "")),
-            created_at=_time(value.get("created_at", 0)),
-            expires_at=_time(value.get("expires_at", 0)),
+            weight=weight,
+            by=printable(str(value.get("by", ""))),
+            reason=printable(str(value.get("reason", ""))),
+            created_at=as_time(value.get("created_at", 0)),
+            expires_at=as_time(value.get("expires_at", 0)),
             cluster=value.get("cluster") is True,
             by_team=value.get("by_team") is True,
             keep_others=value.get("keep_others") is True,
@@ -132,7 +135,7 @@ def from_json(value: Any) -> Override | None:
         return None
 
 
-def _time(value: Any) -> float:
+def as_time(value: Any) -> float:
     """Return seconds since the epoch. Raises ValueError, TypeError or OverflowError."""
     seconds = float(value)
     if not 0 <= seconds < MAX_TIME:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import os
+from collections.abc import Mapping
+
 from keepalive_py.aliases.names import OPTIONS_FIELDS
 from keepalive_py.aliases.python import with_former_fields
 from keepalive_py.dataclasses import dataclass
@@ -69,3 +72,10 @@ class Options:
     log_format: str = "text"  # ours: text or json
     log_ident: str = "Keepalived_healthcheckers"
     dump_config: bool = False
+
+
+def state_path(options: Options, environment: Mapping[str, str] = os.environ) -> str:
+    """Return the state directory of the command line or of systemd; "" if nothing is saved."""
+    path = options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0]
+    path = path or environment.get("KEEPALIVE_PY_STATE_DIRECTORY", "")
+    return os.path.abspath(path) if path and not options.checks_only else ""

@@ -1,19 +1,28 @@
 """The registered real servers in the state directory: a file for each pool to include, and one for templates.
 
 They hold only what the configuration has accepted, so a start without etcd can rely on them.
+The JSON file decides. The texts are made from it, and are read only if it is damaged.
 """
 
 from __future__ import annotations
 
+import fnmatch
 import json
-from typing import Final
+import os
+import re
+from collections.abc import Iterable
+from functools import cached_property
+from typing import Final, cast
 
+from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.net import parse_address
-from keepalive_py.sources.registered import INCLUDED, Pools, PoolTexts
+from keepalive_py.sources.registered import EMPTY_POOL, INCLUDED, Pools, PoolTexts, is_pool_file
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-__all__ = ["read_pools", "read_registered", "write_pools"]
+__all__ = ["WithSavedPools", "format_pool", "read_pools", "read_registered", "write_pools", "write_texts"]
+
+Entries = Iterable[tuple[str, Json]]  # servers with their pools
 
 
 class PoolsFormat(Format):
@@ -29,27 +38,79 @@ class PoolsFormat(Format):
 
 
 FILE: Final = PoolsFormat("registered.json", 2)
+BLOCK: Final = """\
+real_server {address} {port} {{
+    weight {weight}
+    TCP_CHECK {{
+    }}
+}}
+"""
+WHOLE_TEXT: Final = re.compile(rb"(real_server [\w.:]+ \d+ \{\s+weight \d+\s+TCP_CHECK \{\s+\}\s+\}\n)+")
 
 
 def read_registered(state: StateDirectory) -> Pools:
+    return _by_pool(state.load(FILE, _parse) or ())
+
+
+def read_pools(state: StateDirectory) -> PoolTexts:
+    saved = state.load(FILE, lambda value: _by_pool(_parse(value)))
+    is_whole = isinstance(saved, Pools)  # of a damaged file we get the list of its valid entries
+    registered = saved if isinstance(saved, Pools) else _by_pool(cast(Entries, saved or ()))
+    files = {pool: format_pool(servers) for pool, servers in registered.items()}
+    for name in fnmatch.filter(state.names(INCLUDED), "*.conf"):
+        pool = name.removesuffix(".conf")
+        text = EMPTY_POOL if is_whole else state.read(f"{INCLUDED}/{name}")
+        if text is not None and WHOLE_TEXT.fullmatch(text):
+            files[pool] = text
+        elif text is not None:
+            files.setdefault(pool, EMPTY_POOL)
+    return PoolTexts(files, {pool: json.dumps(servers) for pool, servers in registered.items()})
+
+
+def _by_pool(entries: Entries) -> Pools:
     pools = Pools()
-    for pool, server in state.load(FILE, _parse) or ():
+    for pool, server in entries:
         pools.setdefault(pool, []).append(server)
     return pools
 
 
-def read_pools(state: StateDirectory) -> PoolTexts:
-    files = {name.removesuffix(".conf"): state.read(f"{INCLUDED}/{name}") for name in state.names(INCLUDED)}
-    return PoolTexts(
-        {pool: text for pool, text in files.items() if text is not None},
-        {pool: json.dumps(servers) for pool, servers in read_registered(state).items()},
-    )
+def format_pool(servers: Iterable[Json]) -> bytes:
+    """Return the file that a virtual server includes."""
+    return "".join(map(BLOCK.format_map, servers)).encode()
+
+
+class WithSavedPools:
+    """A `Source` that has the files of the pools as `read_pools` makes them."""
+
+    def __init__(self, source: Source, state_directory: str) -> None:
+        self._source = source
+        self._state = StateDirectory(state_directory, lambda text: None, read_only=True)
+
+    @cached_property
+    def _files(self) -> dict[str, bytes]:
+        return {f"{pool}.conf": text for pool, text in read_pools(self._state).files.items()}
+
+    def read(self, path: str) -> bytes | SourceProblem:
+        if is_pool_file(path, self._state.path) and os.path.basename(path) in self._files:
+            return self._files[os.path.basename(path)]
+        return self._source.read(path)
+
+    def glob(self, pattern: str) -> list[str]:
+        paths = self._source.glob(pattern)
+        if not is_pool_file(pattern, self._state.path):
+            return paths
+        directory, name = os.path.split(pattern)
+        return sorted({*paths, *(f"{directory}/{each}" for each in fnmatch.filter(self._files, name))})
+
+
+def write_texts(state: StateDirectory, pools: PoolTexts) -> None:
+    for pool, text in pools.files.items():
+        state.update(f"{INCLUDED}/{pool}.conf", text)
 
 
 def write_pools(state: StateDirectory, pools: PoolTexts) -> None:
     """The state directory repeats a write that fails."""
-    for pool, text in pools.files.items():
-        state.update(f"{INCLUDED}/{pool}.conf", text)
+    write_texts(state, pools)
     marked = {f"{FILE.marker} {FILE.version}": "[]", **pools.values}
     parts = [f"{json.dumps(pool)}: {text}" for pool, text in marked.items()]
     state.update(FILE.name, f"{{{', '.join(parts)}}}\n".encode())

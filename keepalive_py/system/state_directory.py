@@ -26,7 +26,7 @@ from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, log, stored_files
 from keepalive_py.system.atomic_write import others_can_write, write_atomic
 from keepalive_py.system.log import LogOnce
-from keepalive_py.system.options import Options
+from keepalive_py.system.options import Options, state_path
 from keepalive_py.system.stored import Format, Json
 from keepalive_py.system.stored_files import make_directory, set_aside
 
@@ -39,10 +39,7 @@ def state_directory(
     options: Options, environment: Mapping[str, str] = os.environ, *, read_only: bool = False
 ) -> StateDirectory:
     """Return the directory of the command line or of systemd, or one that saves nothing."""
-    if options.checks_only:
-        return StateDirectory("")
-    path = options.state_directory or environment.get("STATE_DIRECTORY", "").split(":")[0]
-    return StateDirectory(path or environment.get("KEEPALIVE_PY_STATE_DIRECTORY", ""), read_only=read_only)
+    return StateDirectory(state_path(options, environment), read_only=read_only)
 
 
 class StateDirectory:

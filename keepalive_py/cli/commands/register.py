@@ -16,6 +16,8 @@ from keepalive_py.cluster.membership import PREFIX
 from keepalive_py.cluster.registrant import Registrant
 from keepalive_py.cluster.registrations import SERVERS, parse_server
 from keepalive_py.config.blocks.cluster import NAME, Cluster, is_loopback
+from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.resources.overrides import WEIGHT
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Endpoint
 
@@ -33,7 +35,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         required=True,
         help="client URL of an etcd member; may be repeated",
     )
-    parser.add_argument("--weight", type=int, default=1, help="weight of the real server (default 1)")
+    parser.add_argument("--weight", type=weight, default=1, help="weight of the real server (default 1)")
     parser.add_argument(
         "--lease",
         type=int,
@@ -59,6 +61,13 @@ def pool(text: str) -> str:
     if not NAME.fullmatch(text):
         raise argparse.ArgumentTypeError(f"`{text}` is not a valid name: use letters, digits and . _ -")
     return text
+
+
+def weight(text: str) -> object:
+    try:
+        return WEIGHT.from_text(text)
+    except ApiError as error:
+        raise argparse.ArgumentTypeError(error.message) from None
 
 
 def endpoint(text: str) -> Endpoint:

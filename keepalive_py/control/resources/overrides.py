@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.control.resources.lists import SERVER, SERVICE
 
-MAX_WEIGHT: Final = 2**31 - 1  # IPVS stores a signed 32-bit integer
 MAX_DURATION: Final = 366 * 86400.0  # seconds
 
 VIP: Final = Field(name="vip", default="", doc="Select this announced address.", example="192.0.2.10")

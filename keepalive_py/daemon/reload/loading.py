@@ -43,6 +43,7 @@ from keepalive_py.sources.files import FileSystem, exposure
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import Rendered, TemplateError, encode_mistake, name_of
 from keepalive_py.system import disk
+from keepalive_py.system.options import state_path
 from keepalive_py.system.python_lacks import lack_of_instance, lack_of_node
 
 if TYPE_CHECKING:
@@ -194,13 +195,16 @@ def read_recorded(
 def source_of(options: Options) -> Source:
     """Return the files, or the template with its values."""
     files: Source = FileSystem() if options.checkout is None else CheckoutFiles(options.checkout)
+    state = state_path(options)
+    if state and options.checkout is None:
+        from keepalive_py.system.saved_pools import WithSavedPools  # which imports the log
+
+        files = WithSavedPools(files, state)
     if options.template is None:
         return files
     from keepalive_py.daemon.reload.rendering import render_limited
-    from keepalive_py.system.state_directory import state_directory  # which imports the log
 
     disk.touch(options.template, options.values)
-    state = state_directory(options).path
     return render_limited(options.template, options.values, node_of(options), state).among(files)
 
 

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
 
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.registrations import SERVER, format_server, texts_of
+from keepalive_py.cluster.registrations import SERVER, format_server, lint_server, texts_of
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.template import rendered
-from keepalive_py.system.saved_pools import read_pools, read_registered, write_pools
+from keepalive_py.system.saved_pools import WithSavedPools, read_pools, read_registered, write_pools
 from keepalive_py.system.state_directory import StateDirectory
 
 
@@ -91,3 +93,65 @@ def test_a_template_can_name_a_pool_without_servers(tmp_path: Path) -> None:
     loaded = load("/a.conf", Documents({"/a.conf": text}), ReadOptions(), REGISTRY)
     assert {each.code for each in loaded.diagnostics} <= {"own-keyword"}
     assert (len(loaded.config.virtual_servers), loaded.config.global_defs.router_id) == (1, "a")
+
+
+@pytest.mark.parametrize(
+    ("fields", "weight", "problem"),
+    [
+        ({"zone": "a"}, 1, None),
+        ({"weight": 0}, 0, None),
+        ({"weight": 70000, "deregistered": False}, 70000, None),
+        ({"weight": "0"}, 0, "etcd_key_doubtful"),
+        ({"weight": 100.0}, 100, "etcd_key_doubtful"),
+        ({"weight": 0.5}, 1, "etcd_key_doubtful"),
+        ({"weight": -5}, 1, "etcd_key_doubtful"),
+        ({"weight": 2**31}, 1, "etcd_key_doubtful"),
+        ({"weight": True}, 1, "etcd_key_doubtful"),
+        ({"wieght": 5}, 1, "etcd_key_doubtful"),
+        ({"deregistered": "false"}, 1, "etcd_key_doubtful"),
+        ({"deregistered": "true"}, None, "stored_data_unreadable"),
+    ],
+    ids=str,
+)
+def test_a_registration_has_the_weight_that_was_meant_or_is_a_problem(fields, weight, problem) -> None:
+    keys = Keys(SERVER, format_server, lint_server)
+    text = keys.read("web/10.0.0.1:80", json.dumps(fields))
+    assert (text and json.loads(text)["weight"]) == weight
+    assert [each.kind for each in keys.problems("/")] == ([problem] if problem else [])
+    keys.read("web/10.0.0.1:80", None)
+    assert not list(keys.problems("/"))
+
+
+@pytest.fixture
+def saved(tmp_path: Path) -> bytes:
+    """Save a pool, and return its text."""
+    names = ["web/10.0.0.1:80", "web/[2001:db8::1]:80"]
+    save_pools(StateDirectory(str(tmp_path)), {name: format_server(name, {"weight": 2}) for name in names})
+    return (tmp_path / "registered" / "web.conf").read_bytes()
+
+
+def included(state: Path) -> list[object]:
+    source = WithSavedPools(FileSystem(), str(state))
+    return [source.read(path) for path in source.glob(f"{state}/registered/*.conf")]
+
+
+def test_the_json_decides_whatever_has_happened_to_the_text(tmp_path: Path, saved: bytes) -> None:
+    file = tmp_path / "registered" / "web.conf"
+    for text in (*(saved[:length] for length in range(len(saved))), bytes(99), saved * 2):
+        file.write_bytes(text)
+        assert included(tmp_path) == [saved]
+    file.unlink()
+    assert included(tmp_path) == [saved]
+
+
+@pytest.mark.parametrize("damage", ["cut", "missing", "one entry"])
+def test_a_text_replaces_damaged_json_only_if_it_is_whole(tmp_path: Path, saved: bytes, damage: str) -> None:
+    values = tmp_path / "registered.json"
+    text = values.read_text()
+    values.write_text(text[:50] if damage == "cut" else text.replace("10.0.0.1", "x"))
+    if damage == "missing":
+        values.unlink()
+    assert included(tmp_path) == [saved]
+    (tmp_path / "registered" / "web.conf").write_bytes(saved[:30])
+    rest = saved[saved.index(b"real_server 2001") :]
+    assert included(tmp_path) == [rest if damage == "one entry" else b"allow_empty\n"]
