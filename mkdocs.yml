@@ -60,6 +60,7 @@ nav:
       - Try a change on one node: trials.md
       - Deployment: deployment.md
       - Testing: testing.md
+      - Edits and CI: editing.md
       - Python library: library.md
       - Running the daemon: operations.md
       - Sizing: sizing.md

@@ -12,7 +12,7 @@ import os
 import socket
 import stat
 import struct
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -78,51 +78,57 @@ class Client:
 
     def request(self, method: str, resource: str, body: Mapping[str, object] | None = None) -> Any:
         """Return the response, decoded if it is JSON."""
-        response = self.open(method, resource, body)
-        try:
-            data = response.read()
-        except (OSError, http.client.HTTPException) as error:
-            raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
+        with self.open(method, resource, body) as response:
+            try:
+                data = response.read()
+            except (OSError, http.client.HTTPException) as error:
+                raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
         if response.headers.get_content_type() == "application/json":
             reply = decode_reply(data)
             aliases.shape_of(resource).add_present(reply)
             return reply
         return data.decode("utf-8", "replace")
 
+    @contextlib.contextmanager
     def open(
         self,
         method: str,
         resource: str,
         body: Mapping[str, object] | None = None,
         header: Mapping[str, str] | None = None,
-    ) -> http.client.HTTPResponse:
-        """Return a response whose body is still to be read, for streams."""
-        connection = UnixConnection(self.path, self.timeout)
+    ) -> Iterator[http.client.HTTPResponse]:
+        """Yield a response whose body is still to be read, for streams."""
         text = None if body is None else json.dumps(body)
-        try:
-            with contextlib.suppress(BrokenPipeError):  # a refusal can come before the body
-                connection.request(
-                    method, resource, text, {"Content-Type": "application/json", **(header or {})}
-                )
-            response = connection.getresponse()
-        except (OSError, http.client.HTTPException) as error:
-            raise NotAnswered(self.explain(error)) from None
-        if response.status >= 400:
-            raise RequestRejected(response.status, error_in(response.read()))
-        return response
+        with contextlib.closing(UnixConnection(self.path, self.timeout)) as connection:
+            try:
+                with contextlib.suppress(BrokenPipeError):  # a refusal can come before the body
+                    connection.request(
+                        method, resource, text, {"Content-Type": "application/json", **(header or {})}
+                    )
+                response = connection.getresponse()
+            except (OSError, http.client.HTTPException) as error:
+                raise NotAnswered(explain(self.path, self.timeout, error)) from None
+            with response:
+                if response.status >= 400:
+                    raise RequestRejected(response.status, error_in(response.read()))
+                yield response
 
-    def explain(self, error: Exception) -> str:
-        if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
-            return (
-                f"no daemon answers at {self.path}\n"
-                f"  hint: is keepalive-py running? name another socket with --control or ${VARIABLE}"
-                "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
-            )
-        if isinstance(error, PermissionError):
-            return f"{self.path}: permission denied: run this as root or as the daemon's user"
-        if isinstance(error, TimeoutError):
-            return f"{self.path}: no response within {self.timeout:g} s"
-        return f"{self.path}: {error}"
+
+def explain(place: str, timeout: float, error: BaseException) -> str:
+    """Say why the daemon at a socket or URL has not answered."""
+    if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
+        if "://" in place:
+            return f"no daemon answers at {place}\n  hint: compare it with `listen` in the block `control`"
+        return (
+            f"no daemon answers at {place}\n"
+            f"  hint: is keepalive-py running? name another socket with --control or ${VARIABLE}"
+            "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
+        )
+    if isinstance(error, PermissionError):
+        return f"{place}: permission denied: run this as root or as the daemon's user"
+    if isinstance(error, TimeoutError):
+        return f"{place}: no response within {timeout:g} s"
+    return f"{place}: {error}"
 
 
 def without_none(values: Mapping[str, object]) -> dict[str, object]:

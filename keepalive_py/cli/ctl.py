@@ -46,6 +46,7 @@ FILES = (
     "daemon.overrides",
     "config.check",
     "config.validate",
+    "config.edit",
     "config.fmt",
     "config.versions",
     "config.template",
@@ -98,7 +99,7 @@ HOST_COMMANDS = (
 FALLBACK_ENCODING_ERRORS = "keepalive-ctl"  # name of `encode_fallback` among the codecs
 EXIT_FAILED, EXIT_NOT_ANSWERED, EXIT_INTERNAL = 1, 2, 70
 GROUPS = {
-    "config": "check, compare, explain and apply configurations",
+    "config": "check, compare, edit, explain and apply configurations",
     "cluster": "show and change all nodes of a cluster",
     "cluster config": "publish and compare the configuration file that the nodes share",
     "announcer": "show and withdraw announced virtual addresses, feed routing daemons",

@@ -12,7 +12,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles, is_installed
 from keepalive_py.sources.files import FileSystem
 
-__all__ = ["load_with_tokens", "with_checkout"]
+__all__ = ["load_with_tokens", "with_checkout", "with_tokens"]
 
 
 def with_checkout(options: Options) -> Options:
@@ -39,7 +39,10 @@ def is_single_file(options: Options, directory: str) -> bool:
 
 def load_with_tokens(options: Options, *, only_warns: bool = False) -> LoadedConfig:
     """Load a configuration, and add the mistakes in its tokens file."""
-    ready = load(options)
+    return with_tokens(load(options), only_warns=only_warns)
+
+
+def with_tokens(ready: LoadedConfig, *, only_warns: bool = False) -> LoadedConfig:
     if ready.config is None or "control" not in ready.config.extensions:
         return ready
     from keepalive_py.control.http.tokens import examine_tokens  # imports hashlib

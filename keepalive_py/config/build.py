@@ -83,6 +83,7 @@ class Loaded:
     files: tuple[str, ...]
     watched: tuple[str, ...]
     known: KnownBlocks | None = None  # for the next reading
+    named_ids: frozenset[str] = frozenset()  # by `@ID` and `@^ID`, in the lines that were read
 
     @property
     def exit_status(self) -> int:
@@ -143,7 +144,12 @@ def _load(
     fatal = any(diagnostic.exit_class is ExitClass.MISSING_PARAMETER for diagnostic in diagnostics)
     watched = tuple(dict.fromkeys([*reading.watched, side]))
     return Loaded(
-        config if files and not fatal else None, tuple(diagnostics), tuple(files), watched, reading.known_next
+        config if files and not fatal else None,
+        tuple(diagnostics),
+        tuple(files),
+        watched,
+        reading.known_next,
+        frozenset(reading.named_ids - {""}),
     )
 
 
@@ -199,6 +205,7 @@ class _Reading:
         self.words = words
         self.top = top
         self.watched: list[str] = []
+        self.named_ids: set[str] = set()
         self.repeats = repeats
         self.copies = ServerCopies()
         self.known = known
@@ -214,6 +221,7 @@ class _Reading:
         servers = RepeatedServers(reader) if self.repeats else None
         Parser(self.words, reader, self.top.diagnostics, own_file, finder, servers).run(self.top)
         self.watched += reader.files.watched
+        self.named_ids |= reader.named_ids
         return reader.files.paths
 
     def read_side(self, path: str) -> list[str]:

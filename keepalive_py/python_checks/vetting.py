@@ -39,6 +39,10 @@ class CannotRun(Exception):
     """The text says why, and what helps."""
 
 
+class CannotRunAnywhere(CannotRun):
+    """The cause is in the configuration or in the code, and not on this host."""
+
+
 def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
     """Return the configuration with account, options from files and obstacle in each Python check.
 
@@ -112,7 +116,7 @@ class _Vetting:
         try:
             runs_as = self._find_account(check.user, function.is_ours)
             if check.fwmark and runs_as.uid != 0:
-                raise CannotRun("only root may set fwmark: add `user root`")
+                raise CannotRunAnywhere("only root may set fwmark: add `user root`")
             if not function.is_ours:
                 if self._running is not None and (runs_as, function) not in self._running:
                     runs_as = unattended(runs_as)
@@ -121,7 +125,9 @@ class _Vetting:
                 raise CannotRun(f"the extra `{check.EXTRA}` is missing; install it with: {command}")
             from_files = tuple(self._read_option(check, option) for option in check.option_files())
         except CannotRun as error:
-            self._report(check, Severity.ERROR, "check-cannot-run", f"{check.KIND} cannot run: {error}")
+            summary = f"{check.KIND} cannot run: {error}"
+            depends_on_host = not isinstance(error, CannotRunAnywhere)
+            self._report(check, Severity.ERROR, "check-cannot-run", summary, depends_on_host)
             return replace(check, obstacle=str(error))
         return replace(check, runs_as=runs_as, from_files=from_files)
 
@@ -152,16 +158,25 @@ class _Vetting:
         if file is None:
             return
         if mistake := self._find_mistake(file):
-            raise CannotRun(mistake)
+            raise CannotRunAnywhere(mistake) if os.access(file, os.R_OK) else CannotRun(mistake)
         if 0 in (runs_as.uid, runs_as.gid) and not self._is_safe(file):
             summary = f"{file} would run as root, and another user can change it"
             if runs_as.is_strict:
                 raise CannotRun(f"{summary}: correct the permissions of its path, or set `user`")
-            self._report(check, Severity.WARNING, "python-security", summary)
+            self._report(check, Severity.WARNING, "python-security", summary, depends_on_host=True)
 
-    def _report(self, check: CalledCheck, severity: Severity, code: str, summary: str) -> None:
+    def _report(
+        self, check: CalledCheck, severity: Severity, code: str, summary: str, depends_on_host: bool = False
+    ) -> None:
         exit_class = ExitClass.GENERAL if severity is Severity.ERROR else ExitClass.SECURITY
-        diagnostic = Diagnostic(severity, code, summary, subject=check.where, exit_class=exit_class)
+        diagnostic = Diagnostic(
+            severity,
+            code,
+            summary,
+            subject=check.where,
+            exit_class=exit_class,
+            depends_on_host=depends_on_host,
+        )
         self.diagnostics.setdefault(summary, diagnostic)
 
 

@@ -17,7 +17,8 @@ import time
 import traceback
 from collections import Counter
 from collections.abc import Callable, Hashable, Iterable
-from typing import Final
+from contextvars import Context, ContextVar, copy_context
+from typing import Any, Final, cast
 
 import structlog
 from structlog.typing import FilteringBoundLogger
@@ -38,8 +39,27 @@ LEVELS: Final = {Severity.NOTE: "info", Severity.WARNING: "warning", Severity.ER
 MAX_SUBJECTS: Final = 1000  # of each LogOnce
 internal_errors: Counter[str] = Counter()  # since the start, by part of the program
 
-logger: FilteringBoundLogger = structlog.get_logger()
+_destination: ContextVar[Any] = ContextVar("destination", default=structlog.get_logger())  # noqa: B039
+
+
+class _Logger:
+    """The logger of the present context."""
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(_destination.get(), name)
+
+
+logger = cast(FilteringBoundLogger, _Logger())
 about = structlog.contextvars.bound_contextvars
+
+
+def silent_context() -> Context:
+    """Return a context whose tasks and callbacks log nothing. The library runs in it, because the log belongs
+    to the program that calls it."""
+    nowhere = structlog.BoundLogger(structlog.ReturnLogger(), [lambda *_: ""], {})
+    context = copy_context()
+    context.run(_destination.set, nowhere)
+    return context
 
 
 class LogOnce:

@@ -24,7 +24,7 @@ import sys
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from logging import DEBUG
-from typing import Any, Final
+from typing import Any, Final, cast
 
 import structlog
 from structlog.typing import EventDict
@@ -140,8 +140,7 @@ class Channel(asyncio.Protocol):
         await self._closed.wait()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
+        self._transport = cast(asyncio.Transport, transport)  # uvloop's transports are no subclasses
 
     def data_received(self, data: bytes) -> None:
         self._received += data

@@ -53,11 +53,16 @@ def assert_examples_work(python, directory):
             [python, "-c", example], cwd=directory, env=environment, text=True, timeout=60
         )
 
-    loading, checking, draining = EXAMPLES
+    loading, rules, editing, checking, watching, steering = EXAMPLES
     with socket.create_server(("127.0.0.1", 0)) as server:
-        check = f"TCP_CHECK {{\nconnect_ip 127.0.0.1\nconnect_port {server.getsockname()[1]}\n}}"
-        (directory / "keepalived.conf").write_text(service(("10.0.0.11 80", check), ("10.0.0.12 80", "")))
+        check = f"TCP_CHECK {{\nconnect_ip 127.0.0.1\nconnect_port {server.getsockname()[1]}\nwarmup 0\n}}"
+        file = directory / "keepalived.conf"
+        file.write_text(service(("10.0.0.11 80", check), ("10.0.0.12 80", "")))
         assert output_of(loading) == "[192.0.2.10]:tcp:80 2\n"
         assert output_of(checking) == "[10.0.0.11]:tcp:80 TCP_CHECK passed None\n"
+        assert output_of(watching) == "check_passed [192.0.2.10]:tcp:80\n"
         with checks_only(directory, "--control=control", python=python):
-            assert output_of(draining) == "10.0.0.11 0\n10.0.0.12 1\n"
+            assert output_of(steering) == "10.0.0.11 0\n10.0.0.12 1\n"
+        file.write_text(service(("10.0.0.11 80", check)))
+        assert output_of(editing).count("virtual_server 192.0.2.10 80 TCP") == 2
+        output_of(f"{rules}\ntest_each_service_has_two_servers_with_a_check()\ntest_lint_finds_nothing()")

@@ -8,6 +8,7 @@ when the block opens, as it is at that line.
 from __future__ import annotations
 
 import enum
+import re
 from collections.abc import Mapping
 from typing import Any, ClassVar, Final
 
@@ -17,6 +18,7 @@ from keepalive_py.config.keywords.forwarding import Forwarding, MethodKind, Tunn
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import (
+    BadValue,
     Draft,
     Keyword,
     Kind,
@@ -49,6 +51,7 @@ MAX_WEIGHT: Final = 2**31 - 1
 REGISTERED: Final = "registered "  # the source of a registered server, before the name of its pool
 NO_BLOCKS: Final[Mapping[str, Any]] = {}
 PORT: Final = Integer(0, 65535)
+WITH_PORT: Final = re.compile(r"([0-9]+(?:\.[0-9]+){3}|\[[0-9A-Fa-f:.]+\]):([0-9]+)")
 LENIENT_PORT: Final = Integer(0, 65535, lenient=True)
 
 
@@ -68,6 +71,9 @@ class ServerHead(Kind):
         address, port = line.text(1), line.text(2)
         if address is None:
             raise MissingValue(line.keyword, "an IP address")
+        if joined := WITH_PORT.fullmatch(address):
+            expected = f"a blank before the port: `{joined[1].strip('[]')} {joined[2]}`"
+            raise BadValue(f"`{address}` is not an IP address", expected=expected, code="bad-address")
         with used_as(lambda used: Endpoint(first_address(address), used)):
             number = 0 if port is None else read_port(port, 2)
         with used_as(lambda used: Endpoint(used, number)):

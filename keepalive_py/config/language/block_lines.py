@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.parser_diagnostics import ParserDiagnostics
 from keepalive_py.config.schema.declarations import Draft
@@ -32,6 +33,7 @@ class BlockLines:
         self.open_at_end: tuple[Draft, ...] | None = None
         self.is_astray = False
         self.last_brace: LogicalLine | None = None
+        self.outermost_brace: Span | None = None
         self._lines = iter(lines)
         self._pushed_back: LogicalLine | None = None
         self._lost_lines = 0
@@ -66,6 +68,8 @@ class BlockLines:
 
     def _count(self, line: LogicalLine) -> None:
         self.last_brace = line
+        if self.depth == 0:
+            self.outermost_brace = line.span
         self.depth += 1 if line.brace == "{" else -1
         if self.depth < 0:
             self.depth = 0

@@ -82,7 +82,7 @@ class Diagnostic:
     the summary names. `replacement` is a text for `subject` that ends the problem; "" removes the line.
     `may_recur`: it concerns one line and costs no block or entry, so a file that runs with it may get it
     again, as with each new server of a generator. `is_secret`: no output may show the line of `subject`.
-    again, as with each new server of a generator. `drops_block`: a whole block of the text is left out.
+    `drops_block`: a whole block of the text is left out. `depends_on_host`: another host need not have it.
     """
 
     severity: Severity
@@ -103,6 +103,7 @@ class Diagnostic:
     paths: tuple[str, ...] = ()
     is_secret: bool = field(default=False, compare=False, repr=False)
     drops_block: bool = False
+    depends_on_host: bool = False
 
     @property
     def is_loss(self) -> bool:

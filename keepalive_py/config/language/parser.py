@@ -69,7 +69,7 @@ class Parser:
     def run(self, top: Draft) -> None:
         """Read all lines into `top`."""
         self._body(top, self.language.top, wants_brace=False)
-        self.remarks.unclosed(self.lines.depth, self.lines.open_at_end or ())
+        self.remarks.unclosed(self.lines.depth, self.lines.open_at_end or (), self.lines.outermost_brace)
 
     # blocks
 

@@ -10,6 +10,7 @@ from keepalive_py.config.language.diagnostics import (
     Diagnostics,
     ExitClass,
     Severity,
+    Span,
 )
 from keepalive_py.config.language.dropped_text import has_wrong_unit, is_remark, is_text
 from keepalive_py.config.language.lines import LogicalLine
@@ -140,7 +141,7 @@ class ParserDiagnostics:
                 subject=span_of(line, bad.word),
                 context=draft.where,
                 context_title=draft.title,
-                label=f"expected {bad.expected}" if bad.expected else "",
+                label=_advice(line, bad),
                 notes=notes,
                 exit_class=exit_class,
                 loses=has_wrong_unit(line, keyword)
@@ -297,9 +298,10 @@ class ParserDiagnostics:
             )
         )
 
-    def unclosed(self, missing: int, blocks: Sequence[Draft]) -> None:
+    def unclosed(self, missing: int, blocks: Sequence[Draft], brace: Span | None) -> None:
         """`blocks` are open, from the outside in. The eye should begin at the innermost, or where a
-        block of the top level stood in another: the `}` of one has then ended the other."""
+        block of the top level stood in another: the `}` of one has then ended the other. `brace` is the
+        outermost `{` that is open, for a text in which no block is."""
         outermost = blocks[0] if blocks else None
         guilty = self._suspect or (blocks[-1] if blocks else None)
         if missing:
@@ -309,10 +311,10 @@ class ParserDiagnostics:
                     Severity.ERROR,
                     "missing-brace",
                     summary,
-                    guilty.where if guilty is not None else None,
+                    guilty.where if guilty is not None else brace,
                     outermost.where if outermost is not None else None,
                     outermost.title if outermost is not None else "",
-                    label="not closed" if guilty is not None else "",
+                    label="not closed",
                     exit_class=ExitClass.BRACES,
                 )
             )
@@ -323,3 +325,11 @@ class ParserDiagnostics:
     def back_on_track(self, line: LogicalLine, lost: int) -> None:
         summary = f"{lost} lines before this one were ignored because of the error above"
         self.diagnostics.add(Diagnostic(Severity.NOTE, "back-on-track", summary, line.span))
+
+
+def _advice(line: LogicalLine, bad: BadValue) -> str:
+    """Return the text under the caret. It does not repeat a list that the summary has."""
+    if (line.text(bad.word) or "").startswith("=") and bad.word == 1:
+        return "write the value without `=`"
+    is_repeated = bad.code == "unknown-choice" and bad.expected in bad.summary
+    return f"expected {bad.expected}" if bad.expected and not is_repeated else ""

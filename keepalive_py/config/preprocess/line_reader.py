@@ -83,6 +83,7 @@ class LineReader:
     ) -> None:
         self.path = path
         self.config_id = options.config_id
+        self.named_ids: set[str] = set()  # by the conditions so far
         self.diagnostics = Diagnostics() if diagnostics is None else diagnostics
         self.include_level = IncludeLevel(IncludeCheck.ALL if options.strict_includes else IncludeCheck.NONE)
         self._plain_parts = lru_cache(maxsize=512)(_parts_if_plain)  # most lines of a large file recur
@@ -196,6 +197,7 @@ class LineReader:
         if match is None:
             return text
         differs, name, rest = match.groups()
+        self.named_ids.add(name)
         kept = text.cut(match.start(3)) if rest else None
         if (name == self.config_id) != bool(differs):
             return kept

@@ -16,7 +16,7 @@ from keepalive_py.config.blocks.vrrp.script import TrackScript
 from keepalive_py.config.blocks.vrrp.top_level import VRRP_KEYWORDS
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.schema.declarations import Kind, keywords_of
-from keepalive_py.config.schema.value_types import Block, Lines, Script
+from keepalive_py.config.schema.value_types import Block, Lines, Script, StatusCodes
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Change", "ChangeKind", "diff", "service_name", "shown"]
@@ -223,7 +223,9 @@ def _block_shown(value: Any) -> str:
     for field in dataclasses.fields(value):
         current = getattr(value, field.name)
         if field.compare and current != field.default:
-            parts.append(f"{field.name}={shown(current)}")
+            kind = getattr(field.metadata.get("keyword"), "kind", None)
+            text = kind.write(current) if isinstance(kind, StatusCodes) else shown(current)
+            parts.append(f"{field.name}={text}")
     return f"({', '.join(parts)})"
 
 

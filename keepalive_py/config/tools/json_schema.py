@@ -7,13 +7,13 @@ repeated is an array; values other than numbers and switches are the text of the
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from keepalive_py import dataclasses
 from keepalive_py.aliases.names import KEYWORDS
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY
-from keepalive_py.config.blocks.check import CheckConfig
+from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.real_server import ServerHead
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.keywords.forwarding import Method, MethodKind
@@ -32,7 +32,7 @@ from keepalive_py.config.schema.value_types import (
     Switch,
 )
 
-__all__ = ["as_plain", "schema"]
+__all__ = ["as_plain", "own_settings", "schema"]
 
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 HEAD: Final = "of"  # the words behind a block's keyword
@@ -138,6 +138,24 @@ def as_plain(config: Config) -> Json:
     return {name: value for name, value in values.items() if value is not None}
 
 
+def own_settings(block: Any) -> Json:
+    """Return the values of a virtual server, real server or check, without its servers and checks."""
+    if isinstance(block, VirtualServer):
+        values = {
+            **_block(dataclasses.replace(block, real_servers=()), SERVER_BLOCKS),
+            **dict(block.defaults),
+        }
+    else:
+        values = _block(dataclasses.replace(block, checks=()) if hasattr(block, "checks") else block)
+    if isinstance(block, NetworkCheckConfig):
+        values |= {"connect_ip": str(block.target.address), "connect_port": block.target.port}
+    for keyword in keywords_of(type(block)):  # numbers and texts as they are, and not as they are written
+        value = getattr(block, keyword.into, None)
+        if keyword.name in values and type(value) in (int, str) and not isinstance(keyword.kind, Choice):
+            values[keyword.name] = value
+    return values
+
+
 def _extension(block: Any) -> Json:
     title = getattr(block, "name", None)
     return {**({} if title is None else {HEAD: str(title)}), **_block(block)}
@@ -152,10 +170,13 @@ def _lines(name: str, keyword: str, entries: Iterable[Any]) -> Json:
 SPECIAL: Final = frozenset(("virtual_server", "virtual_server_group", "local_address_group", ALLOW, DENY))
 
 
-def _block(block: Any) -> Json:
+SERVER_BLOCKS: Final = frozenset(("real_server", "backup_real_server", "dns_pool"))
+
+
+def _block(block: Any, omitted: Collection[str] = ()) -> Json:
     values: Json = {}
     fields = {each.name for each in dataclasses.fields(block)}
-    without = getattr(type(block), "WITHOUT", ())
+    without = (*getattr(type(block), "WITHOUT", ()), *omitted)
     for keyword in keywords_of(type(block)):
         if keyword.into in fields and keyword.name not in without and keyword.name not in SPECIAL:
             value = _value(keyword, getattr(block, keyword.into), block)

@@ -12,9 +12,11 @@ from typing import Final
 
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.blocks.toa import Toa
 from keepalive_py.config.blocks.virtual_server_group import LocalSpan
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.net import Address, Protocol
@@ -38,6 +40,8 @@ def lint(config: Config) -> list[Diagnostic]:
         *_same_service_twice(config),
         *_uneven_across_services(config),
         *_addresses_without_rule(config),
+        *_addresses_outside_prefixes(config),
+        *_misspelt_modules(config),
     ]
 
 
@@ -83,6 +87,23 @@ def _hectic(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
                 check.where or rs.where,
                 "`delay_loop` is in seconds",
             )
+
+
+def _sibling_checked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+    """A copied block has often kept the `connect_ip` of the original."""
+    addresses = {rs.endpoint.address for rs in vs.real_servers}
+    for rs in vs.real_servers:
+        checks = [check for check in rs.checks if isinstance(check, NetworkCheckConfig)]
+        if rs.is_pattern or any(check.target.address == rs.endpoint.address for check in checks):
+            continue
+        for check in checks:
+            if check.target.address in addresses:
+                yield _doubt(
+                    "sibling-checked",
+                    f"{check.KIND} of {rs.label} goes to {check.target.address}, another real server",
+                    check.where or rs.where,
+                    "its own failure goes unnoticed: correct `connect_ip`, or remove that line",
+                )
 
 
 def _fullnat_alone(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
@@ -307,6 +328,41 @@ def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
                 )
 
 
+def _addresses_outside_prefixes(config: Config) -> Iterator[Diagnostic]:
+    """The host may get such an address in another way, but VRRP is the only one that the files show."""
+    blocks = [each for each in config.extensions.get("bgp_announcer", ()) if isinstance(each, BgpAnnouncer)]
+    prefixes = [prefix for block in blocks for prefix in block.prefixes]
+    known = {vip.address for block in blocks for vip in block.vips}
+    known.update(line.address for line in config.static_addresses)
+    for instance in config.vrrp_instances.values():
+        known.update(line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses))
+    for address in _names_by_address(config) if prefixes else ():
+        if address not in known and not any(address in prefix for prefix in prefixes):
+            yield _doubt(
+                "address-not-announced",
+                f"the virtual address {address} is in no `prefix` of bgp_announcer",
+                blocks[0].where,
+                "it is not announced: correct the address, or add a `prefix`",
+            )
+
+
+def _misspelt_modules(config: Config) -> Iterator[Diagnostic]:
+    """Any module of the kernel may be required, so only a name that resembles one of `toa` is reported."""
+    blocks = (each for each in config.extensions.get("toa", ()) if isinstance(each, Toa))
+    known = [module.name for block in blocks for module in block.modules]
+    for block in config.extensions.get("bgp_announcer", ()):
+        if not isinstance(block, BgpAnnouncer):
+            continue
+        for name in block.modules:
+            if name.replace("-", "_") not in known and (meant := nearest(name, known)):
+                yield _doubt(
+                    "unknown-module",
+                    f"require_module {name} is no module of the `toa` block: did you mean `{meant}`?",
+                    block.where,
+                    "no address is announced until a module with this name is loaded",
+                )
+
+
 def _names_by_address(config: Config) -> dict[Address, list[str | None]]:
     """Return for each virtual address the `name` of each of its virtual servers."""
     names = defaultdict(list)
@@ -333,6 +389,7 @@ RULES: Final[tuple[Rule, ...]] = (
     _no_checks,
     _timeout_over_interval,
     _hectic,
+    _sibling_checked,
     _uneven_intervals,
     _udp_unchecked,
     _silence_too_short,

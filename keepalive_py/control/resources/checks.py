@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import time
+
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import bad_request, not_found
 from keepalive_py.control.http.resource import Call, Resource, Response
@@ -16,17 +18,18 @@ async def run(call: Call) -> Response:
             "`service` or `server` is required",
             "running all checks at once is not supported",
         )
+    at = time.time()
     started = call.host.run_checks(service, server)
     if not started:
         raise not_found("running check of", " of ".join(name for name in (server, service) if name))
-    return {"started": started}
+    return {"started": started, "at": at}
 
 
 RUN_CHECKS = Resource(
     method="POST",
     path="/v1/checks/run",
     summary="Run health checks now, outside of their interval.",
-    answer="How many were started. Their results count like all others.",
+    answer="How many were started, and at what time. Their results count like all others.",
     role=Role.OPERATOR,
     scope=Scope.SERVICES,
     body=(SERVICE, SERVER),

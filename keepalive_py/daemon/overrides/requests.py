@@ -143,10 +143,7 @@ class OverrideRequests:
         """Return at least one override of these targets; all have the same reason."""
         found = [override for key in keys for override in self._store.overrides.all_of(key)]
         if not found:
-            known = self._store.overrides.by_key
-            own = self._spellings(Selector())
-            servers = [server for service, server in known if self._names is None or service in own]
-            raise not_found("override of", str(request["server"]), servers)
+            raise not_found("override of", str(request["server"]))  # a similar name is another server
         if reason := request.get("reason"):
             reasons = [override.reason for override in found]
             if reason not in reasons:

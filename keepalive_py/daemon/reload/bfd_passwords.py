@@ -63,4 +63,5 @@ def _make_error(instance: BfdInstance, text: str) -> Diagnostic:
         subject=instance.where,
         notes=("the instance is left out",),
         exit_class=ExitClass.GENERAL,
+        depends_on_host=True,
     )

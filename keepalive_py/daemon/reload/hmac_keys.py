@@ -98,5 +98,6 @@ class _Reader:
                 subject=instance.where,
                 exit_class=exit_class,
                 loses=severity is Severity.ERROR,  # with a warning the key is in use
+                depends_on_host=True,
             )  # fmt: skip
         )

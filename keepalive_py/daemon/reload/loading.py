@@ -343,7 +343,13 @@ def check_python(loaded: Loaded) -> Loaded:
     ]
     errors = (
         Diagnostic(
-            Severity.ERROR, "python-lacks", text, where, notes=(PYTHON_REMEDY,), exit_class=ExitClass.GENERAL
+            Severity.ERROR,
+            "python-lacks",
+            text,
+            where,
+            notes=(PYTHON_REMEDY,),
+            exit_class=ExitClass.GENERAL,
+            depends_on_host=True,
         )
         for text, where in (*lacks, (lack_of_node(config), None))
         if text

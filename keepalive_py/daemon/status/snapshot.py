@@ -319,6 +319,7 @@ def check(checker: CheckerState, context: SnapshotContext) -> Json:
         "successes": checker.successes,
         "rise": config.rise,
         "delay_loop": config.delay_loop,
+        "parts": len(getattr(config, "urls", ())) or 1,
         "requested_weight": checker.requested_weight,
         "last": verdict(checker.last),
         "last_at": context.unix_time(runs[-1].ended) if runs else None,

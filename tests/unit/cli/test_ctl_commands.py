@@ -110,9 +110,7 @@ def test_a_mistake_of_ours_is_no_traceback(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("KEEPALIVE_PY_DEBUG", raising=False)
-    monkeypatch.setattr(
-        "keepalive_py.cli.commands.config.check.load_with_tokens", lambda options, **more: 1 / 0
-    )
+    monkeypatch.setattr("keepalive_py.cli.commands.config.check.read_nodes", lambda options, **more: 1 / 0)
     assert main(["config", "check", "/x"]) == 70
     assert capsys.readouterr().err == "keepalive-ctl: internal error: ZeroDivisionError: division by zero\n"
 

@@ -73,7 +73,7 @@ def test_standard_input_and_pipes(tmp_path: Path) -> None:
     done = subprocess.run([*command, "check", "-"], input=text, capture_output=True, text=True, timeout=60)
     assert done.returncode == 5
     assert done.stdout.startswith("-:2:10: error[unknown-choice]: `rx` is not one of rr, ")
-    assert "    2 |  lb_algo rx\n      |          ^^ expected" in done.stdout
+    assert "    2 |  lb_algo rx\n      |          ^^\n" in done.stdout
 
     file = tmp_path / "lb.conf"
     file.write_text(text.replace("rx", "rr"))

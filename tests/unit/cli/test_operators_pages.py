@@ -58,7 +58,7 @@ def test_a_command_of_the_pages(command: str) -> None:
 def test_the_page_lists_every_command_for_configurations() -> None:
     table = (ROOT / "docs/config.md").read_text().partition("## All commands")[2]
     first_column = re.findall(r"^\| (`.*?) \|", table, re.MULTILINE)[1:]
-    names = {name for cell in first_column for name in re.findall(r"`([a-z]+)", cell)}
+    names = {name for cell in first_column for name in re.findall(r"`([a-z][a-z-]*)", cell)}
     assert names == {
         command.name.split()[1] for command in ctl_commands() if command.name.startswith("config ")
     }

@@ -5,20 +5,24 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import asdict
 from functools import partial
 from typing import Final
 
 from keepalive_py import __version__
-from keepalive_py.cli.commands import Command, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json
 from keepalive_py.cli.input_files import register_stdin
+from keepalive_py.cli.nodes import merged, pair_nodes, read_nodes, select_nodes
 from keepalive_py.cli.output import print_diagnostics
-from keepalive_py.cli.reading import load_with_tokens, with_checkout
+from keepalive_py.cli.reading import with_checkout
+from keepalive_py.cli.reports import Change, changes_between, errors_of
+from keepalive_py.config.build import Loaded
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
-from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.review_formats import checkstyle, github, sarif
 from keepalive_py.daemon.options import DEFAULT_CONFIG, Options
 from keepalive_py.daemon.reload.loading import read
+from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.sources.rendered import find_template
 
@@ -32,7 +36,7 @@ FORMATS: Final[Mapping[str, Callable[[Iterable[Diagnostic]], str]]] = {
 def reading_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--extra-file", metavar="FILE", help="also read keywords of keepalive-py from FILE")
     parser.add_argument(
-        "--config-id", metavar="ID", help="read the lines that @ID selects (default: node name)"
+        "--config-id", metavar="ID", help="read the lines that @ID selects (default: of each node)"
     )
 
 
@@ -73,6 +77,25 @@ def options_of(arguments: argparse.Namespace, file: str) -> Options:
 def check_arguments(parser: argparse.ArgumentParser) -> None:
     file_arguments(parser)
     format_arguments(parser)
+    examples(
+        parser,
+        "keepalive-ctl config check keepalived.conf",
+        "keepalive-ctl config check --config-id lb2 keepalived.conf",
+        "keepalive-ctl config check --format github -t keepalived.conf.j2 -v values.yaml",
+    )
+    exit_statuses(
+        parser,
+        "0  no node has an error",
+        "2  a keyword lacks its value",
+        "4  a file cannot be read",
+        "5  an error in the configuration, or a missing file",
+        "6  a required include is missing, or scripts run without enable_script_security",
+    )
+
+
+def exit_statuses(parser: argparse.ArgumentParser, *lines: str) -> None:
+    """Add these lines to the help, after its examples."""
+    parser.epilog = f"{parser.epilog}\n\n" + "\n  ".join(("exit status:", *lines))
 
 
 def format_arguments(parser: argparse.ArgumentParser) -> None:
@@ -86,28 +109,27 @@ def format_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def check(arguments: argparse.Namespace) -> int:
-    """Return the exit status of `keepalived -t`, but 5 if the file does not exist."""
+    """Return the highest exit status that `keepalived -t` has on a node, but 5 if the file does not exist."""
     options = options_of(arguments, arguments.file)
     # The unit of a template starts only if this command passes, and a node balances without its tokens.
-    ready = load_with_tokens(options, only_warns=bool(options.template))
-    status = ready.exit_status_of_test or (5 if ready.config is None else 0)
+    nodes = read_nodes(options, tokens_only_warn=bool(options.template))
+    status = max(node.exit_status for node in nodes.values())
+    diagnostics = list(merged({name: node.diagnostics for name, node in nodes.items()}))
+    remarks = list(merged({name: node.remarks for name, node in nodes.items()}))
     if arguments.format in FORMATS:
-        print(FORMATS[arguments.format](ready.diagnostics), end="")
-        return status
-    if arguments.format == "json":
-        diagnostics = [as_json(diagnostic) for diagnostic in ready.diagnostics]
+        print(FORMATS[arguments.format]([*diagnostics, *remarks]), end="")
+    elif arguments.format == "json":
+        files = dict.fromkeys(file for node in nodes.values() for file in node.ready.files)
         print_json(
             {
                 "exit_status": status,
-                "diagnostics": diagnostics,
-                "files": ready.files,
-                "remarks": ready.remarks,
+                "diagnostics": [as_json(diagnostic) for diagnostic in (*diagnostics, *remarks)],
+                "files": list(files),
+                "remarks": [remark.summary for remark in remarks],
             }
         )
-        return status
-    print_diagnostics(ready.diagnostics, sys.stdout)
-    for remark in ready.remarks:
-        print(remark)
+    else:
+        print_diagnostics([*diagnostics, *remarks], sys.stdout)
     return status
 
 
@@ -116,26 +138,55 @@ def compare_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("new", metavar="NEW", help="configuration file")
     reading_arguments(parser)
     checkout_argument(parser)
+    json_argument(parser)
+    examples(
+        parser,
+        "keepalive-ctl config diff /etc/keepalived/keepalived.conf keepalived.conf",
+        "keepalive-ctl config diff --json main/keepalived.conf branch/keepalived.conf",
+    )
+    exit_statuses(
+        parser,
+        "0  both mean the same on every node",
+        "1  they differ",
+        "2  one cannot be read, or they differ only in new errors",
+    )
 
 
 def compare(arguments: argparse.Namespace) -> int:
     """Return the exit status of diff(1): 0 if they are equivalent, 1 if they differ, 2 if one is invalid."""
-    configs = []
-    errors = []
-    for file in (arguments.old, arguments.new):
-        loaded = read(options_of(arguments, file))
-        print_diagnostics(loaded.diagnostics, sys.stderr)
-        if loaded.config is None:
+    old, new = options_of(arguments, arguments.old), options_of(arguments, arguments.new)
+    pairs = pair_nodes(
+        select_nodes(old, read),
+        select_nodes(new, read),
+        lambda node: read(replace(old, config_id=node)),
+        lambda node: read(replace(new, config_id=node)),
+    )
+    for side in (0, 1):
+        found = merged({name: pair[side].diagnostics for name, pair in pairs.items()})
+        print_diagnostics([each for each in found if each.severity is not Severity.NOTE], sys.stderr)
+    configs = {}
+    for name, (before, after) in pairs.items():
+        if before.config is None or after.config is None:
             return 2
-        configs.append(loaded.config)
-        losses = (each for each in loaded.diagnostics if each.is_loss)
-        errors.append({each.summary for each in losses if each.severity is Severity.ERROR})
-    changes = diff(*configs)
-    for change in changes:
-        print(change)
+        configs[name] = before.config, after.config
+    changes = changes_between(configs)
+    print_changes(changes, as_json=arguments.json)
     if changes:
         return 1
-    return 2 if errors[1] - errors[0] else 0  # they may be equal only because the addition is invalid
+    # They may be equal only because the addition is invalid.
+    return 2 if any(lost(after) - lost(before) for before, after in pairs.values()) else 0
+
+
+def lost(loaded: Loaded) -> set[str]:
+    return {error.summary for error in errors_of({"": loaded})}
+
+
+def print_changes(changes: Iterable[Change], *, as_json: bool) -> None:
+    if as_json:
+        print_json([asdict(change) for change in changes])
+        return
+    for change in changes:
+        print(change)
 
 
 COMMANDS = (

@@ -8,18 +8,24 @@ import sys
 from ipaddress import IPv4Address
 
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.cli.commands import Command, namespace_argument, print_json
-from keepalive_py.cli.commands.config.check import FORMATS, file_arguments, format_arguments, options_of
+from keepalive_py.cli.commands import Command, examples, namespace_argument, print_json
+from keepalive_py.cli.commands.config.check import (
+    FORMATS,
+    exit_statuses,
+    file_arguments,
+    format_arguments,
+    options_of,
+)
 from keepalive_py.cli.input_files import read_input
+from keepalive_py.cli.nodes import read_node, select_nodes
 from keepalive_py.cli.output import print_diagnostics, write_document
+from keepalive_py.cli.reports import errors_of, warnings_of
 from keepalive_py.config.keywords.forwarding import Tunnel, TunnelChecksum, TunnelType
 from keepalive_py.config.language.characters import clean_text
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.model import SchedulerFlag
-from keepalive_py.config.tools.lint import lint as find_doubtful
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.config.tools.table_import import Found, Real, from_ipvsadm, text_of
-from keepalive_py.daemon.reload.loading import read
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import choose, in_use
 from keepalive_py.errors import KeepaliveError
@@ -31,22 +37,22 @@ from keepalive_py.system.linux import IS_LINUX, needs_linux
 def lint_arguments(parser: argparse.ArgumentParser) -> None:
     file_arguments(parser)
     format_arguments(parser)
+    examples(parser, "keepalive-ctl config lint keepalived.conf", "keepalive-ctl config lint --format sarif")
+    exit_statuses(parser, "0  nothing was found", "1  there are warnings", "2  there are errors")
 
 
 def lint(args: argparse.Namespace) -> int:
     """Return 1 if there are warnings, 2 if the configuration is invalid."""
-    loaded = read(options_of(args, args.file))
-    if loaded.config is None:
-        print_diagnostics(loaded.diagnostics, sys.stderr)
-        return 2
-    errors = [each for each in loaded.diagnostics if each.severity is Severity.ERROR and each.is_loss]
-    print_diagnostics(errors, sys.stderr)
-    warnings = find_doubtful(loaded.config)
+    readings = select_nodes(options_of(args, args.file), read_node)
+    nodes = {name: reading.written for name, reading in readings.items()}
+    errors = errors_of(nodes)
+    warnings = warnings_of(nodes, next(iter(readings.values())).place)
     if args.format in FORMATS:
-        print(FORMATS[args.format](warnings), end="")
+        print(FORMATS[args.format]([*errors, *warnings]), end="")
     elif args.format == "json":
-        print_json([as_json(warning) for warning in warnings])
+        print_json([as_json(each) for each in (*errors, *warnings)])
     else:
+        print_diagnostics(errors, sys.stderr)
         print_diagnostics(warnings, sys.stdout)
     if errors:
         return 2

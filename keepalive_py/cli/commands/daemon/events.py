@@ -71,10 +71,11 @@ def follow(client: Client, args: argparse.Namespace, last: str, paint: Colorizer
     query = f"?kind={args.kind}" if args.kind else ""
     client.timeout = STREAM_TIMEOUT
     try:
-        response = client.open("GET", f"/v1/events{query}", header={"Last-Event-ID": last} if last else {})
-        for identity, event in messages(line.decode("utf-8", "replace") for line in response):
-            last = identity or last
-            show(event, args.json, paint)
+        header = {"Last-Event-ID": last} if last else {}
+        with client.open("GET", f"/v1/events{query}", header=header) as response:
+            for identity, event in messages(line.decode("utf-8", "replace") for line in response):
+                last = identity or last
+                show(event, args.json, paint)
     except (NotAnswered, OSError):
         pass  # the daemon may be restarting
     return last

@@ -8,7 +8,7 @@ import re
 import shlex
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.cli.client import Client, RequestRejected, asking, control_argument
@@ -172,7 +172,7 @@ def create(action: str) -> Run:
         if args.json:
             print_json(reply)
         else:
-            print("\n".join((*result_lines(reply), *reach_lines(reply, action, args))))
+            print("\n".join((*result_lines(reply), *reach_lines(reply, action, vars(args)))))
         timeout = getattr(args, "wait", 0.0)
         return wait_drained(client, args, timeout, reply.get("overrides", ())) if timeout else 0
 
@@ -230,23 +230,29 @@ def summary(override: Row) -> str:
     return f"{override_target(override)}: {override_action(override)}, {override_author(override)}"
 
 
-def reach_lines(reply: Row, command: str, args: argparse.Namespace) -> Iterator[str]:
-    """Say that the change holds only here, unless the operator has asked for just that."""
-    if not (features := reply.get("peers_not_reached")) or args.local or getattr(args, "node", False):
+def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[str]:
+    """Say that the change holds only here, unless the operator has asked for just that. `given` are the
+    arguments of the command."""
+    if not (features := reply.get("peers_not_reached")) or given["local"] or given.get("node"):
         return
-    if not args.server:
+    if not given["server"]:
         yield "this holds on this node alone, so its peers may serve the address"
         return
-    words = ["keepalive-ctl", command, args.server, *([str(args.weight)] if command == "weight" else [])]
+    words = [
+        "keepalive-ctl",
+        command,
+        given["server"],
+        *([str(given["weight"])] if command == "weight" else []),
+    ]
     for option, name in (
         ("--service", "service"),
         ("--for", "seconds"),
         ("--reason", "reason"),
         ("--wait", "wait"),
     ):
-        if value := getattr(args, name, None):
+        if value := given.get(name):
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
-    words += ["--force"] if getattr(args, "force", False) else []
+    words += ["--force"] if given.get("force") else []
     yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
     yield f"run on each of the other nodes: {shlex.join(words)}"
 
@@ -258,7 +264,11 @@ def wait_drained(
     are the drains of servers."""
     deadline, printed = time.monotonic() + timeout, ""
     while True:
-        count, text = remaining_connections(client, created) if args.server else remaining(client, args)
+        listing = client.get("/v1/overrides")
+        if args.server:
+            count, text = remaining_connections(listing, created)
+        else:
+            count, text = remaining_addresses(listing, None if args.node else args.vip)
         if text != printed and not args.json:
             print(text, flush=True)
         printed = text
@@ -272,10 +282,10 @@ def wait_drained(
         time.sleep(POLL_INTERVAL)
 
 
-def remaining_connections(client: Client, created: Sequence[Row]) -> tuple[int | None, str]:
+def remaining_connections(listing: Row, created: Sequence[Row]) -> tuple[int | None, str]:
     """Count the connections of the drained servers; None if that is not known. Raises KeepaliveError if a
     drain has ended."""
-    rows = client.get("/v1/overrides")["overrides"]
+    rows = listing["overrides"]
     present = {(row["service"], row["server"]): row for row in rows if row["action"] == "drain"}
     count = 0
     for drain in created:
@@ -290,11 +300,11 @@ def remaining_connections(client: Client, created: Sequence[Row]) -> tuple[int |
     return count, f"{pluralize(count, 'connection')} left{where}" if count else "no connections left"
 
 
-def remaining(client: Client, args: argparse.Namespace) -> tuple[int, str]:
+def remaining_addresses(listing: Row, drained_vip: str | None) -> tuple[int, str]:
     """Count the addresses that are still announced, or whose route is not known to have gone yet. Raises
     KeepaliveError if the drain has ended."""
-    vip = "" if args.node else str(parse_address(args.vip))
-    drains = [drain for drain in client.get("/v1/overrides")["addresses"] if drain["vip"] == vip]
+    vip = str(parse_address(drained_vip)) if drained_vip else ""
+    drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
     if not drains:
         raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
     exports = drains[0].get("exports", {})  # an older daemon has none
@@ -338,7 +348,7 @@ def show_deletion(reply: Row, args: argparse.Namespace) -> int:
     if not reply.get("persisted", True):
         print("not saved, a restart restores the override: the state directory is not writable, see the log")
     is_drain = all(override.get("action") == "drain" for override in reply["deleted"])
-    for line in reach_lines(reply, "undrain" if is_drain else "enable", args):
+    for line in reach_lines(reply, "undrain" if is_drain else "enable", vars(args)):
         print(line)
     return 0
 

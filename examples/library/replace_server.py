@@ -1,0 +1,36 @@
+"""Replace a real server without losing a request: replace_server.py FILE OLD NEW [--confirm]"""
+
+import asyncio
+import sys
+
+from keepalive_py.library import Control, Editor, KeepaliveError
+
+
+async def replace(file: str, old: str, new: str, *, confirm: bool) -> None:
+    daemon = Control()
+    holds = await daemon.holds()
+    if holds and not confirm:  # a reload would also apply what was taken back
+        raise KeepaliveError(f"{holds[0].why}; correct the files, and add --confirm")
+
+    editor = Editor(file)
+    editor.add_server(new, like=old, settings={"alpha": True})  # no clients until its checks pass
+    editor.save()
+    await daemon.reload(confirm=confirm)
+    await daemon.wait_healthy(new, timeout=120)
+
+    async with daemon.drained(old, reason="replaced", wait=300):
+        editor.remove_server(old)
+        editor.save()
+        await daemon.reload()
+    print(f"{new} has replaced {old}")
+
+
+if __name__ == "__main__":
+    try:
+        file, old, new = (word for word in sys.argv[1:] if word != "--confirm")
+    except ValueError:
+        sys.exit(__doc__)
+    try:
+        asyncio.run(replace(file, old, new, confirm="--confirm" in sys.argv))
+    except (KeepaliveError, TimeoutError) as error:
+        sys.exit("\n".join([str(error), *getattr(error, "__notes__", ())]))

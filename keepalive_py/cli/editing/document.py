@@ -1,0 +1,165 @@
+"""The text of one file, and changes of it that follow its layout. Pure.
+
+A removal takes exactly what an insertion at that place adds, so the two restore the bytes.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+from itertools import accumulate
+from typing import Final, NamedTuple
+
+from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.config.language.lines import LogicalLine
+
+__all__ = ["Document", "NewLine", "Splice", "nested", "spliced"]
+
+BLANKS: Final = " \t"
+DEFAULT_INDENT: Final = "    "
+IDLE_REST: Final = re.compile(r"[ \t\r]*(?:[#!][^\n]*)?(?:\n|\Z)")  # of a line: blanks and a comment
+FIRST_INDENTATION: Final = re.compile(r"^([ \t]+)[^\s#!]", re.MULTILINE)
+
+
+class Splice(NamedTuple):
+    """Replace the characters of a file from `start` up to `end`."""
+
+    file: str
+    start: int
+    end: int
+    text: str = ""
+
+
+class NewLine(NamedTuple):
+    """A line to insert, `depth` blocks below its place. A copied block is one such line."""
+
+    text: str
+    depth: int = 0
+
+
+def nested(head: str, lines: Iterable[NewLine]) -> list[NewLine]:
+    inner = [NewLine(line.text, line.depth + 1) for line in lines]
+    return [NewLine(f"{head} {{"), *inner, NewLine("}")]
+
+
+def spliced(text: str, splices: Iterable[Splice]) -> str:
+    """Apply splices. Of two that overlap, the second removes only what the first has left."""
+    parts, position = [], 0
+    for splice in sorted(dict.fromkeys(splices), key=lambda each: each.start):
+        parts += [text[position : splice.start], splice.text]
+        position = max(position, splice.end)
+    return "".join([*parts, text[position:]])
+
+
+class Document:
+    """Positions are indexes of `text`."""
+
+    def __init__(self, file: str, text: str) -> None:
+        self.file = file
+        self.text = text
+
+    @cached_property
+    def _line_starts(self) -> list[int]:
+        return [0, *accumulate(len(line) + 1 for line in self.text.split("\n"))]
+
+    def start_of(self, line: LogicalLine) -> int:
+        return self._line_starts[line.span.line - 1] + line.span.column - 1
+
+    def end_of(self, line: LogicalLine) -> int:
+        return self._line_starts[line.span.line - 1] + line.span.end_column - 1
+
+    def text_of(self, entry: Entry) -> str:
+        return self.text[self.start_of(entry.line) : self.end_of(entry.last_line)]
+
+    def before(self, position: int) -> str:
+        """Return the part of the physical line before a position."""
+        return self.text[self.text.rfind("\n", 0, position) + 1 : position]
+
+    def idle_rest(self, position: int) -> str | None:
+        """Return the rest of the physical line with its end, if it has only blanks and a comment."""
+        rest = IDLE_REST.match(self.text, position)
+        return None if rest is None else rest[0]
+
+    def insert_after(self, anchor: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
+        """Insert after the physical line of `anchor`, or within it if it goes on."""
+        position = self.end_of(anchor)
+        rest = self.idle_rest(position)
+        if rest is None:
+            return self._insert_within_line(position, indent, lines)
+        return self._insert_lines(position + len(rest), indent, lines)
+
+    def insert_before(self, closing: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
+        position = self.start_of(closing)
+        before = self.before(position)
+        end_of_code = position - len(before) + len(before.rstrip(BLANKS))
+        if before.strip(BLANKS):
+            return self._insert_within_line(end_of_code, indent, lines)
+        return self._insert_lines(end_of_code, indent, lines)
+
+    def append(self, lines: Sequence[NewLine]) -> Splice:
+        return self._insert_lines(len(self.text), "", lines)
+
+    def _insert_lines(self, position: int, indent: str, lines: Sequence[NewLine]) -> Splice:
+        """`position` is the start of a line, or the end of a file whose last line has no line end."""
+        newline = self._newline_near(position)
+        body = indent + self._joined(lines, indent, newline)
+        text = newline + body if self.before(position) else body + newline
+        return Splice(self.file, position, position, text)
+
+    def _insert_within_line(self, position: int, indent: str, lines: Sequence[NewLine]) -> Splice:
+        """Only a brace or a line end separates two settings."""
+        newline = self._newline_near(position)
+        body = self._joined(lines, indent, newline)
+        prefix = " " if self.text[position - 1] in "{}" else newline + indent
+        is_last = self.text[position:].lstrip(BLANKS).startswith("}")
+        suffix = "" if is_last or body.endswith("}") else newline
+        return Splice(self.file, position, position, prefix + body + suffix)
+
+    def _joined(self, lines: Sequence[NewLine], indent: str, newline: str) -> str:
+        return (newline + indent).join(self.indent_unit * line.depth + line.text for line in lines)
+
+    def _newline_near(self, position: int) -> str:
+        end = self.text.rfind("\n", 0, position)
+        if end < 0:
+            end = self.text.find("\n", position)
+        return "\r\n" if end > 0 and self.text[end - 1] == "\r" else "\n"
+
+    @cached_property
+    def indent_unit(self) -> str:
+        first = FIRST_INDENTATION.search(self.text)
+        return DEFAULT_INDENT if first is None else first[1]
+
+    def indent_of(self, line: LogicalLine) -> str:
+        """Return the indentation of the physical line."""
+        before = self.before(self.start_of(line))
+        return before[: len(before) - len(before.lstrip(BLANKS))]
+
+    def starts_line(self, line: LogicalLine) -> bool:
+        return not self.before(self.start_of(line)).strip(BLANKS)
+
+    def remove(self, entry: Entry) -> Splice:
+        """Remove an entry. If it has its lines to itself, remove them, with a comment at the end."""
+        start, end = self.start_of(entry.line), self.end_of(entry.last_line)
+        before, rest = self.before(start), self.idle_rest(end)
+        line_start = start - len(before)
+        if before.strip(BLANKS):
+            return Splice(self.file, line_start + len(before.rstrip(BLANKS)), end)
+        if rest is None:
+            return self._remove_start_of_line(entry, start, end)
+        if not rest.endswith("\n") and line_start > 0:
+            line_start -= len(self._newline_near(line_start))
+        return Splice(self.file, line_start, end + len(rest))
+
+    def _remove_start_of_line(self, entry: Entry, start: int, end: int) -> Splice:
+        """A `}` that has followed this setting follows the one before it."""
+        assert entry.parent is not None
+        siblings = entry.parent.children
+        index = siblings.index(entry)
+        previous = siblings[index - 1] if index else None
+        following = self.text[end:].lstrip(BLANKS)
+        if previous and not previous.is_block and previous.file == entry.file and following.startswith("}"):
+            end_of_previous = self.end_of(previous.line)
+            if self.text[end_of_previous:start].isspace():
+                return Splice(self.file, end_of_previous, end)
+        return Splice(self.file, start, len(self.text) - len(following))

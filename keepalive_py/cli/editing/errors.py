@@ -1,0 +1,19 @@
+"""Why an edit is refused. No file has changed after any of these."""
+
+from __future__ import annotations
+
+from keepalive_py.errors import KeepaliveError
+
+__all__ = ["EditError", "FilesChanged", "UnknownTarget"]
+
+
+class EditError(KeepaliveError):
+    """The edit cannot be made, or its result would be invalid."""
+
+
+class UnknownTarget(EditError, LookupError):
+    """The files have no such service, server or block."""
+
+
+class FilesChanged(EditError):
+    """Another program has changed a file since it was read."""

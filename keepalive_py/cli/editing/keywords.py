@@ -1,0 +1,278 @@
+"""Set and unset keywords. A path such as `HTTP_GET/url/path` names one in an inner block."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from itertools import takewhile
+from typing import Final
+
+from keepalive_py.cli.editing.document import NewLine, Splice, nested
+from keepalive_py.cli.editing.errors import EditError, UnknownTarget
+from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.scopes import Scope, declaration, select_servers, select_services, top_scope
+from keepalive_py.cli.editing.session import Node
+from keepalive_py.cli.editing.values import Value, is_off, line_for
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.schema.declarations import BadValue, Keyword
+from keepalive_py.config.schema.registry import Grammar
+from keepalive_py.config.schema.value_types import Block, Lines
+
+__all__ = ["Settings", "require_settings", "set_in", "set_keyword", "unset_keyword"]
+
+Settings = Mapping[str, Value]
+
+OWN_OPERATIONS: Final = {
+    "virtual_server": "select it as the service, or add or remove the service",
+    "real_server": "select it as the server, or add or remove the server",
+    "backup_real_server": "select it as the server, or add or remove the server",
+}
+FULLNAT: Final = ("FNAT", "FULLNAT")
+
+
+def set_keyword(node: Node, path: str, value: Value, service: str | None, server: str | None) -> None:
+    layout = node.layout
+    node.apply(set_in(layout, _scopes(layout, service, server), path, value))
+
+
+def unset_keyword(node: Node, path: str, service: str | None, server: str | None) -> None:
+    layout = node.layout
+    node.apply([each for scope in _scopes(layout, service, server) for each in _unset(layout, scope, path)])
+
+
+def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> list[Splice]:
+    return [splice for scope in scopes for splice in _set(layout, scope, path, value)]
+
+
+def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:
+    """Refuse to add a block that exists with other settings."""
+    for path, value in settings.items():
+        if _set(layout, scope, path, value):
+            where = layout.position(scope.first.line.span)
+            raise EditError(
+                f"{where}: `{scope.first.line.raw}` exists with another `{path}`: set that instead"
+            )
+
+
+def _scopes(layout: Layout, service: str | None, server: str | None) -> list[Scope]:
+    if server is not None:
+        return [each.scope for each in select_servers(layout, service, server)]
+    if service is not None:
+        return [each.scope for each in select_services(layout, service)]
+    return [top_scope(layout)]
+
+
+# Paths.
+
+
+def _declarations(grammar: Grammar, steps: Sequence[str]) -> list[Keyword]:
+    """Return the keyword of each step. A step is a keyword, and for a block also its name or number."""
+    keywords: list[Keyword] = []
+    for step in steps:
+        if keywords:
+            if not isinstance(keywords[-1].kind, Block):
+                raise EditError(f"`{keywords[-1].name}` has no keywords inside")
+            grammar = grammar.inner(keywords[-1])
+        name, _, rest = step.strip().partition(" ")
+        keyword = declaration(grammar, name)
+        if keyword.name in OWN_OPERATIONS:
+            raise EditError(f"`{name}` cannot be in the path of a keyword: {OWN_OPERATIONS[keyword.name]}")
+        if rest and not isinstance(keyword.kind, Block | Lines):
+            raise EditError(f"give the value of `{name}` apart from the keyword")
+        keywords.append(keyword)
+    return keywords
+
+
+def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
+    """An alias or a deprecated name sets the same value."""
+    found = grammar.find(entry.keyword)
+    return found is not None and keyword.name in (found.name, found.deprecated)
+
+
+def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple[list[Entry], list[Entry]]:
+    """Return what a step names in the main file and in the side file."""
+    rest = step.split()[1:]
+    has_name = getattr(keyword.kind, "head", None) is not None
+
+    def matching(blocks: list[Entry]) -> list[Entry]:
+        found = [
+            each for block in blocks for each in block.children if _is_keyword(scope.grammar, each, keyword)
+        ]
+        return [each for each in found if each.line.texts[1 : len(rest) + 1] == rest] if has_name else found
+
+    for entry in matching(scope.shared):
+        if keyword.name != "protocol":
+            where = layout.position(entry.line.span)
+            raise EditError(
+                f"{where}: this block also extends another service: select both, or edit it by hand"
+            )
+    main, side = matching(scope.main), matching(scope.side)
+    for entry in (*main, *side) if scope.parent is None else ():
+        layout.require_braces(entry, scope.grammar)
+    if rest and not has_name:
+        number = int(rest[0]) if rest[0].isdecimal() else 0
+        chosen = [*main, *side][number - 1 : number]
+        return [each for each in main if each in chosen], [each for each in side if each in chosen]
+    return main, side
+
+
+def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> Scope | None:
+    assert isinstance(keyword.kind, Block)
+    main, side = _entries(layout, scope, keyword, step)
+    found = [*main, *side]
+    if len(found) > 1 and not keyword.kind.merged:
+        places = ", ".join(layout.position(each.line.span) for each in found)
+        choice = f"{keyword.name} 1" if keyword.kind.head is None else found[0].line.raw
+        raise EditError(f"`{step}` is ambiguous ({places}): name one, as in `{choice}`")
+    side_head = keyword.name if keyword.kind.merged and scope.parent is None else ""
+    return Scope(scope.grammar.inner(keyword), scope, main, side, side_head=side_head) if found else None
+
+
+def _descend(
+    layout: Layout, scope: Scope, steps: Sequence[str], keywords: Sequence[Keyword]
+) -> tuple[Scope, int]:
+    """Return the innermost block of a path that exists, and the number of steps that lead to it."""
+    for index, step in enumerate(steps[:-1]):
+        inner = _inner_scope(layout, scope, keywords[index], step)
+        if inner is None:
+            _require_plain_block(layout, scope, keywords[index], step)
+            return scope, index
+        scope = inner
+    return scope, len(steps) - 1
+
+
+def _require_plain_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
+    """A missing block with a name or number is rather misspelt than meant to be created."""
+    if len(step.split()) > 1 or getattr(keyword.kind, "head", None) is not None:
+        raise UnknownTarget(
+            f"{layout.position(scope.first.line.span)}: there is no `{step}` in {scope.grammar.title}"
+        )
+
+
+# Changes.
+
+
+def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
+    steps = path.split("/")
+    keywords = _declarations(scope.grammar, steps)
+    scope, depth = _descend(layout, scope, steps, keywords)
+    if depth < len(steps) - 1:
+        return []
+    main, side = _entries(layout, scope, keywords[-1], steps[-1])
+    return [*map(layout.remove, main), *(scope.remove_from_side(layout, entry) for entry in side)]
+
+
+def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
+    steps = path.split("/")
+    keywords = _declarations(scope.grammar, steps)
+    keyword = keywords[-1]
+    if isinstance(keyword.kind, Lines):
+        raise EditError(f"`{keyword.name}` is a list of lines: edit it by hand")
+    if is_off(keyword, value):
+        return _unset(layout, scope, path)
+    line = line_for(keyword, value, layout.defined)
+    scope, depth = _descend(layout, scope, steps, keywords)
+    if depth == len(steps) - 1:
+        main, side = _entries(layout, scope, keyword, steps[-1])
+        if main or side:
+            return _change(layout, scope, keyword, line, [*main, *side])
+    lines = [NewLine(line.raw)]
+    if isinstance(keyword.kind, Block):
+        _require_plain_block(layout, scope, keyword, steps[-1])
+        lines = nested(keyword.name, [])
+    for missing in reversed(keywords[depth:-1]):
+        lines = nested(missing.name, lines)
+    is_extension = any(each.since == "ours" for each in keywords[depth:])
+    if scope.main and not is_extension:
+        _require_known_value(layout, scope.first, keyword, line)
+    return [_insert(layout, scope, keywords[depth], lines, is_extension)]
+
+
+def _change(
+    layout: Layout, scope: Scope, keyword: Keyword, line: LogicalLine, entries: Sequence[Entry]
+) -> list[Splice]:
+    """Give the first entry the value, and remove the others."""
+    effective = entries[-1:] if keyword.name == "lb_kind" else entries  # FNAT in the side file overrides it
+    is_single = len(entries) == 1 or not keyword.repeated
+    if isinstance(keyword.kind, Block) or (
+        is_single and all(_has_value(keyword, each, line) for each in effective)
+    ):
+        return []
+    first, *others = entries
+    layout.require_line(first.line)
+    if first.parent in scope.main:
+        _require_known_value(layout, first, keyword, line)
+    return [_with_value(layout, scope.grammar, first, keyword, line), *map(layout.remove, others)]
+
+
+def _has_value(keyword: Keyword, entry: Entry, line: LogicalLine) -> bool:
+    try:
+        return bool(keyword.kind.parse(entry.line) == keyword.kind.parse(line))
+    except BadValue:
+        return False
+
+
+def _with_value(
+    layout: Layout, grammar: Grammar, entry: Entry, keyword: Keyword, line: LogicalLine
+) -> Splice:
+    """Keep the name of the keyword unless it is deprecated, the blanks after it, and a comment."""
+    document, old = layout.document(entry.file), entry.line.words
+    end = document.end_of(entry.line)
+    value = line.raw.removeprefix(keyword.name)
+    start = document.start_of(entry.line)
+    if declaration(grammar, entry.keyword).name != keyword.name:
+        text = line.raw
+    elif len(old) > 1 and value:
+        start += old[1].span.column - old[0].span.column
+        text = value.lstrip()
+    else:
+        start += old[0].span.end_column - old[0].span.column
+        text = value
+    if entry.line.cut_text:  # the rest of the old value was a comment by accident
+        text += " "
+    return Splice(entry.file, start, end, text)
+
+
+def _require_known_value(layout: Layout, near: Entry, keyword: Keyword, line: LogicalLine) -> None:
+    if keyword.into == "forwarding" and line.text(1) in FULLNAT and not layout.extensions_in_main:
+        raise _needs_extensions(layout, near, line.raw)
+
+
+def _needs_extensions(layout: Layout, near: Entry, text: str) -> EditError:
+    return EditError(
+        f"{layout.position(near.line.span)}: keepalived could no longer read this file with `{text}` here: "
+        "accept that with --extensions-in-main, or `extensions_in_main=True`"
+    )
+
+
+def _insert(
+    layout: Layout, scope: Scope, keyword: Keyword, lines: Sequence[NewLine], is_extension: bool
+) -> Splice:
+    """A main file that keepalived can read stays so: our own keywords go into the side file."""
+    if is_extension and scope.main and not layout.extensions_in_main:
+        if scope.parent is not None and not scope.side_head:
+            raise _needs_extensions(layout, scope.first, keyword.name)
+        return scope.add_to_side(layout, lines)
+    block = (scope.main or scope.side)[-1]
+    if len(lines) > 1 or block.parent is None:
+        return layout.insert_last(block, lines)
+    anchor = _anchor(layout, block, keyword)
+    if anchor is not None:
+        return layout.insert_after(anchor, lines)
+    assert block.opening is not None
+    document = layout.document(block.opening.span.file)
+    has_own_line = document.idle_rest(document.end_of(block.opening)) is not None
+    # The forwarding method holds only for the servers below it.
+    if (has_own_line and not layout.source_of(block.opening)) or keyword.into == "forwarding":
+        return layout.insert_first(block, lines)
+    return layout.insert_last(block, lines)
+
+
+def _anchor(layout: Layout, block: Entry, keyword: Keyword) -> Entry | None:
+    """Return the line that a new one follows: the one that it refines, as `sorry_server_inhibit` does, or
+    else the last one above the inner blocks."""
+    candidates = [each for each in block.children if keyword.name.startswith(f"{each.keyword}_")]
+    if not candidates:
+        candidates = list(takewhile(lambda each: not each.is_block, block.children))
+    own = [each for each in candidates if each.file == block.file and layout.is_editable(each)]
+    return own[-1] if own else None

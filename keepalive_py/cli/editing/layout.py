@@ -1,0 +1,159 @@
+"""The outlines of the files as one node reads them, and the rules for which of their lines may be changed."""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Sequence
+from typing import Final
+
+from keepalive_py.cli.editing.document import Document, NewLine, Splice
+from keepalive_py.cli.editing.errors import EditError
+from keepalive_py.cli.editing.outline import Entry, outline
+from keepalive_py.cli.editing.storage import NodeFiles
+from keepalive_py.config.language.diagnostics import Span
+from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.preprocess.line_reader import LineReader
+from keepalive_py.config.schema.registry import Grammar
+from keepalive_py.config.schema.value_types import Block, Ignored, Lines
+
+__all__ = ["Layout"]
+
+CONDITION: Final = re.compile(r"(?:^|[{}])\s*(@\S*)")
+SEQUENCE: Final = re.compile(r"(~(?:SEQx?|LST))\b")
+REFERENCE: Final = re.compile(r"\$\{?(\w+)")
+DEFINITION: Final = re.compile(r"^[ \t]*(?:@\S+[ \t]+)?(\$\w+)=", re.MULTILINE)
+
+
+class Layout:
+    """`main` and `side` are the top levels of the two files. With `extensions_in_main`, keywords that
+    keepalived does not know may stand in the main file."""
+
+    def __init__(self, files: NodeFiles, *, extensions_in_main: bool) -> None:
+        self.extensions_in_main = extensions_in_main
+        self.defined: set[str] = set()  # the names of variables
+        self._files = files
+        self._readings: Counter[str] = Counter()
+        self._documents: dict[str, Document] = {}
+        self.main = self._outline(files.main)
+        self.side = self._outline(files.side)
+
+    def _outline(self, path: str) -> Entry:
+        reader = LineReader(path, self._files, self._files.read_options)
+        top = outline(path, reader)
+        self._readings.update(map(self._files.identity, reader.files.paths))
+        self.defined.update(reader.definitions)
+        return top
+
+    def document(self, file: str) -> Document:
+        if file not in self._documents:
+            self._documents[file] = Document(file, self._files.text(file))
+        return self._documents[file]
+
+    def position(self, span: Span) -> str:
+        place = self._files.place(span)
+        return f"{place.file}:{place.line}"
+
+    # Which lines may be changed.
+
+    def source_of(self, line: LogicalLine) -> str:
+        """Return why a line is not simply what its file has there, with the remedy; "" if it is."""
+        span = line.span
+        if self._files.is_rendered(span.file):
+            return "comes from this template: edit it or its values"
+        document = self.document(span.file)
+        start = document.start_of(line)
+        before, written = document.before(start), document.text[start : document.end_of(line)]
+        if sequence := SEQUENCE.search(before):
+            return f"comes from `{sequence[1]}`: edit that line by hand"
+        if variable := REFERENCE.search(before if written == line.raw else before + written):
+            return f"comes from the variable `${variable[1]}`: edit its definition, or that line, by hand"
+        if condition := CONDITION.search(before):
+            return f"depends on the node, by `{condition[1]}`: edit that line by hand"
+        count = self._readings[self._files.identity(span.file)]
+        if count > 1:
+            included = span.origin.included_from
+            here = "" if included is None else f", here by {self.position(included)}"
+            return f"is in a file that is included {count} times{here}: edit it by hand, for all of them"
+        return ""
+
+    def is_editable(self, entry: Entry) -> bool:
+        has_one_file = entry.line.span.origin is entry.last_line.span.origin
+        return has_one_file and not self.source_of(entry.line) and not self.source_of(entry.last_line)
+
+    def require_line(self, line: LogicalLine) -> None:
+        if source := self.source_of(line):
+            raise EditError(f"{self.position(line.span)}: `{line.keyword}` {source}")
+
+    def require_whole(self, entry: Entry) -> None:
+        """Refuse an entry that cannot be removed or copied as one piece of text."""
+        self.require_line(entry.line)
+        self.require_line(entry.last_line)
+        where = f"{self.position(entry.line.span)}: `{entry.keyword}`"
+        if not self.is_editable(entry):
+            raise EditError(f"{where} ends in another file: edit it by hand")
+        if definition := DEFINITION.search(self.document(entry.file).text_of(entry)):
+            raise EditError(f"{where} defines `{definition[1]}`, which later lines can use: edit it by hand")
+
+    def require_braces(self, entry: Entry, outer: Grammar) -> None:
+        """Refuse an entry whose braces are not those of its blocks. The parser sees other blocks there."""
+        keyword = outer.find(entry.keyword)
+        kind = None if keyword is None else keyword.kind
+        needs_braces = isinstance(kind, Block | Lines)
+        if entry.is_block != needs_braces and not isinstance(kind, Ignored):
+            raise self._wrong_braces(entry)
+        if entry.is_block and entry.closing is None:
+            raise self._wrong_braces(entry)
+        if keyword is not None and isinstance(kind, Block):
+            inner = outer.inner(keyword)
+            for child in entry.children:
+                self.require_braces(child, inner)
+
+    def _wrong_braces(self, entry: Entry) -> EditError:
+        return EditError(
+            f"{self.position(entry.line.span)}: the braces do not match the blocks here: "
+            "correct what `keepalive-ctl config check` reports first"
+        )
+
+    # Splices.
+
+    def remove(self, entry: Entry) -> Splice:
+        self.require_whole(entry)
+        return self.document(entry.file).remove(entry)
+
+    def insert_after(self, anchor: Entry, lines: Sequence[NewLine]) -> Splice:
+        document = self.document(anchor.file)
+        indent = document.indent_of(anchor.line)
+        if not document.starts_line(anchor.line):
+            indent += document.indent_unit
+        return document.insert_after(anchor.last_line, indent, lines)
+
+    def insert_first(self, block: Entry, lines: Sequence[NewLine]) -> Splice:
+        assert block.opening is not None
+        self.require_line(block.opening)
+        document = self.document(block.opening.span.file)
+        return document.insert_after(block.opening, self._inner_indent(block, block.opening), lines)
+
+    def insert_last(self, block: Entry, lines: Sequence[NewLine]) -> Splice:
+        if block.parent is None:
+            return self._append(block, lines)
+        assert block.closing is not None
+        if source := self.source_of(block.closing):
+            raise EditError(f"{self.position(block.closing.span)}: this `{block.keyword}` {source}")
+        document = self.document(block.closing.span.file)
+        return document.insert_before(block.closing, self._inner_indent(block, block.closing), lines)
+
+    def _append(self, top: Entry, lines: Sequence[NewLine]) -> Splice:
+        if self._files.is_rendered(top.file):
+            where = self._files.place(top.line.span).file
+            raise EditError(f"{where}: the main file comes from this template: edit it or its values")
+        if top.children and top.children[-1].is_block and top.children[-1].closing is None:
+            raise self._wrong_braces(top.children[-1])
+        return self.document(top.file).append(lines)
+
+    def _inner_indent(self, block: Entry, brace: LogicalLine) -> str:
+        document = self.document(brace.span.file)
+        for child in block.children:
+            if child.file == document.file and document.starts_line(child.line):
+                return document.indent_of(child.line)
+        return document.indent_of(brace) + document.indent_unit

@@ -1,0 +1,285 @@
+"""Find services, servers and inner blocks in a layout."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
+from typing import Final
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli.editing.document import NewLine, Splice, nested
+from keepalive_py.cli.editing.errors import EditError, UnknownTarget
+from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.config.blocks.real_server import ServerHead
+from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.build import language
+from keepalive_py.config.language.spelling import nearest
+from keepalive_py.config.model import VirtualServer
+from keepalive_py.config.schema.declarations import UNSET, BadValue, Keyword, Kind
+from keepalive_py.config.schema.registry import Grammar
+from keepalive_py.daemon.status.selection import is_server, is_service, parse_name
+from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.health.messages.names import vs_name
+from keepalive_py.net import Endpoint, Family, Protocol
+
+SERVER_KEYWORDS: Final = ("real_server", "backup_real_server")
+
+
+@cache
+def top_grammar() -> Grammar:
+    return language(REGISTRY).top
+
+
+def inner_grammar(outer: Grammar, name: str) -> Grammar:
+    keyword = outer.find(name)
+    assert keyword is not None
+    return outer.inner(keyword)
+
+
+@dataclass(slots=True)
+class Scope:
+    """A block, with its entries in the main file and in the side file. `shared` are those of the side file
+    that also extend a service which is not edited. `side_head` opens the block in the side file, and
+    `side_lines` identify it there; without a head, the side file cannot add to it."""
+
+    grammar: Grammar
+    parent: Scope | None
+    main: list[Entry]
+    side: list[Entry]
+    shared: list[Entry] = field(default_factory=list)
+    side_head: str = ""
+    side_lines: tuple[NewLine, ...] = ()
+
+    @property
+    def first(self) -> Entry:
+        return (self.main or self.side)[0]
+
+    def declaration(self, name: str) -> Keyword:
+        return declaration(self.grammar, name)
+
+    def remove_from_side(self, layout: Layout, entry: Entry) -> Splice:
+        """Remove an entry of the side file, and the blocks that were only there to hold it."""
+        block = entry.parent
+        assert block is not None
+        others = [each for each in block.children if each is not entry and each.keyword != "protocol"]
+        if (
+            self.parent is None
+            or not self.side_head
+            or not self.main
+            or others
+            or _has_comment(layout, block)
+        ):
+            return layout.remove(entry)
+        return self.parent.remove_from_side(layout, block)
+
+    def add_to_side(self, layout: Layout, lines: Sequence[NewLine]) -> Splice:
+        if self.side:
+            return layout.insert_last(self.side[-1], lines)
+        assert self.parent is not None
+        return self.parent.add_to_side(layout, nested(self.side_head, [*self.side_lines, *lines]))
+
+
+def _has_comment(layout: Layout, block: Entry) -> bool:
+    if not layout.is_editable(block):
+        return True
+    return any(mark in layout.document(block.file).text_of(block) for mark in "#!@")
+
+
+def declaration(grammar: Grammar, name: str) -> Keyword:
+    keyword = grammar.find(name)
+    if keyword is None:
+        meant = nearest(name, grammar.current_names)
+        hint = f"did you mean `{meant}`?" if meant else f"see `keepalive-ctl config keyword {name}`"
+        raise EditError(f"`{name}` is not a keyword of {grammar.title}: {hint}")
+    return keyword
+
+
+def top_scope(layout: Layout) -> Scope:
+    return Scope(top_grammar(), None, [layout.main], [layout.side])
+
+
+@dataclass(slots=True)
+class ServiceBlock:
+    """`vs` has only what names the service. `protocol` is None if no line sets it."""
+
+    vs: VirtualServer
+    head: Service
+    protocol: Protocol | None
+    scope: Scope
+
+    @property
+    def key(self) -> tuple[Service, Protocol]:
+        return self.head, self.vs.protocol
+
+
+@dataclass(slots=True)
+class ServerBlock:
+    service: ServiceBlock
+    endpoint: Endpoint
+    scope: Scope
+
+
+def _value(kind: Kind, entry: Entry) -> object:
+    """Return the value that the parser uses, or None."""
+    try:
+        return kind.parse(entry.line)
+    except BadValue as bad:
+        return None if bad.used is UNSET else bad.used
+
+
+def _protocol(entry: Entry) -> Protocol | None:
+    words = [(line.line.text(1) or "").upper() for line in entry.named("protocol")]
+    return next((Protocol[word] for word in reversed(words) if word in Protocol.__members__), None)
+
+
+def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
+    for entry in top.named("virtual_server"):
+        head = _value(ServiceHead(), entry)
+        if isinstance(head, Service):
+            yield entry, head
+
+
+def all_services(layout: Layout) -> list[ServiceBlock]:
+    """Return the services of both files. The side file extends those with the same head, as in `build`."""
+    top, grammar = top_scope(layout), inner_grammar(top_grammar(), "virtual_server")
+    found = [
+        (head, _protocol(entry), Scope(grammar, top, [entry], [])) for entry, head in _headed(layout.main)
+    ]
+    by_head: dict[Service, list[tuple[Protocol | None, Scope]]] = {}
+    for head, protocol, scope in found:
+        by_head.setdefault(head, []).append((protocol, scope))
+    for entry, head in _headed(layout.side):
+        protocol = _protocol(entry)
+        extended = [scope for own, scope in by_head.get(head, ()) if protocol in (None, own)]
+        for scope in extended:
+            scope.side.append(entry)
+        if not extended:
+            scope = Scope(grammar, top, [], [entry])
+            found.append((head, protocol, scope))
+    group_uses: Counter[str | None] = Counter()
+    services = []
+    for head, protocol, scope in found:
+        services.append(_service_block(head, protocol, scope, group_uses[head.group]))
+        group_uses[head.group] += 1
+    return services
+
+
+def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group_index: int) -> ServiceBlock:
+    names = [each.line.text(1) for entry in (*scope.main, *scope.side) for each in entry.named("name")]
+    vs = VirtualServer(
+        endpoint=head.endpoint,
+        fwmark=head.fwmark,
+        group=head.group,
+        group_index=group_index,
+        protocol=protocol or Protocol.UDP,
+        family=_family(scope),
+        name=names[-1] if names else None,
+    )
+    scope.side_head = f"virtual_server {ServiceHead().write(head)}"
+    if protocol is not None and head.fwmark is None:
+        scope.side_lines = (NewLine(f"protocol {protocol.name}"),)
+    return ServiceBlock(vs, head, protocol, scope)
+
+
+def _family(scope: Scope) -> Family:
+    """Return the family of a firewall mark, which a name such as `FWM 1 IPv6` has."""
+    for entry in scope.first.children:
+        if entry.keyword == "ip_family":
+            return Family.INET6 if entry.line.text(1) == "inet6" else Family.INET
+        if entry.keyword in SERVER_KEYWORDS:
+            return Family.INET6 if ":" in (entry.line.text(1) or "") else Family.INET
+    return Family.INET
+
+
+def choose(
+    layout: Layout, services: Sequence[ServiceBlock], chosen: list[ServiceBlock]
+) -> list[ServiceBlock]:
+    """Prepare some of the services for an edit, and return them."""
+    ids = set(map(id, chosen))
+    of_others = {entry for each in services if id(each) not in ids for entry in each.scope.side}
+    for service in chosen:
+        scope = service.scope
+        for entry in (*scope.main, *scope.side):
+            layout.require_braces(entry, top_grammar())
+        scope.shared = [entry for entry in scope.side if entry in of_others]
+        scope.side = [entry for entry in scope.side if entry not in of_others]
+    return chosen
+
+
+def select_services(layout: Layout, name: str | None, *, server: str | None = None) -> list[ServiceBlock]:
+    """Return the services that `name` selects; without it, those that have the real server `server`."""
+    services = all_services(layout)
+    if name is None:
+        assert server is not None
+        return choose(layout, services, [each for each in services if find_servers([each], server)])
+    chosen = [each for each in services if is_service(each.vs, name)]
+    if not chosen:
+        known = [each.vs.name or str(each.vs.endpoint or vs_name(each.vs)) for each in services]
+        meant = nearest(name, known)
+        hint = (
+            f"did you mean `{meant}`?" if meant else "`keepalive-ctl config check` shows lines that are lost"
+        )
+        raise UnknownTarget(f"{layout.main.file} has no virtual server `{name}`: {hint}")
+    return choose(layout, services, chosen)
+
+
+def require_server_name(name: str) -> None:
+    wanted = parse_name(name)
+    if wanted.address is None or not 0 <= (wanted.port or 0) <= 0xFFFF or "%" in name:
+        raise EditError(f"`{name}` is no real server: write ADDRESS, ADDRESS:PORT or [IPV6]:PORT")
+
+
+def servers_in(
+    entries: Iterable[Entry], service: ServiceBlock, name: str
+) -> Iterator[tuple[Entry, Endpoint]]:
+    """Yield the real servers of these blocks that `name` selects. The default port is the service's."""
+    address = parse_name(name).address
+    spelling = str(address) if address is not None and address.version == 4 else ":"
+    for block in entries:
+        for entry in block.named(*SERVER_KEYWORDS):
+            endpoint = _value(ServerHead(), entry) if spelling in entry.line.raw else None
+            if not isinstance(endpoint, Endpoint):
+                continue
+            if endpoint.port == 0 and service.head.endpoint is not None:
+                endpoint = Endpoint(endpoint.address, service.head.endpoint.port)
+            if is_server(service.vs, endpoint, name) or _is_named_as_in_table(entry, endpoint, service, name):
+                yield entry, endpoint
+
+
+def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock, name: str) -> bool:
+    """DR and TUN cannot change the port, so the API shows such a server with that of its service."""
+    own = service.head.endpoint
+    if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
+        return False
+    methods = [*service.scope.first.named("lb_kind", "lvs_method"), *entry.named("lvs_method")]
+    return bool(methods) and methods[-1].line.text(1) in ("DR", "TUN")
+
+
+def find_servers(services: Iterable[ServiceBlock], name: str) -> list[ServerBlock]:
+    found: list[ServerBlock] = []
+    for service in services:
+        outer = service.scope
+        grammar = inner_grammar(outer.grammar, "real_server")
+        scopes: dict[Endpoint, Scope] = {}
+        for part in ("main", "side", "shared"):
+            for entry, endpoint in servers_in(getattr(outer, part), service, name):
+                scope = scopes.setdefault(endpoint, Scope(grammar, outer, [], []))
+                getattr(scope, part).append(entry)
+        for endpoint, scope in scopes.items():
+            if scope.main and scope.main[0].keyword == "real_server":
+                scope.side_head = f"real_server {ServerHead().write(endpoint)}"
+            if scope.main or scope.side:
+                found.append(ServerBlock(service, endpoint, scope))
+    return found
+
+
+def select_servers(layout: Layout, service: str | None, server: str) -> list[ServerBlock]:
+    """Raises UnknownTarget if there is none."""
+    require_server_name(server)
+    found = find_servers(select_services(layout, service, server=server), server)
+    if not found:
+        within = "" if service is None else f" in `{service}`"
+        raise UnknownTarget(f"{layout.main.file} has no real server {server}{within}")
+    return found

@@ -1,0 +1,155 @@
+"""Add and remove virtual servers."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from keepalive_py.cli.editing.copies import copy_of
+from keepalive_py.cli.editing.document import NewLine, Splice, nested
+from keepalive_py.cli.editing.errors import EditError, UnknownTarget
+from keepalive_py.cli.editing.keywords import Settings, require_settings, set_in
+from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.scopes import ServiceBlock, all_services, choose, find_servers, select_services
+from keepalive_py.cli.editing.servers import add_server, remove_server
+from keepalive_py.cli.editing.session import Node
+from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.daemon.status.selection import parse_name
+from keepalive_py.health.messages.names import vs_name
+from keepalive_py.net import Endpoint, Protocol
+
+__all__ = ["add_service", "remove_service"]
+
+FWMARK: Final = re.compile(r"(?:FWM|fwmark) ([1-9][0-9]{0,9})")
+GROUP: Final = re.compile(r"group ([\w.:+-]+)(?: (?:TCP|UDP|SCTP))?")
+REQUIRED_LINES: Final = (
+    NewLine("lb_algo wlc"),
+    NewLine("lb_kind NAT"),
+)  # the defaults, which `-t` wants to see
+
+
+def add_service(
+    node: Node, service: str, like: str | None, servers: Sequence[str], settings: Settings
+) -> None:
+    head, protocol = _head_of(service)
+    layout = node.layout
+    if "protocol" in settings:
+        raise EditError("give the protocol with the address, as in `UDP 192.0.2.10:53`")
+    original = _original(layout, head, protocol, like) if like else None
+    if head.fwmark is not None:
+        protocol = None
+    elif protocol is None:
+        protocol = Protocol.TCP if original is None else original.vs.protocol
+    if present := _find(layout, head, protocol):
+        require_settings(layout, present[0].scope, settings)
+        for server in servers:
+            if not find_servers(present, server):
+                where = layout.position(present[0].scope.first.line.span)
+                raise EditError(f"{where}: {service} exists without {server}: add that server instead")
+        return
+    node.apply(
+        list(_copies(layout, original, head, protocol)) if original else [_empty(layout, head, protocol)]
+    )
+    for path, value in settings.items():
+        layout = node.layout
+        node.apply(set_in(layout, [each.scope for each in _find(layout, head, protocol)], path, value))
+    if servers:
+        _set_servers(node, _find(node.layout, head, protocol)[0], servers)
+
+
+def _head_of(service: str) -> tuple[Service, Protocol | None]:
+    name = parse_name(service)
+    if name.address is not None and name.port is not None and name.port <= 0xFFFF and "%" not in service:
+        return Service(Endpoint(name.address, name.port)), name.protocol
+    if mark := FWMARK.fullmatch(name.name):
+        return Service(fwmark=int(mark[1])), None
+    if group := GROUP.fullmatch(name.name):
+        return Service(group=group[1]), name.protocol
+    raise EditError(
+        f"`{service}` is no new service: write [PROTOCOL] ADDRESS:PORT, `fwmark N` or `group NAME`"
+    )
+
+
+def _name_of(service: ServiceBlock) -> str:
+    if service.head.group is not None:
+        return f"group {service.head.group} {service.vs.protocol.name}"
+    return vs_name(service.vs)
+
+
+def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[ServiceBlock]:
+    services = all_services(layout)
+    same = [each for each in services if each.head == head and protocol in (None, each.vs.protocol)]
+    return choose(layout, services, same)
+
+
+def _original(layout: Layout, head: Service, protocol: Protocol | None, like: str) -> ServiceBlock | None:
+    """Return the service to copy. None: it is gone, and the copy exists."""
+    try:
+        found = select_services(layout, like)
+    except UnknownTarget:
+        if _find(layout, head, protocol):
+            return None
+        raise
+    # A copy keeps the name, so a repeated request finds it too.
+    others = [each for each in found if each.head != head or protocol not in (None, each.vs.protocol)]
+    if len(others) > 1 and len(others) == len(found):
+        names = ", ".join(vs_name(each.vs) for each in others)
+        raise EditError(f"`{like}` selects several services: name one of {names}")
+    return (others or found)[0]
+
+
+def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
+    """At the end of the main file, all blocks that it can refer to stand above it."""
+    lines = [*REQUIRED_LINES, *([] if protocol is None else [NewLine(f"protocol {protocol.name}")])]
+    return layout.insert_last(layout.main, nested(f"virtual_server {ServiceHead().write(head)}", lines))
+
+
+def _copies(
+    layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None
+) -> Iterator[Splice]:
+    scope = original.scope
+    if (head.fwmark is None) != (original.head.fwmark is None):
+        raise EditError("only a service with a firewall mark can be like one that has a firewall mark")
+    has_other_protocol = protocol not in (None, original.vs.protocol)
+    for entry in (*scope.main, *scope.side, *scope.shared):
+        lines = entry.named("protocol")
+        extends = bool(scope.main) and entry not in scope.main
+        if extends and head == original.head and not lines:
+            continue  # it extends the copy too
+        values = {}
+        if protocol is not None and has_other_protocol:
+            if not all(map(layout.is_editable, lines)) or not (lines or extends):
+                where = layout.position(entry.line.span)
+                raise EditError(f"{where}: a copy with another protocol needs a plain `protocol` line here")
+            values = dict.fromkeys(lines, protocol.name)
+        text = "".join(copy_of(layout, entry, ServiceHead().write(head), values))
+        yield layout.insert_after(entry, [NewLine(text)])
+
+
+def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> None:
+    """Replace the real servers of a new service. If it is a copy, they are like its first one."""
+    name = _name_of(service)
+    copied = [_server_name(entry) for entry in service.scope.first.named("real_server")]
+    for server in servers:
+        add_server(node, server, name, copied[0] if copied else None, {})
+    wanted = [parse_name(server) for server in servers]
+    for server in copied:
+        old = parse_name(server)
+        if not any(each.address == old.address and each.port in (None, old.port) for each in wanted):
+            remove_server(node, server, name)
+
+
+def _server_name(entry: Entry) -> str:
+    address, port = entry.line.text(1), entry.line.text(2)
+    return f"[{address}]:{port}" if port else str(address)
+
+
+def remove_service(node: Node, service: str) -> None:
+    layout = node.layout
+    try:
+        found = select_services(layout, service)
+    except UnknownTarget:
+        return
+    node.apply([layout.remove(entry) for each in found for entry in (*each.scope.main, *each.scope.side)])

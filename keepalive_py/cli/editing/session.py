@@ -1,0 +1,184 @@
+"""Apply operations in memory, validate their result with the parser, and save it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from typing import Final
+
+from keepalive_py.checkers import REGISTRY
+from keepalive_py.cli.editing.document import Splice, spliced
+from keepalive_py.cli.editing.errors import EditError, UnknownTarget
+from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.preview import unified_diff
+from keepalive_py.cli.editing.storage import Content, NodeFiles, Storage
+from keepalive_py.cli.nodes import merged, select_nodes
+from keepalive_py.cli.reports import Change, changes_between, errors_of
+from keepalive_py.config import build
+from keepalive_py.config.language.diagnostics import Diagnostic
+from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
+from keepalive_py.config.tools.render import SourceLines, render_text
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.checkout import require_includes
+from keepalive_py.daemon.reload.loading import mapped
+from keepalive_py.errors import ConfigError
+from keepalive_py.sources.checkout import CheckoutFiles, is_installed
+from keepalive_py.text import decode_text, encode_text
+
+__all__ = ["Node", "Session"]
+
+EMPTY_FILE: Final = b"# This file is empty on purpose.\n"  # a reload takes a blank one for an accident
+
+
+class Node:
+    """The files as one node reads them. `before` is what they meant when they were last read or saved."""
+
+    def __init__(self, options: Options, storage: Storage, extensions_in_main: bool) -> None:
+        self._options = options
+        self.files = NodeFiles(options, storage)
+        self.before = self.load()
+        has_extensions = any(each.code == "own-keyword" for each in self.before.diagnostics)
+        self._extensions_in_main = extensions_in_main or has_extensions
+        self._layout: Layout | None = None
+        self._layout_of: dict[str, Content] = {}
+
+    @property
+    def named_ids(self) -> frozenset[str]:
+        return self.before.named_ids
+
+    def load(self) -> build.Loaded:
+        files, options = self.files, self._options
+        loaded = build.load(files.main, files, files.read_options, REGISTRY, options.extra_file)
+        if options.checkout is not None:
+            loaded = require_includes(loaded, CheckoutFiles(options.checkout))
+        return loaded if files.rendered is None else mapped(loaded, files.rendered)
+
+    @property
+    def layout(self) -> Layout:
+        storage = self.files.storage
+        contents = {**storage.original, **storage.edited}
+        if self._layout is None or contents != self._layout_of:
+            self._layout = Layout(self.files, extensions_in_main=self._extensions_in_main)
+            self._layout_of = {**storage.original, **storage.edited}
+        return self._layout
+
+    def apply(self, splices: Sequence[Splice]) -> None:
+        for file in dict.fromkeys(splice.file for splice in splices):
+            path = self.files.identity(file)
+            if self._options.checkout is not None and is_installed(path):
+                raise EditError(
+                    f"{path} is an installed file, but {self.files.main} is not: "
+                    "edit it with --installed-includes, or `installed_includes=True`"
+                )
+            text = spliced(self.files.text(file), [each for each in splices if each.file == file])
+            self.files.storage.edited[path] = encode_text(text)
+
+
+class Session:
+    """An edit of one configuration. Raises ConfigError if no daemon could start with it."""
+
+    def __init__(self, options: Options, *, extensions_in_main: bool = False) -> None:
+        self._storage = Storage()
+        self._nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main))
+        self._files = next(iter(self._nodes.values())).files
+        self._validated: tuple[dict[str, bytes], dict[str, build.Loaded]] | None = None
+        unusable = {name: node.before for name, node in self._nodes.items() if node.before.config is None}
+        if unusable:
+            raise ConfigError(self._render(errors_of(unusable)))
+
+    def apply(self, operation: Callable[[Node], None]) -> bool:
+        """Run an operation for each node, and return whether it has changed a text. After an exception all is
+        as before. Its target may be missing on some nodes."""
+        before = dict(self._storage.edited)
+        missing = []
+        try:
+            for node in self._nodes.values():
+                try:
+                    operation(node)
+                except UnknownTarget as error:
+                    missing.append(error)
+            if len(missing) == len(self._nodes):
+                raise missing[0]
+        except BaseException:
+            self._storage.edited = before
+            raise
+        return self._storage.edited != before
+
+    def diff(self) -> str:
+        storage = self._storage
+        old = {path: content for path, content in storage.original.items() if isinstance(content, bytes)}
+        return unified_diff(self._texts(old), self._texts({**old, **self._contents()}))
+
+    def _texts(self, contents: dict[str, bytes]) -> dict[str, str]:
+        names = self._storage.names
+        return {names[path]: decode_text(content) for path, content in contents.items()}
+
+    def changes(self) -> list[Change]:
+        """Validate the result, and return what it changes. Raises EditError."""
+        pairs = {}
+        for name, after in self._validate().items():
+            before = self._nodes[name].before
+            assert before.config is not None
+            assert after.config is not None
+            pairs[name] = before.config, after.config
+        return changes_between(pairs)
+
+    def save(self) -> tuple[str, ...]:
+        """Validate the result, replace the files that differ, and return their names. Raises EditError."""
+        contents = self._contents()
+        if not contents:
+            return ()
+        results = self._validate()
+        main = self._files.main if self._files.rendered is None else self._files.rendered.files[0]
+        self._storage.save(contents, main)
+        for name, node in self._nodes.items():
+            node.before = results[name]
+        return tuple(self._storage.names[path] for path in contents)
+
+    def _contents(self) -> dict[str, bytes]:
+        """Return the files to write, in an order in which the side file never extends what is not there."""
+        side, original = self._files.identity(self._files.side), self._storage.original
+        contents = {
+            path: text if text.strip() else EMPTY_FILE for path, text in self._storage.changed().items()
+        }
+        if side not in contents:
+            return contents
+        new, old = contents.pop(side), original[side]
+        has_shrunk = isinstance(old, bytes) and len(new) < len(old)
+        return {side: new, **contents} if has_shrunk else {**contents, side: new}
+
+    def _validate(self) -> dict[str, build.Loaded]:
+        changed = self._storage.changed()
+        if not changed:
+            return {name: node.before for name, node in self._nodes.items()}
+        if self._validated is None or self._validated[0] != changed:
+            results = {name: node.load() for name, node in self._nodes.items()}
+            found = {name: _new_mistakes(self._nodes[name].before, after) for name, after in results.items()}
+            if mistakes := list(merged(found)):
+                raise EditError(
+                    f"the result would be invalid, so no file has changed:\n{self._render(mistakes)}"
+                )
+            self._validated = changed, results
+        return self._validated[1]
+
+    def _render(self, diagnostics: Sequence[Diagnostic]) -> str:
+        lines = SourceLines(self._files)
+        return "\n".join(render_text(each, lines) for each in diagnostics)
+
+
+def _new_mistakes(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
+    """Yield the losses for which a reload would be refused, and new kinds of errors of `keepalived -t`. A
+    copy may have the harmless errors of its original."""
+    if after.config is None:
+        yield from errors_of({"": after})
+        return
+    losses = new_losses(before.diagnostics, after.diagnostics)
+    yield from losses
+    known = {(each.code, each.summary) for each in before.diagnostics}
+    for each in new_diagnostics(before.diagnostics, after.diagnostics):
+        if (
+            each.exit_class
+            and not each.omitted
+            and not each.is_loss
+            and (each.code, each.summary) not in known
+        ):
+            yield each

@@ -1,0 +1,156 @@
+"""The files of an edit: as they were read, as they will be, and their replacement."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import os
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Final
+
+from keepalive_py.cli.editing.errors import EditError, FilesChanged
+from keepalive_py.config.build import SIDE_FILE
+from keepalive_py.config.language.characters import wide_encoding
+from keepalive_py.config.language.diagnostics import Span
+from keepalive_py.config.language.source import SourceProblem, directory_of, join
+from keepalive_py.config.preprocess.line_reader import ReadOptions
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import main_of, node_of, source_of
+from keepalive_py.sources.checkout import CheckoutFiles
+from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.rendered import Rendered
+from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.text import decode_text
+
+__all__ = ["NodeFiles", "Storage"]
+
+NEW_SIDE_FILE: Final = "# Settings of keepalive-py that keepalived does not know.\n"
+Content = bytes | SourceProblem
+
+
+class Storage:
+    """`original` has each file as it was first read, and `edited` its new content. Both are by real path, so
+    a link stays a link. `names` has the path by which the configuration names each."""
+
+    def __init__(self) -> None:
+        self.original: dict[str, Content] = {}
+        self.edited: dict[str, bytes] = {}
+        self.names: dict[str, str] = {}
+
+    def read(self, path: str) -> Content:
+        real = real_path(path)
+        if real not in self.original:
+            self.original[real] = FileSystem().read(path)
+            self.names[real] = path
+        return self.edited.get(real, self.original[real])
+
+    def changed(self) -> dict[str, bytes]:
+        """Return the new contents. A new side file that has lost its settings again is not created."""
+        unchanged = {path: (self.original[path],) for path in self.edited}
+        for path in self.edited:
+            if self.original[path] is SourceProblem.MISSING:
+                unchanged[path] = (NEW_SIDE_FILE.encode(),)
+        return {path: content for path, content in self.edited.items() if content not in unchanged[path]}
+
+    def save(self, contents: Mapping[str, bytes], main: str) -> None:
+        """Replace the files in this order, or none. A new file gets the owner and mode of `main`."""
+        with _locked(os.path.dirname(real_path(main))):
+            self._require_unchanged()
+            written: list[str] = []
+            try:
+                for path, content in contents.items():
+                    _replace(path, content, path if os.path.exists(path) else main)
+                    written.append(path)
+            except OSError as error:
+                self._restore(written)
+                raise EditError(
+                    f"cannot replace {error.filename}: {error.strerror}; no file has changed"
+                ) from None
+        self.original.update(contents)
+        self.edited.clear()
+
+    def _require_unchanged(self) -> None:
+        """The result was validated with all files, so none of them may have changed."""
+        for path, content in self.original.items():
+            name = self.names[path]
+            if real_path(name) != path or FileSystem().read(name) != content:
+                raise FilesChanged(f"{name} has changed since it was read: make the edit again")
+
+    def _restore(self, paths: Iterable[str]) -> None:
+        for path in paths:
+            content = self.original[path]
+            if isinstance(content, bytes):
+                _replace(path, content, path)
+            else:
+                os.unlink(path)
+
+
+def real_path(path: str) -> str:
+    return path if "\0" in path else os.path.realpath(path)
+
+
+def _replace(path: str, content: bytes, model: str) -> None:
+    """Write a file with the owner and mode of `model`. Raises OSError, also if the owner cannot be kept."""
+    status = os.stat(model)
+    if path == model and not os.access(path, os.W_OK):  # a rename would not ask the file itself
+        raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
+    write_atomic(
+        path, content, mode=status.st_mode & 0o7777, owner=(status.st_uid, status.st_gid), durable=True
+    )
+
+
+@contextlib.contextmanager
+def _locked(directory: str) -> Iterator[None]:
+    """Keep another editor from writing between our comparison and our replacement."""
+    descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    try:
+        with contextlib.suppress(OSError):  # some network file systems have no locks
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
+
+
+class NodeFiles:
+    """A `Source` with the edited files, as one node reads them. Random numbers are fixed, so that two
+    readings can be compared."""
+
+    def __init__(self, options: Options, storage: Storage) -> None:
+        self.storage = storage
+        self._source = source_of(options)
+        self._checkout = None if options.checkout is None else CheckoutFiles(options.checkout)
+        self.rendered = self._source if isinstance(self._source, Rendered) else None
+        self.main = main_of(options, self._source)
+        self.side = options.extra_file or join(directory_of(self.main), SIDE_FILE)
+        self.read_options = ReadOptions(
+            config_id=node_of(options), environment=dict(os.environ), directory=os.getcwd()
+        )
+
+    def read(self, path: str) -> Content:
+        return self._source.read(path) if self.is_rendered(path) else self.storage.read(self._local(path))
+
+    def glob(self, pattern: str) -> list[str]:
+        return self._source.glob(pattern)
+
+    def _local(self, path: str) -> str:
+        return path if self._checkout is None else self._checkout.path(path)
+
+    def identity(self, path: str) -> str:
+        return real_path(self._local(path))
+
+    def is_rendered(self, path: str) -> bool:
+        return self.rendered is not None and path == self.main
+
+    def place(self, span: Span) -> Span:
+        return span if self.rendered is None else self.rendered.place(span)
+
+    def text(self, path: str) -> str:
+        content = self.read(path)
+        if content is SourceProblem.MISSING and path == self.side:
+            return NEW_SIDE_FILE
+        if isinstance(content, SourceProblem):
+            raise EditError(f"{path} cannot be edited: it is {content.value}")
+        if encoding := wide_encoding(content):
+            raise EditError(f"{path} is in {encoding}: save it as UTF-8")
+        return decode_text(content)

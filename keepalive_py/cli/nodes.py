@@ -1,0 +1,155 @@
+"""A configuration as each of its nodes reads it, for the commands and the library.
+
+They often run on a host that is no node, such as a runner of CI. Its name must not select the `@ID` lines,
+and an interface or account that only it lacks is no mistake of the files.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Final, Protocol, TypeVar
+
+from keepalive_py.cli.reading import with_tokens
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span, exit_status
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import (
+    LoadedConfig,
+    adapted,
+    node_of,
+    read_recorded,
+    source_of,
+    unread_side_file,
+)
+from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.sources.files import exposure
+from keepalive_py.sources.rendered import Rendered
+
+__all__ = [
+    "OTHER_NODES",
+    "Reading",
+    "describe_nodes",
+    "merged",
+    "pair_nodes",
+    "read_node",
+    "read_nodes",
+    "select_nodes",
+]
+
+OTHER_NODES: Final = "*"  # in place of a name: the nodes that no condition names
+EXIT_ERROR: Final = 5
+
+
+class NamesNodes(Protocol):
+    @property
+    def named_ids(self) -> frozenset[str]: ...
+
+
+T = TypeVar("T", bound=NamesNodes)
+
+
+def select_nodes(options: Options, read: Callable[[Options], T]) -> dict[str, T]:
+    """Call `read` for each node of the files, and return the results by its name. The name is "" if the files
+    are read only once: for `--config-id`, on a node itself, or because they have no conditions."""
+    host = node_of(options)
+    own = read(options)
+    is_node = host in own.named_ids and (options.checkout is None or options.template is not None)
+    if options.config_id is not None or is_node or not own.named_ids:
+        return {"": own}
+    results: dict[str, T] = {}
+    unread = set(own.named_ids)
+    while unread:  # a file that only one node includes can name further nodes
+        name = min(unread)
+        results[name] = own if name == host else read(replace(options, config_id=name))
+        unread = (unread | results[name].named_ids) - results.keys()
+    if len(results) == 1:  # a condition tells one node from others
+        results[OTHER_NODES] = read(replace(options, config_id=OTHER_NODES)) if host in results else own
+    return results
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """The files as one node reads them. `ready` has what this host finds about their scripts and keys.
+    `place` maps a position to the template. `is_for_this_host`: what this host lacks counts as an error."""
+
+    written: Loaded
+    ready: LoadedConfig
+    place: Callable[[Span], Span]
+    is_for_this_host: bool
+
+    @property
+    def named_ids(self) -> frozenset[str]:
+        return self.written.named_ids
+
+    @property
+    def diagnostics(self) -> list[Diagnostic]:
+        if self.is_for_this_host:
+            return list(self.ready.diagnostics)
+        return [_as_warning(each) if each.depends_on_host else each for each in self.ready.diagnostics]
+
+    @property
+    def remarks(self) -> list[Diagnostic]:
+        """The remarks about this host. They are errors if only they can explain the exit status."""
+        is_reason = self.exit_status != 0 and exit_status(self.diagnostics) == 0
+        severity = Severity.ERROR if is_reason else Severity.WARNING
+        return [Diagnostic(severity, "host", text, loses=False) for text in self.ready.remarks]
+
+    @property
+    def exit_status(self) -> int:
+        """The exit status of `keepalived -t`, but 5 if the file does not exist."""
+        status = self.ready.exit_status_of_test if self.is_for_this_host else exit_status(self.diagnostics)
+        return status or (EXIT_ERROR if self.ready.config is None else 0)
+
+
+def _as_warning(diagnostic: Diagnostic) -> Diagnostic:
+    note = "this concerns only this host; `keepalive-py -t` tests a node"
+    return replace(diagnostic, severity=Severity.WARNING, exit_class=ExitClass.OK, loses=False, notes=(note,))
+
+
+def read_node(options: Options, *, tokens_only_warn: bool = False) -> Reading:
+    source = source_of(options)
+    written, _ = read_recorded(options, None, None, source)
+    ready = with_tokens(adapted(written, options), only_warns=tokens_only_warn)
+    exposed = filter(None, map(exposure, ready.files))
+    ready = replace(ready, remarks=(*ready.remarks, *exposed, *unread_side_file(options, ready.files)))
+    place = source.place if isinstance(source, Rendered) else lambda span: span
+    is_installed = options.checkout is None
+    is_another_node = bool(written.named_ids) and node_of(options) != os.uname().nodename
+    return Reading(written, ready, place, is_installed and not is_another_node)
+
+
+def read_nodes(options: Options, *, tokens_only_warn: bool = False) -> dict[str, Reading]:
+    return select_nodes(options, lambda node: read_node(node, tokens_only_warn=tokens_only_warn))
+
+
+def merged(by_node: Mapping[str, Iterable[Diagnostic]]) -> Iterator[Diagnostic]:
+    """Yield each diagnostic once. One that only some nodes have gets a note with their names."""
+    if len(by_node) == 1:
+        yield from next(iter(by_node.values()))
+        return
+    nodes: dict[Diagnostic, list[str]] = {}
+    for name, diagnostics in by_node.items():
+        for diagnostic in dict.fromkeys(diagnostics):
+            nodes.setdefault(diagnostic, []).append(name)
+    for diagnostic, names in nodes.items():
+        note = () if len(names) == len(by_node) else (f"on {describe_nodes(names)}",)
+        yield replace(diagnostic, notes=(*diagnostic.notes, *note))
+
+
+def describe_nodes(names: Iterable[str]) -> str:
+    return ", ".join("other nodes" if name == OTHER_NODES else name for name in names)
+
+
+def pair_nodes(
+    old: Mapping[str, T], new: Mapping[str, T], read_old: Callable[[str], T], read_new: Callable[[str], T]
+) -> dict[str, tuple[T, T]]:
+    """Return both versions for each node that one of them has. The functions read one as another node."""
+
+    def version(known: Mapping[str, T], name: str, read: Callable[[str], T]) -> T:
+        if name in known:
+            return known[name]
+        return known[""] if "" in known and not known[""].named_ids else read(name)
+
+    names = [name for name in {**old, **new} if name] or [""]
+    return {name: (version(old, name, read_old), version(new, name, read_new)) for name in names}

@@ -1,0 +1,94 @@
+"""The results of `config diff` and `config lint` as values, for the commands and the library."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace  # the standard ones, for users' own tools
+from typing import Literal
+
+from keepalive_py import dataclasses
+from keepalive_py.cli.nodes import OTHER_NODES, describe_nodes, merged
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
+from keepalive_py.config.model import Config
+from keepalive_py.config.tools import diff
+from keepalive_py.config.tools.lint import lint
+
+__all__ = ["Change", "changes_between", "errors_of", "warnings_of"]
+
+KINDS: Mapping[diff.ChangeKind, Literal["added", "removed", "changed"]] = {
+    diff.ChangeKind.ADDED: "added",
+    diff.ChangeKind.REMOVED: "removed",
+    diff.ChangeKind.CHANGED: "changed",
+}
+MARKS: Mapping[str, str] = {word: kind.value for kind, word in KINDS.items()}
+
+
+@dataclass(frozen=True, kw_only=True)
+class Change:
+    """One difference in meaning. `blocks` leads to it from the outside in. A changed setting has a `keyword`,
+    and its values as text. `config_ids` names the nodes that it concerns, unless it concerns all."""
+
+    kind: Literal["added", "removed", "changed"]
+    blocks: tuple[str, ...]
+    keyword: str | None = None
+    old: str | None = None
+    new: str | None = None
+    service_name: str | None = None
+    config_ids: tuple[str, ...] = ()
+
+    def __str__(self) -> str:
+        first, *parts = self.blocks
+        if self.service_name is not None:
+            first += f" ({self.service_name})"
+        if self.keyword is not None:
+            parts.append(f"{self.keyword} {self.old} -> {self.new}")
+        nodes = f" (on {describe_nodes(self.config_ids)})" if self.config_ids else ""
+        return f"{MARKS[self.kind]} {': '.join([first, *parts])}{nodes}"
+
+
+def changes_between(pairs: Mapping[str, tuple[Config, Config]]) -> list[Change]:
+    """Compare the old and the new configuration of each node."""
+    changes = {name: _changes(old, new) for name, (old, new) in pairs.items()}
+    if len(changes) == 1:
+        return changes.popitem()[1]
+    nodes: dict[Change, list[str]] = {}
+    for name in sorted(changes, key=lambda each: (each == OTHER_NODES, each)):
+        for change in dict.fromkeys(changes[name]):
+            nodes.setdefault(change, []).append(name)
+    return [
+        change if len(names) == len(pairs) else replace(change, config_ids=tuple(names))
+        for change, names in nodes.items()
+    ]
+
+
+def _changes(old: Config, new: Config) -> list[Change]:
+    names = {diff.service_name(vs): vs.name for vs in (*old.virtual_servers, *new.virtual_servers)}
+    return [
+        Change(
+            kind=KINDS[change.kind],
+            blocks=change.place,
+            keyword=change.field or None,
+            old=change.old if change.field else None,
+            new=change.new if change.field else None,
+            service_name=names.get(change.place[0]),
+        )
+        for change in diff.diff(old, new)
+    ]
+
+
+def errors_of(nodes: Mapping[str, Loaded]) -> list[Diagnostic]:
+    """Return the errors for which a node loses a part of the files, or all of them."""
+    return list(merged({name: _errors(loaded) for name, loaded in nodes.items()}))
+
+
+def _errors(loaded: Loaded) -> list[Diagnostic]:
+    if loaded.config is None:
+        return [each for each in loaded.diagnostics if each.severity is not Severity.NOTE]
+    return [each for each in loaded.diagnostics if each.severity is Severity.ERROR and each.is_loss]
+
+
+def warnings_of(nodes: Mapping[str, Loaded], place: Callable[[Span], Span]) -> list[Diagnostic]:
+    """Return the findings of lint for all nodes. `place` maps a position to the template."""
+    found = merged({name: lint(each.config) if each.config else [] for name, each in nodes.items()})
+    return [dataclasses.replace(each, subject=each.subject and place(each.subject)) for each in found]

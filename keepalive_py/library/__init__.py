@@ -1,0 +1,52 @@
+"""The interface for Python programs (docs/library.md). What is exported here is stable, the rest is not.
+
+| file | contents |
+|---|---|
+| `configuration`, `blocks` | `load`, `diff` and `lint`, and the read-only view of virtual servers |
+| `editor` | changes of the files that keep all other bytes |
+| `checks`, `monitor`, `events` | health checks in the caller's event loop |
+| `control`, `connection`, `health` | the client of a running daemon |
+
+It is a thin layer on the code of the commands.
+"""
+
+from keepalive_py.cli.client import NotAnswered, RequestRejected
+from keepalive_py.cli.editing.errors import EditError, FilesChanged
+from keepalive_py.cli.reports import Change
+from keepalive_py.errors import ConfigError, KeepaliveError
+from keepalive_py.library.blocks import Check, DnsPool, RealServer, VirtualServer
+from keepalive_py.library.checks import CheckResult, run_checks, watch_checks
+from keepalive_py.library.configuration import Configuration, Finding, diff, lint, load
+from keepalive_py.library.control import Control, Hold, ReloadRefused, ServerStatus
+from keepalive_py.library.editor import Editor
+from keepalive_py.library.events import Event
+from keepalive_py.problem import Problem
+
+__all__ = [
+    "Change",
+    "Check",
+    "CheckResult",
+    "ConfigError",
+    "Configuration",
+    "Control",
+    "DnsPool",
+    "EditError",
+    "Editor",
+    "Event",
+    "FilesChanged",
+    "Finding",
+    "Hold",
+    "KeepaliveError",
+    "NotAnswered",
+    "Problem",
+    "RealServer",
+    "ReloadRefused",
+    "RequestRejected",
+    "ServerStatus",
+    "VirtualServer",
+    "diff",
+    "lint",
+    "load",
+    "run_checks",
+    "watch_checks",
+]

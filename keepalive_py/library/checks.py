@@ -1,0 +1,107 @@
+"""Health checks in the caller's event loop: once, or continuously."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterator
+from dataclasses import dataclass  # the standard one, for users' own tools
+from typing import Literal
+
+from keepalive_py.cli.commands import try_checks
+from keepalive_py.config.model import Config
+from keepalive_py.daemon.reload.loading import LoadedConfig
+from keepalive_py.daemon.reload.only_checks import only_checks
+from keepalive_py.daemon.status.selection import is_service
+from keepalive_py.health.verdict import Reason, Unknown
+from keepalive_py.library.configuration import Configuration
+from keepalive_py.library.events import Event
+from keepalive_py.library.monitor import Monitor, unknown_event
+from keepalive_py.pools.members import pools_of
+from keepalive_py.system import log
+
+__all__ = ["CheckResult", "run_checks", "watch_checks"]
+
+
+@dataclass(frozen=True)
+class CheckResult:
+    """One run of a health check. It is `unknown` if it could not run here."""
+
+    service: str
+    server: str
+    kind: str
+    label: str
+    result: Literal["passed", "failed", "unknown"]
+    reason: str | None
+    detail: str
+    weight: int | None
+    duration_seconds: float
+
+
+async def run_checks(
+    configuration: Configuration, *, server: str | None = None, service: str | None = None
+) -> list[CheckResult]:
+    """Run health checks once, in the running loop. Raises LookupError if none is selected."""
+    loaded = configuration._loaded.own.ready
+    assert loaded.config is not None
+    selected = try_checks.select(loaded.config, server, service)
+    running = try_checks.try_checks(selected, try_checks.credentials_of(loaded))
+    rows = await asyncio.create_task(running, context=log.silent_context())
+    rows += _disabled_scripts(loaded, server, service)
+    if not server:
+        rows += _checks_of_pools(loaded.config, service)
+    if not rows:
+        raise _no_check(server, service)
+    return [CheckResult(**row) for row in rows]
+
+
+async def watch_checks(
+    configuration: Configuration, *, service: str | None = None
+) -> AsyncGenerator[Event, None]:
+    """Run health checks as the daemon does, until the iteration ends, and yield their events. Raises
+    LookupError if none is selected."""
+    loaded = configuration._loaded.own.ready
+    assert loaded.config is not None
+    selected = try_checks.select(only_checks(loaded.config), None, service)
+    left_out = [*_disabled_scripts(loaded, None, service), *_checks_of_pools(loaded.config, service)]
+    if not left_out and not any(rs.checks for vs in selected.virtual_servers for rs in vs.real_servers):
+        raise _no_check(None, service)
+    events: asyncio.Queue[Event | None] = asyncio.Queue()
+    for row in left_out:
+        events.put_nowait(unknown_event(row))
+    monitor = Monitor(selected, try_checks.credentials_of(loaded), events.put_nowait)
+    task = asyncio.create_task(monitor.run(), context=log.silent_context())
+    task.add_done_callback(lambda _: events.put_nowait(None))
+    try:
+        while event := await events.get():
+            yield event
+    finally:
+        task.cancel()
+        await asyncio.wait([task])
+    task.result()  # it ends by itself only with an exception
+
+
+def _no_check(server: str | None, service: str | None) -> LookupError:
+    return LookupError(f"there is no health check of {server or 'any server'} in {service or 'any service'}")
+
+
+def _disabled_scripts(
+    loaded: LoadedConfig, server: str | None, service: str | None
+) -> Iterator[try_checks.Row]:
+    if loaded.unvetted is None or loaded.unvetted.config is None:
+        return
+    verdict = Unknown(Reason.LOCAL_ERROR, "the script cannot run: see the warnings of the configuration")
+    for vs in try_checks.select(loaded.unvetted.config, server, service).virtual_servers:
+        for rs in vs.real_servers:
+            for check in rs.checks:
+                if getattr(check, "script", None) in loaded.refused_scripts:
+                    yield try_checks.row_of(vs, rs, check, verdict)
+
+
+def _checks_of_pools(config: Config, service: str | None) -> Iterator[try_checks.Row]:
+    verdict = Unknown(Reason.LOCAL_ERROR, "only the daemon asks DNS: name a member of the pool with `server`")
+    for vs in config.virtual_servers:
+        if service and not is_service(vs, service, config):
+            continue
+        for pool in pools_of(vs):
+            for check in pool.checks:
+                yield {**try_checks.row_of(vs, pool, check, verdict), "server": pool.label}

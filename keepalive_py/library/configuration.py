@@ -1,0 +1,206 @@
+"""Load, compare and lint configurations."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field  # the standard ones, for users' own tools
+from functools import cached_property
+from typing import Literal
+
+from keepalive_py.cli.nodes import OTHER_NODES, Reading, merged, pair_nodes, read_node, select_nodes
+from keepalive_py.cli.reading import with_checkout
+from keepalive_py.cli.reports import Change, changes_between, errors_of, warnings_of
+from keepalive_py.config.build import Loaded
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.model import Config
+from keepalive_py.config.tools.render import SourceLines, render_text
+from keepalive_py.daemon.options import Options
+from keepalive_py.daemon.reload.loading import node_of, read
+from keepalive_py.daemon.status.selection import is_service
+from keepalive_py.dataclasses import replace
+from keepalive_py.errors import ConfigError
+from keepalive_py.health.messages.names import rs_name, vs_name
+from keepalive_py.library.blocks import VirtualServer, describe_service
+from keepalive_py.sources.files import FileSystem
+from keepalive_py.sources.rendered import SUFFIXES, find_template
+from keepalive_py.system.log import diagnostic_line
+
+__all__ = ["Configuration", "FilePath", "Finding", "diff", "lint", "load", "options_for"]
+
+FilePath = str | os.PathLike[str]
+
+
+@dataclass(frozen=True)
+class _Readings:
+    """`own` is the reading that a `Configuration` shows, and `nodes` are those that were validated."""
+
+    options: Options
+    own: Reading
+    nodes: Mapping[str, Loaded]
+
+    def read_as(self, node: str) -> Loaded:
+        return read(replace(self.options, config_id=node))
+
+
+@dataclass(frozen=True)
+class Configuration:
+    """A valid configuration. `services` has the real servers of each virtual server, named as in the API."""
+
+    services: dict[str, list[str]]
+    files: tuple[str, ...]
+    warnings: tuple[str, ...]
+    _loaded: _Readings = field(repr=False, compare=False)
+
+    @cached_property
+    def virtual_servers(self) -> tuple[VirtualServer, ...]:
+        own = self._loaded.own
+        return tuple(describe_service(vs, own.place) for vs in _config_of(own.written).virtual_servers)
+
+    @property
+    def config_ids(self) -> tuple[str, ...]:
+        """The nodes that `@ID` lines name."""
+        named = (loaded.named_ids for loaded in self._loaded.nodes.values())
+        return tuple(sorted(frozenset[str]().union(*named)))
+
+    def virtual_server(self, service: str) -> VirtualServer:
+        """Return the one that `service` selects. Raises LookupError if there is none, or more than one."""
+        config = _config_of(self._loaded.own.written)
+        pairs = zip(config.virtual_servers, self.virtual_servers, strict=True)
+        found = [view for vs, view in pairs if is_service(vs, service, config)]
+        if not found:
+            raise LookupError(f"there is no virtual server `{service}`")
+        if len(found) > 1:
+            raise LookupError(f"`{service}` is ambiguous: name one of {', '.join(each.id for each in found)}")
+        return found[0]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Finding:
+    """A setting that is probably wrong, or an error in a file that was loaded with `strict=False`."""
+
+    severity: Literal["warning", "error"]
+    code: str
+    summary: str
+    notes: tuple[str, ...]
+    file: str | None
+    line: int | None
+
+    def __str__(self) -> str:
+        where = "" if self.file is None else f"{self.file}:{self.line}: "
+        return f"{where}{self.severity}[{self.code}]: {self.summary}"
+
+
+def options_for(
+    path: FilePath,
+    values: FilePath | None,
+    extra_file: FilePath | None,
+    config_id: str | None,
+    installed_includes: bool,
+) -> Options:
+    main = os.fspath(path)
+    options = Options(
+        config_file=main,
+        template=find_template(main) if values or main.endswith(SUFFIXES) else None,
+        values=find_template(os.fspath(values)) if values else None,
+        extra_file=os.fspath(extra_file) if extra_file else None,
+        config_id=config_id,
+    )
+    return options if installed_includes else with_checkout(options)
+
+
+def load(
+    path: FilePath,
+    *,
+    values: FilePath | None = None,
+    extra_file: FilePath | None = None,
+    config_id: str | None = None,
+    installed_includes: bool = False,
+    strict: bool = True,
+) -> Configuration:
+    """Read a file or a template as `keepalive-ctl config check` does. Raises ConfigError if a node would not
+    start with it, and with `strict` also for an error that loses a part of it."""
+    options = options_for(path, values, extra_file, config_id, installed_includes)
+    readings = select_nodes(options, _read)
+    errors = list(merged({name: _refusals(each, strict) for name, each in readings.items()}))
+    if errors:
+        can_start = not any(_refusals(each, strict=False) for each in readings.values())
+        raise ConfigError(_explain(errors, can_start))
+    warnings = _warnings(readings)
+    own = readings.get("") or readings.get(node_of(options))
+    if own is None:
+        own = readings.get(OTHER_NODES) or _read(options)
+        names = ", ".join(sorted(own.named_ids))
+        warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
+    if own.ready.config is None:  # it lacks a definition that each node has
+        own = next(iter(readings.values()))
+    nodes = {name: each.written for name, each in readings.items()}
+    services = _servers_by_service(_config_of(own.written))
+    return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, nodes))
+
+
+def _read(options: Options) -> Reading:
+    return replace(read_node(options), is_for_this_host=False)
+
+
+def _refusals(reading: Reading, strict: bool) -> list[Diagnostic]:
+    errors = [each for each in reading.diagnostics if each.severity is Severity.ERROR]
+    if reading.ready.config is None or reading.ready.lacks_a_file:
+        return errors or reading.diagnostics
+    return [each for each in errors if strict and each.is_loss]
+
+
+def _explain(errors: Iterable[Diagnostic], can_start: bool) -> str:
+    source = SourceLines(FileSystem())
+    lines = [render_text(error, source) for error in errors]
+    if can_start:
+        lines.append("The daemon would start with this loss; `strict=False` accepts it.")
+    return "\n".join(lines)
+
+
+def _warnings(readings: Mapping[str, Reading]) -> list[str]:
+    found = merged({name: (*each.diagnostics, *each.remarks) for name, each in readings.items()})
+    return [diagnostic_line(each) for each in found if each.severity is not Severity.NOTE]
+
+
+def _servers_by_service(config: Config) -> dict[str, list[str]]:
+    services: dict[str, list[str]] = {}
+    for vs in config.virtual_servers:
+        servers = (rs_name(vs, rs.endpoint) for rs in vs.real_servers if not rs.is_pattern)
+        services.setdefault(vs_name(vs), []).extend(servers)
+    return services
+
+
+def _config_of(loaded: Loaded) -> Config:
+    if loaded.config is None:
+        raise ConfigError(_explain(errors_of({"": loaded}), can_start=False))
+    return loaded.config
+
+
+def diff(old: Configuration, new: Configuration) -> list[Change]:
+    """Return the differences in meaning, as `keepalive-ctl config diff` does."""
+    before, after = old._loaded, new._loaded
+    if "" in before.nodes and "" in after.nodes or before.options.config_id != after.options.config_id:
+        pairs = {"": (before.own.written, after.own.written)}
+    else:
+        pairs = pair_nodes(before.nodes, after.nodes, before.read_as, after.read_as)
+    return changes_between(
+        {name: (_config_of(one), _config_of(other)) for name, (one, other) in pairs.items()}
+    )
+
+
+def lint(configuration: Configuration) -> list[Finding]:
+    """Return what `keepalive-ctl config lint` finds."""
+    loaded = configuration._loaded
+    found = (*errors_of(loaded.nodes), *warnings_of(loaded.nodes, loaded.own.place))
+    return [
+        Finding(
+            severity="error" if each.severity is Severity.ERROR else "warning",
+            code=each.code,
+            summary=each.summary,
+            notes=each.notes,
+            file=None if each.subject is None else each.subject.file,
+            line=None if each.subject is None else each.subject.line,
+        )
+        for each in found
+    ]

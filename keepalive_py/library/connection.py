@@ -1,0 +1,113 @@
+"""Requests to the API with aiohttp, by the control socket or by HTTPS."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import ipaddress
+import json
+from collections.abc import AsyncIterator, Mapping
+from typing import TYPE_CHECKING, Any, Final
+from urllib.parse import urlsplit
+
+from keepalive_py.aliases import fields as aliases
+from keepalive_py.cli.client import NotAnswered, RequestRejected, error_in, explain, with_query, without_none
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.system.tls import create_context
+
+if TYPE_CHECKING:  # a program that only reads files need not wait for this import
+    import aiohttp
+
+__all__ = ["Connection"]
+
+BACKLOG_PAUSE: Final = 0.05  # seconds until the next attempt at a socket whose backlog is full
+
+
+class Connection:
+    """Each request has a session of its own. So nothing has to be closed, and nothing belongs to one event
+    loop. All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
+
+    def __init__(self, place: str, timeout: float, token: str | None, ca_file: str | None) -> None:
+        self.place = place
+        self.timeout = timeout
+        self._is_socket = not place.startswith(("https://", "http://"))
+        self._base = "http://localhost" if self._is_socket else place.rstrip("/")
+        self._headers = {} if token is None else {"Authorization": f"Bearer {token.strip()}"}
+        self._tls = None
+        if place.startswith("http://") and not _is_loopback(urlsplit(place).hostname):
+            raise ValueError(f"{place} would get the token in clear text: use https://")
+        if place.startswith("https://"):
+            try:
+                self._tls = create_context(authority=ca_file or "")
+            except OSError as error:
+                raise KeepaliveError(f"cannot use {ca_file} as the authority: {error.strerror}") from None
+
+    async def get(self, resource: str, **query: object) -> Any:
+        return await self._request("GET", with_query(resource, query))
+
+    async def post(self, resource: str, **body: object) -> Any:
+        return await self._request("POST", resource, without_none(body))
+
+    async def delete(self, resource: str, **query: object) -> Any:
+        return await self._request("DELETE", with_query(resource, query))
+
+    async def _request(self, method: str, resource: str, body: Mapping[str, object] | None = None) -> Any:
+        """Return the response, decoded if it is JSON."""
+        async with self.open(method, resource, body) as response, asyncio.timeout(self.timeout):
+            data = await response.read()
+        if response.content_type != "application/json":
+            return data.decode("utf-8", "replace")
+        reply = json.loads(data)
+        aliases.shape_of(resource).add_present(reply)
+        return reply
+
+    @contextlib.asynccontextmanager
+    async def open(
+        self,
+        method: str,
+        resource: str,
+        body: Mapping[str, object] | None = None,
+        headers: Mapping[str, str] | None = None,
+    ) -> AsyncIterator[aiohttp.ClientResponse]:
+        """Yield a response whose body is still to be read."""
+        import aiohttp
+
+        connector: aiohttp.BaseConnector
+        if self._is_socket:
+            connector = aiohttp.UnixConnector(self.place, force_close=True)
+        else:
+            connector = aiohttp.TCPConnector(ssl=self._tls or True, force_close=True)
+        session = aiohttp.ClientSession(
+            connector=connector, headers={**self._headers, **(headers or {})}, timeout=aiohttp.ClientTimeout()
+        )
+        try:
+            async with session:
+                async with asyncio.timeout(self.timeout):
+                    response = await self._send(session, method, resource, body)
+                    if response.status >= 300:
+                        raise RequestRejected(response.status, error_in(await response.read()))
+                async with response:
+                    yield response
+        except (aiohttp.ClientError, OSError) as error:
+            cause = error.os_error if isinstance(error, aiohttp.ClientConnectorError) else error
+            raise NotAnswered(explain(self.place, self.timeout, cause)) from None
+
+    async def _send(
+        self, session: aiohttp.ClientSession, method: str, resource: str, body: Mapping[str, object] | None
+    ) -> aiohttp.ClientResponse:
+        """A full backlog of a Unix socket refuses at once. Nothing has been sent then, so try again."""
+        while True:
+            try:
+                return await session.request(method, self._base + resource, json=body, allow_redirects=False)
+            except OSError as error:
+                if not self._is_socket or error.errno not in (errno.EAGAIN, errno.ENOTCONN, errno.EINVAL):
+                    raise
+            await asyncio.sleep(BACKLOG_PAUSE)
+
+
+def _is_loopback(host: str | None) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host or "").is_loopback
+    except ValueError:
+        return False

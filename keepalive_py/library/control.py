@@ -1,0 +1,321 @@
+"""The client of a running daemon."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import secrets
+import time
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping
+from dataclasses import dataclass, fields  # the standard ones, for users' own tools
+from typing import Any, Final, Literal
+
+from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, RequestRejected
+from keepalive_py.cli.commands.config.versions import refusal_lines
+from keepalive_py.cli.commands.daemon import overrides
+from keepalive_py.config.language.spelling import nearest
+from keepalive_py.daemon.paths import control_name
+from keepalive_py.errors import KeepaliveError
+from keepalive_py.library import health
+from keepalive_py.library.configuration import FilePath
+from keepalive_py.library.connection import Connection
+from keepalive_py.library.events import Event, follow_events
+from keepalive_py.problem import Problem
+
+__all__ = ["Control", "Hold", "ReloadRefused", "ServerStatus"]
+
+POLL_INTERVAL: Final = 0.25  # seconds
+NOT_FOUND: Final = 404
+
+Row = dict[str, Any]
+
+
+class ReloadRefused(KeepaliveError):
+    """The files were not applied, and the running configuration stays."""
+
+
+@dataclass(frozen=True)
+class ServerStatus:
+    """A real server in a running daemon. `effective_weight` is None while it is not in the table."""
+
+    service: str
+    server: str
+    address: str
+    port: int
+    state: str
+    alive: bool
+    effective_weight: int | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class Hold:
+    """A reason for which the daemon does not run these files."""
+
+    cause: Literal["damaged", "undone", "rolled_back"]
+    files: tuple[str, ...]
+    why: str
+
+
+class Control:
+    """Asks and steers a daemon. `path` is its control socket, or `https://HOST:PORT` with a `token`, and with
+    the `ca_file` of its certificate unless the host trusts that. It needs no `close`.
+
+    All methods raise NotAnswered and RequestRejected. A request can take effect although its task is
+    cancelled."""
+
+    def __init__(
+        self,
+        path: FilePath | None = None,
+        *,
+        timeout: float = REPLY_TIMEOUT,
+        token: str | None = None,
+        ca_file: FilePath | None = None,
+    ) -> None:
+        place = os.fspath(path or os.environ.get(VARIABLE) or control_name())
+        self._connection = Connection(place, timeout, token, os.fspath(ca_file) if ca_file else None)
+
+    # State.
+
+    async def get(self, resource: str, **query: object) -> Any:
+        """Return any resource of the API."""
+        return await self._connection.get(resource, **query)
+
+    async def status(self) -> dict[str, Any]:
+        return dict(await self.get("/v1/status"))
+
+    async def problems(self) -> list[Problem]:
+        return [Problem.from_json(row) for row in (await self.status())["problems"]]
+
+    async def servers(self, *, service: str | None = None, server: str | None = None) -> list[ServerStatus]:
+        """Return the real servers. A name that selects nothing raises RequestRejected."""
+        names = [field.name for field in fields(ServerStatus)]
+        rows = await self._server_rows(service, server)
+        return [ServerStatus(**{name: row[name] for name in names}) for row in rows]
+
+    async def _server_rows(self, service: str | None, server: str | None) -> list[Row]:
+        rows: list[Row] = (await self.get("/v1/servers", service=service, server=server))["servers"]
+        if not rows and service and not (await self.get("/v1/services", service=service))["services"]:
+            known = (await self.get("/v1/services"))["services"]
+            meant = nearest(service, [row["service_name"] for row in known if row.get("service_name")])
+            raise _not_found(f"there is no virtual server `{service}`", meant)
+        if not rows and server:
+            raise _not_found(f"there is no real server `{server}`" + (f" in `{service}`" if service else ""))
+        return rows
+
+    def events(self, *, kind: str | None = None) -> AsyncGenerator[Event, None]:
+        """Yield the daemon's events from the first iteration on, also across a restart."""
+        return follow_events(self._connection, kind)
+
+    async def wait_healthy(self, server: str, *, service: str | None = None, timeout: float = 60.0) -> None:
+        """Wait until the server is up, and each of its checks has passed in a run that began after this call.
+        Raises TimeoutError with the reasons, and KeepaliveError for a server without a check."""
+        deadline = asyncio.get_running_loop().time() + timeout
+        moment = await self._run_checks(server, service)
+        while True:
+            rows = await self._server_rows(service, server)
+            for row in rows:
+                if not row["checks"]:
+                    raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
+            reasons = list(health.obstacles(rows, moment))
+            if not reasons:
+                return
+            if asyncio.get_running_loop().time() >= deadline:
+                raise TimeoutError(f"after {timeout:g} s: {'; '.join(reasons)}")
+            if health.lacks_runs(rows, moment):  # retries and `rise` keep their own intervals
+                await self._run_checks(server, service)
+            await asyncio.sleep(POLL_INTERVAL)
+
+    async def _run_checks(self, server: str, service: str | None) -> float:
+        """Start the checks of a server, and return the daemon's time before that, if it says it."""
+        try:
+            reply = await self._connection.post("/v1/checks/run", server=server, service=service)
+        except RequestRejected as error:
+            if error.status != NOT_FOUND:  # none of its checks has runs now
+                raise
+            reply = {}
+        return float(reply.get("at", time.time()))
+
+    # The configuration.
+
+    async def holds(self) -> list[Hold]:
+        """Return why the daemon does not run its files, as it has read them last."""
+        return _holds_in(await self.get("/v1/config"))
+
+    async def reload(self, *, confirm: bool = False) -> list[str]:
+        """Apply the files, and return the lines that describe the changes. Raises ReloadRefused.
+
+        Without `confirm` it does not end a rollback or apply what a trial has undone, even if the files were
+        edited since: such an edit is usually about something else."""
+        config = await self.get("/v1/config")
+        for hold in () if confirm else _holds_in(config):
+            if hold.cause != "damaged":
+                raise ReloadRefused(f"{hold.why}\n  hint: correct the files, and reload with `confirm=True`")
+        keep_rollback = (not confirm) if "holds" in config else None  # release 0.7 does not know it
+        config = await self._connection.post("/v1/config/apply", confirm=confirm, keep_rollback=keep_rollback)
+        while not config.get("finished", True) and config["reloading"]:
+            await asyncio.sleep(POLL_INTERVAL)
+            config = {**await self.get("/v1/config"), "finished": False}
+        if config["refused"]:
+            raise ReloadRefused("\n".join(refusal_lines(config)))
+        return list(config["last_plan"])
+
+    # Overrides.
+
+    async def drain(
+        self,
+        server: str | None = None,
+        *,
+        service: str | None = None,
+        vip: str | None = None,
+        node: bool = False,
+        local: bool = False,
+        seconds: int | None = None,
+        reason: str | None = None,
+        force: bool = False,
+        wait: float = 0.0,
+    ) -> str:
+        """Drain a real server, a virtual address or the node, and return what `keepalive-ctl drain` prints.
+        Raises TimeoutError if connections or routes remain after `wait` seconds; the drain then stays."""
+        target = _target(server, service, vip, node, local)
+        reply = await self._override("drain", target, seconds=seconds, reason=reason, force=force)
+        given = {**target, "seconds": seconds, "reason": reason, "force": force}
+        lines = [*overrides.result_lines(reply), *overrides.reach_lines(reply, "drain", given)]
+        if wait:
+            lines.append(await self._wait_drained(target, reply, wait))
+        return "\n".join(lines)
+
+    @contextlib.asynccontextmanager
+    async def drained(
+        self,
+        server: str | None = None,
+        *,
+        service: str | None = None,
+        vip: str | None = None,
+        node: bool = False,
+        local: bool = False,
+        seconds: int | None = None,
+        reason: str = "drained by a program",
+        force: bool = False,
+        wait: float = 0.0,
+    ) -> AsyncIterator[None]:
+        """Drain for the time of a block, with the arguments of `drain`. Its end ends this drain and no other
+        override. After an exception or a cancellation the drain stays, because the work is not done."""
+        target = _target(server, service, vip, node, local)
+        own_reason = f"{reason} ({secrets.token_hex(4)})"  # the daemon keeps one override for each reason
+        reply = await self._override(
+            "drain", target, seconds=seconds, reason=own_reason, force=force, keep_others=True
+        )
+        try:
+            if wait:
+                await self._wait_drained(target, reply, wait)
+            yield
+        except BaseException as error:
+            error.add_note(
+                f"The drain of {server or vip or 'the node'} stays, with the reason {own_reason!r}."
+            )
+            raise
+        try:
+            await self._connection.delete("/v1/overrides", **target, reason=own_reason)
+        except RequestRejected as error:
+            if error.status != NOT_FOUND:  # it has expired, or an operator has ended it
+                raise
+
+    async def undrain(
+        self,
+        server: str | None = None,
+        *,
+        service: str | None = None,
+        vip: str | None = None,
+        node: bool = False,
+        local: bool = False,
+        reason: str | None = None,
+    ) -> None:
+        """End an override as `keepalive-ctl undrain` does; with `reason`, only the one that has it."""
+        await self._end(_target(server, service, vip, node, local), reason=reason)
+
+    async def weight(
+        self,
+        server: str,
+        weight: int,
+        *,
+        service: str | None = None,
+        local: bool = False,
+        seconds: int | None = None,
+        reason: str | None = None,
+        force: bool = False,
+    ) -> None:
+        """Override the weight of a real server until `enable`."""
+        target = _target(server, service, None, False, local)
+        await self._override("weight", target, weight=weight, seconds=seconds, reason=reason, force=force)
+
+    async def disable(
+        self,
+        server: str,
+        *,
+        service: str | None = None,
+        local: bool = False,
+        seconds: int | None = None,
+        reason: str | None = None,
+        force: bool = False,
+    ) -> None:
+        """Take a real server out of the table until `enable`, which ends its connections."""
+        target = _target(server, service, None, False, local)
+        await self._override("disable", target, seconds=seconds, reason=reason, force=force)
+
+    async def enable(
+        self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
+    ) -> None:
+        """End an override as `keepalive-ctl enable` does; with `reason`, only the one that has it."""
+        await self._end(_target(server, service, None, False, local), reason=reason, prefer="disable")
+
+    async def _override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
+        reply = await self._connection.post(
+            "/v1/overrides", action=action, **target, force=force or None, **more
+        )
+        return dict(reply)
+
+    async def _end(self, target: Row, **query: object) -> None:
+        """A real server that exists and has no such override is as the caller wants it."""
+        try:
+            await self._connection.delete("/v1/overrides", **target, **query)
+        except RequestRejected as error:
+            if error.status != NOT_FOUND or not target["server"]:
+                raise
+            await self._server_rows(target["service"], target["server"])
+
+    async def _wait_drained(self, target: Row, created: Row, seconds: float) -> str:
+        now = asyncio.get_running_loop().time
+        deadline = now() + seconds
+        while True:
+            listing = await self.get("/v1/overrides")
+            if target["server"]:
+                count, text = overrides.remaining_connections(listing, created["overrides"])
+            else:
+                count, text = overrides.remaining_addresses(listing, target["vip"])
+            if count == 0:
+                return text
+            if now() >= deadline:
+                raise TimeoutError(f"after {seconds:g} s: {text}")
+            await asyncio.sleep(overrides.POLL_INTERVAL)
+
+
+def _target(server: str | None, service: str | None, vip: str | None, node: bool, local: bool) -> Row:
+    """Return the parameters of the API."""
+    if sum(map(bool, (server, vip, node))) != 1:
+        raise TypeError("give exactly one of `server`, `vip` and `node`")
+    return {"server": server, "service": service, "vip": vip, "node": node or None, "local": local or None}
+
+
+def _not_found(message: str, meant: str | None = None) -> RequestRejected:
+    hint = f"did you mean `{meant}`?" if meant else ""
+    return RequestRejected(NOT_FOUND, {"code": "not-found", "message": message, "hint": hint})
+
+
+def _holds_in(config: Mapping[str, Any]) -> list[Hold]:
+    if "holds" in config:
+        return [
+            Hold(cause=row["cause"], files=tuple(row["files"]), why=row["why"]) for row in config["holds"]
+        ]
+    why = config["instead_of_files"]  # release 0.7 does not say the cause
+    return [Hold(cause="rolled_back", files=(config["file"],), why=why)] if why else []

@@ -1,0 +1,229 @@
+"""`Control` against a daemon of the test kit."""
+
+import asyncio
+import contextlib
+import gc
+import socket
+import subprocess
+import sys
+import warnings
+
+import pytest
+from lab.first_day import checks_only, service
+from until import until
+
+from keepalive_py.cli.client import Client
+from keepalive_py.library import Control, Editor, KeepaliveError, NotAnswered, ReloadRefused, RequestRejected
+from keepalive_py.testing import Answer, Options, self_signed
+
+A, B = "10.0.0.1", "10.0.0.2"
+HTTP = "HTTP_GET {\nurl {\npath /\n}\nurl {\npath /second\n}\nretry 5\ndelay_before_retry 0.05\n}"
+TEXT = service((f"{A} 80", HTTP), (f"{B} 80", ""), more="name shop\ndelay_loop 600\nwarmup 600")
+TOKEN = "0123456789abcdef0123456789abcdef"
+
+
+@pytest.fixture
+def file(tmp_path):
+    return tmp_path / "keepalived.conf"
+
+
+@pytest.fixture
+def daemon(tmp_path):
+    return Control(tmp_path / "control")
+
+
+@pytest.fixture
+def start(live_daemon, file, tmp_path):
+    async def start(text=TEXT):
+        file.write_text(text)
+        options = Options(control=str(tmp_path / "control"), state_directory=str(tmp_path / "state"))
+        return await live_daemon(file, options=options)
+
+    return start
+
+
+async def weights(daemon):
+    return [each.effective_weight for each in await daemon.servers()]
+
+
+async def test_a_name_that_selects_nothing_is_an_error(start, daemon):
+    await start()
+    with pytest.raises(RequestRejected, match="did you mean `shop`"):
+        await daemon.servers(service="shpo")
+    for call in (daemon.undrain, daemon.wait_healthy, lambda name: daemon.servers(server=name)):
+        with pytest.raises(RequestRejected, match=r"10\.0\.0\.9"):
+            await call("10.0.0.9")
+    with pytest.raises(ValueError, match="server_down"):
+        await anext(daemon.events(kind="server_donw"))
+
+
+async def test_overrides(start, daemon, tmp_path):
+    await start()
+    await daemon.weight(A, 7)
+    await daemon.disable(B, reason="disk")
+    assert await weights(daemon) == [7, None]
+    await daemon.undrain(B, reason="deployment")
+    for _ in range(2):
+        await daemon.enable(A)
+    assert await weights(daemon) == [1, None]
+    with pytest.raises(RequestRejected) as error:
+        await asyncio.to_thread(Client(str(tmp_path / "control")).delete, "/v1/overrides", server=A)
+    assert B not in str(error.value)
+
+
+@pytest.mark.parametrize("reason", [None, "deployment"])
+async def test_a_drain_ends_only_itself(start, daemon, reason):
+    await start()
+    await daemon.disable(A, reason=reason)
+    async with daemon.drained(A, reason="deployment"):
+        pass
+    assert await weights(daemon) == [None, 1]
+    await daemon.enable(A)
+    async with daemon.drained(A, reason="deployment"):
+        async with daemon.drained(A, reason="deployment"):
+            pass
+        assert await weights(daemon) == [0, 1]
+    assert await weights(daemon) == [1, 1]
+
+
+async def test_a_drain_outlasts_an_exception_and_a_cancellation(start, daemon):
+    await start()
+    with pytest.raises(ZeroDivisionError) as error:
+        async with daemon.drained(A):
+            raise ZeroDivisionError
+    assert "stays" in error.value.__notes__[0]
+    assert await weights(daemon) == [0, 1]
+    await daemon.undrain(A)
+    entered = asyncio.Event()
+
+    async def deploy():
+        async with daemon.drained(A):
+            entered.set()
+            await asyncio.Future()
+
+    task = asyncio.create_task(deploy())
+    await entered.wait()
+    task.cancel()
+    await asyncio.wait([task])
+    assert await weights(daemon) == [0, 1]
+
+
+async def test_only_checks_that_began_after_the_call_make_a_server_healthy(start, daemon):
+    lb = await start()
+    backend = lb.backend(f"{A}:80")
+    await daemon.wait_healthy(A)
+    assert len(backend.requests) >= 2
+    backend.answers["/second"] = Answer(503)
+    assert (await daemon.servers(server=A))[0].alive
+    with pytest.raises(TimeoutError, match="HTTP_GET"):
+        await daemon.wait_healthy(A, timeout=1)
+    with pytest.raises(KeepaliveError, match="no check"):
+        await daemon.wait_healthy(B)
+
+
+async def test_a_run_that_began_before_the_call_does_not_count(start, daemon):
+    lb = await start(
+        service((f"{A} 80", "HTTP_GET {\nurl {\npath /\n}\n}"), more="delay_loop 600\nwarmup 600")
+    )
+    backend = lb.backend(f"{A}:80")
+    await backend.slow(0.5)
+    await lb.check_now(f"{A}:80")
+    await until(lambda: backend.hits)
+    await daemon.wait_healthy(A)
+    assert backend.hits >= 2
+
+
+async def test_a_reload_reports_its_changes_or_its_refusal(start, daemon, file):
+    await start()
+    file.write_text(TEXT.replace("wrr", "rr"))
+    assert await daemon.reload() == ["~ virtual_server 192.0.2.10 80 TCP: lb_algo wrr -> rr"]
+    file.write_text(TEXT.replace("warmup", "wramup"))
+    with pytest.raises(ReloadRefused, match="wramup"):
+        await daemon.reload()
+    assert await daemon.reload(confirm=True)
+
+
+async def test_a_reload_does_not_end_a_rollback_unless_confirmed(start, daemon, file, tmp_path):
+    await start()
+    file.write_text(TEXT.replace("wrr", "rr"))
+    await daemon.reload()
+    await asyncio.to_thread(Client(str(tmp_path / "control")).post, "/v1/config/rollback", generation=1)
+    assert [hold.cause for hold in await daemon.holds()] == ["rolled_back"]
+    for weight in (None, 3):
+        if weight:
+            editor = Editor(file)
+            editor.set("weight", weight, server=B)
+            editor.save()
+        with pytest.raises(ReloadRefused, match="confirm=True"):
+            await daemon.reload()
+    assert await weights(daemon) == [1, 1]
+    await daemon.reload(confirm=True)
+    assert (await weights(daemon), await daemon.holds()) == ([1, 3], [])
+
+
+async def test_events_continue_after_a_restart(start, daemon):
+    lb = await start()
+    async with contextlib.aclosing(daemon.events(kind="override_set")) as events, asyncio.timeout(60):
+        first = asyncio.create_task(anext(events))
+        await until(lambda: lb.balancer.event_log.readers)
+        await daemon.weight(A, 5)
+        assert (await first).kind == "override_set"
+        await lb.stop()
+        await lb.start()
+        await daemon.weight(B, 6)
+        assert B in (await anext(events)).server
+
+
+@pytest.mark.needs("openssl")
+async def test_https_with_a_token(start, tmp_path, unused_tcp_port):
+    self_signed(tmp_path, "127.0.0.1")
+    tokens, certificate = tmp_path / "tokens", next(tmp_path.glob("c*.pem"))
+    tokens.write_text(f"ci operator {TOKEN}\n")
+    tokens.chmod(0o600)
+    lines = f"listen 127.0.0.1:{unused_tcp_port}\ncertificate {certificate}\n"
+    lines += f"key {tmp_path}/key.pem\ntokens {tokens}"
+    await start(f"control {{\n{lines}\n}}\n{TEXT}")
+    url = f"https://127.0.0.1:{unused_tcp_port}"
+    remote = Control(url, token=TOKEN, ca_file=certificate)
+    async with remote.drained(A):
+        assert await weights(remote) == [0, 1]
+    with pytest.raises(RequestRejected) as error:
+        await Control(url, token="wrong", ca_file=certificate).status()
+    assert error.value.status == 401
+    with pytest.raises(NotAnswered, match="certificate"):
+        await Control(url, token=TOKEN).status()
+    with pytest.raises(KeepaliveError, match="absent"):
+        Control(url, ca_file=tmp_path / "absent")
+    with pytest.raises(ValueError, match="clear text"):
+        Control("http://lb1.test:9443", token=TOKEN)
+
+
+async def test_a_full_backlog_is_waited_for(tmp_path):
+    path = str(tmp_path / "control")
+    with socket.socket(socket.AF_UNIX) as listener, socket.socket(socket.AF_UNIX) as first:
+        listener.bind(path)
+        listener.listen(0)
+        first.connect(path)
+        with pytest.raises(NotAnswered, match="no response within"):
+            await Control(path, timeout=0.5).status()
+
+
+def test_no_client_leaves_a_socket_open_or_is_bound_to_a_loop(file, daemon, tmp_path):
+    file.write_text(service((f"{B} 80", "")))
+    with checks_only(tmp_path, "--control=control"), warnings.catch_warnings(record=True) as seen:
+        gc.collect()
+        seen.clear()
+        warnings.simplefilter("always", ResourceWarning)
+        for _ in range(2):
+            assert (
+                asyncio.run(daemon.status())["problems"]
+                == Client(str(tmp_path / "control")).get("/v1/status")["problems"]
+            )
+        gc.collect()
+    assert seen == []
+
+
+def test_the_commands_do_not_import_aiohttp():
+    program = "import sys; from keepalive_py.cli import ctl; ctl.argument_parser('config')\n"
+    program += "print('aiohttp' in sys.modules)"
+    assert subprocess.check_output([sys.executable, "-c", program], text=True, timeout=60) == "False\n"
