@@ -380,7 +380,10 @@ async def test_an_undo_neither_runs_nor_minds_a_refused_edit_of_another_file(clu
     assert await second.ctl("reload") == 1
     assert await first.ctl("cluster", "config", "undo") == 0
     assert await second.table() == {A: 1, B: 1}
-    assert "given.conf was refused" in second.daemon.refusal
+    (problem,) = (
+        each for each in second.daemon.runtime.components.problems() if each.kind == "config_on_hold"
+    )
+    assert "given.conf is damaged" in problem.evidence
 
 
 async def test_a_shown_effect_is_accepted_on_all_nodes_and_by_one_that_returns(cluster, nodes, start, capsys):
