@@ -6,6 +6,7 @@ import enum
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.dataclasses import dataclass, field, replace
 
 __all__ = ["Problem", "Severity", "merged", "server_in", "server_place", "service_in"]
@@ -57,7 +58,7 @@ class Problem:
         text = f"{self.where}: {self.what}" if self.where else self.what
         return f"{text} ({self.evidence})" if self.evidence else text
 
-    def as_json(self) -> dict[str, str]:
+    def as_json(self) -> shapes.Problem:
         return {
             "kind": self.kind,
             "severity": self.severity.value,

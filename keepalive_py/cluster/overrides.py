@@ -200,7 +200,7 @@ def format_value(overrides: Iterable[Override], deleted_by: str = "") -> str:
 
 def _as_json(override: Override) -> Json:
     value = override.as_json()
-    return {name: value[name] for name in value if name not in ("service", "server", "cluster")}
+    return {name: content for name, content in value.items() if name not in ("service", "server", "cluster")}
 
 
 def parse_value(name: str, value: Json) -> Value:

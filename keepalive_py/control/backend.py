@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
+from keepalive_py import shapes
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.control.http.response_cache import ResponseCache
@@ -36,7 +37,7 @@ class Backend(Protocol):
     def unready_reasons(self) -> list[str]:
         """Explain why the daemon is not ready to serve; [] if it is."""
 
-    def status(self) -> Json:
+    def status(self) -> shapes.Status | shapes.TeamStatus:
         """Return a summary of the daemon."""
 
     def cluster(self) -> Json:
@@ -62,7 +63,7 @@ class Backend(Protocol):
     def run_checks(self, service: str, server: str) -> int:
         """Start the checks of these servers now, and return how many were started."""
 
-    async def list_overrides(self, query: Mapping[str, Any]) -> Json:
+    async def list_overrides(self, query: Mapping[str, Any]) -> shapes.Overrides:
         """Return the overrides of servers and addresses, and the connections that remain."""
 
     async def create_override(self, body: Mapping[str, Any], by: str) -> Json:

@@ -17,8 +17,9 @@ import time
 from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterable
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from keepalive_py import shapes
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.aliases.names import FORMER_KINDS
 from keepalive_py.health.events import CheckReported, Event, ServerEvent, is_health_of_leaver
@@ -32,7 +33,7 @@ MAX_ENTRIES: Final = 4096
 MAX_CHANGES: Final = 8  # for each server
 
 Json = dict[str, Any]
-UNRENDERED: Final[Json] = {}
+UNRENDERED: Final[shapes.Event] = {"at": 0, "kind": "", "reason": "", "text": ""}
 MAX_ID_DIGITS: Final = 20  # `int` refuses thousands of them
 
 
@@ -41,12 +42,12 @@ class Entry:
 
     __slots__ = ("_event", "_fields", "_json", "at", "number")
 
-    def __init__(self, number: int, at: float, source: Event | Json) -> None:
+    def __init__(self, number: int, at: float, source: Event | shapes.Event) -> None:
         self.number = number
         self.at = at
         self._event = None if isinstance(source, dict) else source
         self._json = b""
-        self._fields: Json = {"at": round(at, 3), **source} if isinstance(source, dict) else UNRENDERED
+        self._fields = source if isinstance(source, dict) else UNRENDERED
 
     @property
     def is_rendered(self) -> bool:
@@ -63,10 +64,10 @@ class Entry:
         return self._fields.get("service_name") if self._event is None else self._event.vs.name
 
     @property
-    def fields(self) -> Json:
+    def fields(self) -> shapes.Event:
         """Return the event as JSON values, without its id."""
         if self._event is not None:
-            self._fields = {"at": round(self.at, 3), **render(self._event)}
+            self._fields = render(self._event, self.at)
             self._event = None
         return self._fields
 
@@ -85,19 +86,20 @@ class Entry:
         if not kinds or self.kind in kinds:
             return self
         former = FORMER_KINDS.get(self.kind)
-        return Entry(self.number, self.at, {**self.fields, "kind": former}) if former in kinds else None
+        return (
+            Entry(self.number, self.at, {**self.fields, "kind": former})
+            if former and former in kinds
+            else None
+        )
 
 
-def render(event: Event) -> Json:
+def render(event: Event, at: float) -> shapes.Event:
     """Return the fields of an event, with keepalived's log line as text, or one of our own."""
     values = fields(event)
-    words = [
-        values["kind"].replace("_", " "),
-        *(values[key] for key in ("server", "service") if key in values),
-    ]
+    words = filter(None, (values["kind"].replace("_", " "), values.get("server"), values.get("service")))
     if event.vs.name:
         values["service_name"] = event.vs.name
-    return {**values, "text": event_messages.log_line(event) or " ".join(words)}
+    return {"at": round(at, 3), **values, "text": event_messages.log_line(event) or " ".join(words)}
 
 
 class EventLog:
@@ -133,16 +135,18 @@ class EventLog:
         more = {name: printable(str(value)) for name, value in details.items()}
         if "service" in more and (service_name := self.name_of(more["service"])):
             more["service_name"] = service_name
-        self._append(self.clock(), {"kind": kind, "reason": reason, **more, "text": printable(text)})
+        at = self.clock()
+        values = {"at": round(at, 3), "kind": kind, "reason": reason, **more, "text": printable(text)}
+        self._append(at, cast(shapes.Event, values))
 
-    def _append(self, at: float, source: Event | Json) -> Entry:
+    def _append(self, at: float, source: Event | shapes.Event) -> Entry:
         self.number += 1
         entry = Entry(self.number, at, source)
         self.ring.append(entry)
         self._added.set()
         return entry
 
-    def changes_of(self, vs: str, rs: str) -> list[Json]:
+    def changes_of(self, vs: str, rs: str) -> list[shapes.Event]:
         """Return the latest events of a server, the newest last."""
         return [entry.fields for entry in self.changes.get((vs, rs), ())]
 

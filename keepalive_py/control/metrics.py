@@ -16,8 +16,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from functools import cache
 from ipaddress import ip_address
-from typing import Any, Final
+from typing import Any, Final, cast
 
+from keepalive_py import shapes
 from keepalive_py.aliases.metrics import CHECK_LABELS, with_former_families
 from keepalive_py.control.http.compressed_body import CompressedBody
 from keepalive_py.problem import Severity
@@ -216,12 +217,16 @@ def escaped(text: str) -> str:
     return text.replace("\\", r"\\").replace('"', r"\"").replace("\n", r"\n")
 
 
+def process_metrics(out: Exposition, process: shapes.ProcessFields) -> None:
+    out.add("build_info", 1, labelled(version=process["version"]))
+    out.add("process_start_time_seconds", process["started_at"])
+    out.add("process_resident_memory_bytes", process["resident_kilobytes"] * 1024)
+    out.add("reloads_total", process["reloads"])
+
+
 def daemon_metrics(out: Exposition, state: Json) -> None:
-    """Add all metrics except those of virtual servers."""
-    out.add("build_info", 1, labelled(version=state["version"]))
-    out.add("process_start_time_seconds", state["started_at"])
-    out.add("process_resident_memory_bytes", state["resident_kilobytes"] * 1024)
-    out.add("reloads_total", state["reloads"])
+    """Add all metrics except those of virtual servers. `state` has the sections of a snapshot."""
+    process_metrics(out, cast(shapes.ProcessFields, state))
     for name in ("notify_scripts", "fifo_lines_lost"):
         out.add(f"{name}_total", state[name])
     out.add("mails_waiting", state["mails_waiting"])
@@ -277,7 +282,7 @@ def client_metrics(out: Exposition, refused_packets: Json, sampled_handshakes: J
         handshake_metrics(out, service, results)
 
 
-def problem_metrics(out: Exposition, problems: Iterable[Json]) -> None:
+def problem_metrics(out: Exposition, problems: Iterable[shapes.Problem]) -> None:
     counts = Counter((problem["kind"], problem["severity"]) for problem in problems)
     for severity in Severity:
         total = sum(count for (_, each), count in counts.items() if each == severity.value)
@@ -296,7 +301,7 @@ def config_metrics(out: Exposition, state: Json) -> None:
     out.add("config_pending_confirmation", state["pending_confirmation"])
 
 
-def table_metrics(out: Exposition, table: Json) -> None:
+def table_metrics(out: Exposition, table: shapes.Table) -> None:
     out.add("ipvs_in_sync", table["in_sync"])
     out.add("ipvs_refused_steps", table["refused_steps"])
     out.add("ipvs_repairs_total", table["repaired"])
@@ -397,7 +402,7 @@ def module_metrics(out: Exposition, modules: Iterable[Json]) -> None:
                 out.add("module_events_total", count, f"{labels},{labelled(name=name, cpu=cpu)}")
 
 
-def service_metrics(out: Exposition, row: Json) -> None:
+def service_metrics(out: Exposition, row: shapes.MeasuredService) -> None:
     """Add the metrics of a virtual server, its real servers and their checks."""
     labels = labelled(service=row["service"])
     if out.is_new(labels):
@@ -429,20 +434,21 @@ def service_metrics(out: Exposition, row: Json) -> None:
             server_metrics(out, server, below)
 
 
-def server_metrics(out: Exposition, server: Json, labels: str) -> None:
+def server_metrics(out: Exposition, server: shapes.Server, labels: str) -> None:
     has_left = server["state"] == "leaving"  # it is expected to stop, which must not raise an alert
     if not has_left:
         out.add("server_up", server["alive"], labels)
     if server["effective_weight"] is not None:
         out.add("server_weight", server["effective_weight"], labels)
     out.add("server_configured_weight", server["configured_weight"], labels)
-    for guard in ("kept_despite_failure", "suppressed"):
-        if server[guard]:
-            out.add(f"server_{guard}", 1, labels)
+    if server["kept_despite_failure"]:
+        out.add("server_kept_despite_failure", 1, labels)
+    if server["suppressed"]:
+        out.add("server_suppressed", 1, labels)
     if clients := server["clients"]:
         out.add("server_ejected", clients["ejection"] is not None, labels)
-        for name in ("begun", "completed"):
-            out.add(f"server_handshakes_{name}_total", clients[name], labels)
+        out.add("server_handshakes_begun_total", clients["begun"], labels)
+        out.add("server_handshakes_completed_total", clients["completed"], labels)
     if server["override"] is not None:
         out.add("server_override", 1, f"{labels},{labelled(action=server['override']['action'])}")
     if server["counters"] is not None:

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Mapping, Sequence
+from types import NoneType, UnionType
+from typing import Any, Final, Union, get_args, get_origin, get_type_hints, is_typeddict
 
 from keepalive_py import __version__
 from keepalive_py.control.http.caller import Role
@@ -13,6 +14,7 @@ from keepalive_py.control.http.resource import JSON_TYPE, Resource
 
 Json = dict[str, Any]
 
+SIMPLE_TYPES: Final = {str: "string", int: "integer", float: "number", bool: "boolean", NoneType: "null"}
 API_ERRORS: Final = {
     400: "The request is invalid; the error names the field.",
     401: "The token is missing or unknown.",
@@ -40,8 +42,9 @@ ERROR: Final[Json] = {
 
 def document(resources: Sequence[Resource]) -> Json:
     paths: dict[str, Json] = {}
+    schemas = {"Error": ERROR}
     for resource in resources:
-        paths.setdefault(resource.path, {})[resource.method.lower()] = operation(resource)
+        paths.setdefault(resource.path, {})[resource.method.lower()] = operation(resource, schemas)
     return {
         "openapi": "3.1.0",
         "info": {
@@ -51,18 +54,18 @@ def document(resources: Sequence[Resource]) -> Json:
         },
         "paths": paths,
         "components": {
-            "schemas": {"Error": ERROR},
+            "schemas": schemas,
             "securitySchemes": {"token": {"type": "http", "scheme": "bearer"}},
         },
     }
 
 
-def operation(resource: Resource) -> Json:
+def operation(resource: Resource, schemas: dict[str, Json]) -> Json:
     description: Json = {
         "operationId": operation_id(resource),
         "summary": resource.summary,
         "parameters": [*path_parameters(resource.path), *map(parameter, resource.query)],
-        "responses": responses(resource),
+        "responses": responses(resource, schemas),
         "security": [] if resource.role is Role.NOBODY else [{"token": []}],
         "x-role": resource.role.word,
     }
@@ -109,14 +112,37 @@ def body_schema(fields: Sequence[Field]) -> Json:
     }
 
 
-def responses(resource: Resource) -> Json:
+def schema_of(shape: Any, schemas: dict[str, Json]) -> Json:
+    """Return the JSON Schema of a type. Each TypedDict is added to `schemas`, and referred to."""
+    origin, arguments = get_origin(shape), get_args(shape)
+    if is_typeddict(shape):
+        fields = get_type_hints(shape)
+        schemas[shape.__name__] = {
+            "type": "object",
+            "description": shape.__doc__ or "",
+            "required": [name for name in fields if name in shape.__required_keys__],
+            "properties": {name: schema_of(kind, schemas) for name, kind in fields.items()},
+        }
+        return {"$ref": f"#/components/schemas/{shape.__name__}"}
+    if origin in (Union, UnionType):
+        return {"anyOf": [schema_of(argument, schemas) for argument in arguments]}
+    if origin is list:
+        return {"type": "array", "items": schema_of(arguments[0], schemas)}
+    if origin in (dict, Mapping):
+        return {"type": "object", "additionalProperties": schema_of(arguments[1], schemas)}
+    return {} if shape is Any else {"type": SIMPLE_TYPES[shape]}
+
+
+def responses(resource: Resource, schemas: dict[str, Json]) -> Json:
     errors = {400, 500, *resource.errors} | ({401, 403} if resource.role is not Role.NOBODY else set())
     if resource.body is not None:
         errors |= {408, 413}
     if resource.is_shared:
         errors.add(503)
-    schema = {"type": "object"} if resource.type == JSON_TYPE else {"type": "string"}
-    success: Json = {"description": resource.answer, "content": {resource.type: {"schema": schema}}}
+    content = {resource.type: {"schema": {"type": "string"}}}
+    if resource.type == JSON_TYPE or is_typeddict(resource.shape):
+        content[JSON_TYPE] = {"schema": schema_of(resource.shape, schemas)}
+    success: Json = {"description": resource.answer, "content": content}
     error: Json = {"$ref": "#/components/schemas/Error"}
     return {
         "200": success,

@@ -11,10 +11,9 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, cast
 
-from keepalive_py import __version__, dataclasses
+from keepalive_py import dataclasses, shapes
 from keepalive_py.announcer.component import Announcer
 from keepalive_py.client_address.component import ModuleKeeper
-from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.maintenance import DRAINED
 from keepalive_py.cluster.membership import Membership
@@ -38,7 +37,6 @@ from keepalive_py.daemon.overrides.reach import shared_by
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.private_files import fill_private_file
-from keepalive_py.daemon.status import dump
 from keepalive_py.daemon.status.context import NO_COUNTERS, AllCounters, SnapshotContext
 from keepalive_py.daemon.status.initial_counts import NO_HANDSHAKES, with_initial_counts
 from keepalive_py.daemon.status.overview import overview_rows
@@ -46,16 +44,14 @@ from keepalive_py.daemon.status.selection import Selector
 from keepalive_py.daemon.status.snapshot import (
     check,
     measured_service,
+    node_fields,
     real_server,
     sections,
     slots_of,
-    table_status,
     virtual_server,
 )
-from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capacity.component import Capacity
 from keepalive_py.dataplane.fwmark import estimate_counters
-from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
@@ -129,34 +125,22 @@ class ControlBackend:
             reasons.append(f"cannot forward {address}: {reason}")
         return reasons
 
-    def status(self) -> Json:
+    def status(self) -> shapes.Status:
         balancer, status = self._balancer, self._components.status()
         modules, problems = status[ModuleKeeper.name], self._components.problems()
         return {
-            "version": __version__,
+            **node_fields(self._context, problems),
             "host": os.uname().nodename,
-            "pid": os.getpid(),
-            "started_at": round(self._context.started_at, 3),
             "uptime_seconds": round(time.monotonic() - self._started, 3),
-            "resident_kilobytes": dump.resident_kilobytes(),
             "tasks": len(asyncio.all_tasks()),
-            "reloads": balancer.statistics.reloads,
             **count_servers(balancer.services, len(balancer.overrides.emptied)),
-            "table": table_status(balancer.writer),
-            "probe_engine": balancer.engine.reactor.name,
             "overrides": len(balancer.overrides.overrides.by_key),
             "configuration": self._configurations.summary(),
             "announcer": announcer_summary(status[Announcer.name]),
             "vrrp": dict(Counter(each["state"] for each in status[VrrpComponent.name].get("instances", ()))),
             "drains": sorted(self._components.get(Node).drains.active(time.time())),
-            "problems": [problem.as_json() for problem in problems],
             "modules": {name: module["state"] for name, module in modules.items()},
-            "client_addresses": status[OptionInserter.name],
-            "syn_proxy": status[SessionRules.name] or None,
-            "refused_packets": status[AccessLists.name],
             "local_addresses_full": self._components.get(Capacity).port_usage()["full"],
-            "capacity": status[Capacity.name] or None,
-            "session_replication": status[SessionReplicator.name] or None,
             "stop_obstacle": self._stop_obstacle(problems),
             "config_files": list(self._context.config.files),
             "config_source": self.config_source,
@@ -279,7 +263,7 @@ class ControlBackend:
                         started += 1
         return started
 
-    async def list_overrides(self, wanted: Mapping[str, Any]) -> Json:
+    async def list_overrides(self, wanted: Mapping[str, Any]) -> shapes.Overrides:
         selector = self._balancer.select(wanted["service"], wanted["server"])
         return {
             "persisted": self._balancer.overrides.is_persistent,
@@ -349,7 +333,7 @@ def config_source(options: Options) -> Json:
     return {**absolute, "config_id": options.config_id, "namespace": options.namespace}
 
 
-def count_servers(services: list[ServiceState], emptied_by_override: int) -> Json:
+def count_servers(services: list[ServiceState], emptied_by_override: int) -> shapes.Counts:
     """Count services and servers by state. `emptied_by_override`: services without a usable server."""
     servers = [server for service in services for server in service.servers if not server.rs.is_leaving]
     return {
@@ -394,30 +378,30 @@ def announcer_summary(status: Mapping[str, Any]) -> Json | None:
     }
 
 
-def service_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json]:
+def service_rows(context: SnapshotContext, selector: Selector) -> Iterator[shapes.Service]:
     return (virtual_server(service, context) for service in selector.services(context.balancer.services))
 
 
-def service_names(service: ServiceState) -> Json:
+def service_names(service: ServiceState) -> shapes.ServiceNames:
     return {"service": vs_name(service.vs), "service_name": service.vs.name}
 
 
-def server_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json]:
+def server_rows(context: SnapshotContext, selector: Selector) -> Iterator[shapes.ListedServer]:
     for service in selector.services(context.balancer.services):
         vs_slots = slots_of(service.vs, context)
         for server in selector.servers(service):
             yield {**service_names(service), **real_server(service, server, context, vs_slots)}
 
 
-def check_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json]:
+def check_rows(context: SnapshotContext, selector: Selector) -> Iterator[shapes.ListedCheck]:
     for service in selector.services(context.balancer.services):
         for server in selector.servers(service):
-            names = {**service_names(service), "server": rs_name(service.vs, server.rs.endpoint)}
+            name = rs_name(service.vs, server.rs.endpoint)
             for checker in server.checkers:
-                yield {**names, **check(checker, context)}
+                yield {**service_names(service), "server": name, **check(checker, context)}
 
 
-ROWS: Final = {
+ROWS: Final[Mapping[str, Callable[[SnapshotContext, Selector], Iterable[shapes.Json]]]] = {
     "overview": overview_rows,
     "services": service_rows,
     "servers": server_rows,

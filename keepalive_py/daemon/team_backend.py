@@ -7,7 +7,7 @@ import time
 from collections.abc import Mapping
 from typing import Any, Final
 
-from keepalive_py import __version__
+from keepalive_py import __version__, shapes
 from keepalive_py.control.backend import Json
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.compressed_body import CompressedBody
@@ -59,7 +59,7 @@ class TeamBackend:
     def _own_items(self, by_service: Mapping[str, Any]) -> Json:
         return {spelling: value for spelling, value in by_service.items() if self._is_own(spelling)}
 
-    def _problems(self) -> list[dict[str, str]]:
+    def _problems(self) -> list[shapes.Problem]:
         problems = problems_of(self._components.problems(), self._is_own, self._address_states())
         return [problem.as_json() for problem in problems]
 
@@ -70,7 +70,7 @@ class TeamBackend:
         own = [address for service in services for address in service.virtual_addresses()]
         return {str(address): states[address].value for address in own if address in states}
 
-    def status(self) -> Json:
+    def status(self) -> shapes.TeamStatus:
         balancer = self._balancer
         writer = balancer.writer
         services = list(self._select().services(balancer.services))
@@ -119,7 +119,7 @@ class TeamBackend:
     def run_checks(self, service: str, server: str) -> int:
         return self._backend.run_checks(service, server, self._names)
 
-    async def list_overrides(self, wanted: Mapping[str, Any]) -> Json:
+    async def list_overrides(self, wanted: Mapping[str, Any]) -> shapes.Overrides:
         selector = self._select(wanted["service"], wanted["server"])
         requests = self._backend.override_requests(self._names)
         return {

@@ -24,9 +24,10 @@ import enum
 from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
+from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.config.model import VirtualServer
-from keepalive_py.dataclasses import asdict, dataclass
+from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.actors import end_of, replaces
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
@@ -100,8 +101,20 @@ class Override:
     def ends_flows_at(self) -> float:
         return self.created_at + UDP_GRACE
 
-    def as_json(self) -> dict[str, Any]:
-        return {**asdict(self), "action": self.action.value}
+    def as_json(self) -> shapes.Override:
+        return {
+            "action": self.action.value,
+            "server": self.server,
+            "service": self.service,
+            "weight": self.weight,
+            "by": self.by,
+            "reason": self.reason,
+            "created_at": self.created_at,
+            "expires_at": self.expires_at,
+            "cluster": self.cluster,
+            "by_team": self.by_team,
+            "keep_others": self.keep_others,
+        }
 
     def wants(self) -> str:
         return f"weight {self.weight}" if self.action is Action.WEIGHT else self.action.value

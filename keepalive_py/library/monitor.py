@@ -95,7 +95,7 @@ class Monitor:
     def _publish(self, events: Iterable[health.Event]) -> None:
         for event in events:
             if not isinstance(event, health.CheckReported):  # it only triggers a mail
-                self._emit(event_from({"at": time.time(), **render(event)}))
+                self._emit(event_from(render(event, time.time())))
 
 
 def unknown_event(row: Row) -> Event:

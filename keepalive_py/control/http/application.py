@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, Final
 
 from aiohttp import web
@@ -193,7 +193,7 @@ def aliased(resource: Resource, response: Response) -> Response:
 
 
 async def write_response(
-    request: web.Request, value: dict[str, Any] | list[Any] | RawResponse
+    request: web.Request, value: Mapping[str, Any] | list[Any] | RawResponse
 ) -> web.StreamResponse:
     """Send JSON values or bytes, one chunk after the other: a large response is never copied as a whole."""
     raw = value if isinstance(value, RawResponse) else RawResponse(encode_json(value))

@@ -11,8 +11,7 @@ from keepalive_py.system.switch_interval import TimeSlice
 
 CHUNK_SIZE: Final = 64 * 1024  # bytes
 
-Json = dict[str, Any]
-Rows = Iterable[Json]
+Rows = Iterable[Mapping[str, Any]]
 
 
 async def encode_rows(head: Mapping[str, object], name: str, rows: Rows) -> list[bytes]:

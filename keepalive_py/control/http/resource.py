@@ -60,16 +60,17 @@ class Stream:
     type: str = JSON_TYPE
 
 
-Response = dict[str, Any] | list[Any] | RawResponse | Stream
+Response = Mapping[str, Any] | list[Any] | RawResponse | Stream
 Handler = Callable[[Call], Awaitable[Response]]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resource:
     """`path` may hold {NAMES}. `role` is the least one that is allowed; it has no default, so that no
-    resource is declared without one. `answer` describes the response, `type` is its media type. If `body` is
-    None, the request has none. Without a `scope` it refuses callers that are limited to some services. With
-    SERVICES their calls have a `host` that knows only those.
+    resource is declared without one. `answer` describes the response, `type` is its media type, and `shape`
+    the type of its JSON (see `shapes`). If `body` is None, the request has none. Without a `scope` it refuses
+    callers that are limited to some services. With SERVICES their calls have a `host` that knows only
+    those.
 
     Responses to GET are shared between callers and limited for readers (see `response_cache`); their handlers
     see only the scope of the caller. An `instant` resource is exempt: it costs at most two milliseconds for
@@ -82,6 +83,7 @@ class Resource:
     role: Role
     scope: Scope | None = None
     answer: str = ""
+    shape: object = Mapping[str, Any]
     query: tuple[Field, ...] = ()
     body: tuple[Field, ...] | None = None
     type: str = JSON_TYPE

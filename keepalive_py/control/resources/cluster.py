@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.config.redact import redact
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import not_found
@@ -106,6 +107,7 @@ CLUSTER: Final = (
         answer="Number, author, reason, time and failure of each, the newest first; [] without a cluster.",
         role=Role.READER,
         scope=Scope.NODE,
+        shape=list[shapes.Json],
         handler=versions,
         errors=(503,),
     ),

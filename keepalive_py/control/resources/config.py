@@ -8,6 +8,7 @@ from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
+from keepalive_py.shapes import Json
 
 MAX_DIGITS: Final = 15  # of a generation's number
 
@@ -95,6 +96,7 @@ CONFIG: Final = (
     Resource(
         method="GET",
         path="/v1/config/history",
+        shape=list[Json],
         summary="List the saved configurations.",
         answer="Number, time, digest and counts of each generation, the newest first.",
         role=Role.READER,

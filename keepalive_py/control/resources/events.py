@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncGenerator, Iterable, Sequence
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.control.event_log import MAX_ENTRIES, Entry, EventLog
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import unavailable
@@ -115,6 +116,7 @@ EVENTS = Resource(
     answer="A stream. The header Last-Event-ID continues after that event. With follow=false: JSON.",
     query=(KIND, FOLLOW, OLDEST, LIMIT),
     type=EVENT_STREAM,
+    shape=shapes.Events,
     role=Role.READER,
     scope=Scope.SERVICES,
     handler=events,

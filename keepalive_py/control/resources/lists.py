@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, RawResponse, Resource, Response
@@ -21,6 +22,12 @@ SERVER: Final = Field(
     example="10.0.0.5",
 )
 STATE: Final = Field(name="state", default="", doc="Select servers in this state.", choices=("up", "down"))
+SHAPES: Final = {
+    "snapshot": shapes.Snapshot,
+    "services": shapes.Services,
+    "servers": shapes.Servers,
+    "checks": shapes.Checks,
+}
 
 
 def listing(name: str, summary: str, answer: str, *query: Field, scope: Scope | None = None) -> Resource:
@@ -32,6 +39,7 @@ def listing(name: str, summary: str, answer: str, *query: Field, scope: Scope | 
         path=f"/v1/{name}",
         summary=summary,
         answer=answer,
+        shape=SHAPES.get(name, shapes.Json),
         query=query,
         role=Role.READER,
         scope=scope,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.config.blocks.real_server import MAX_WEIGHT
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.fields import Field
@@ -97,6 +98,7 @@ OVERRIDES: Final = (
         query=(SERVICE, SERVER),
         role=Role.READER,
         scope=Scope.SERVICES,
+        shape=shapes.Overrides,
         handler=show,
     ),
     Resource(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py import shapes
 from keepalive_py.control.http.caller import Role, Scope
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.fields import Field
@@ -59,6 +60,7 @@ STATUS: Final = (
         answer="Version, process, configuration, how many services and servers are up, and the problems.",
         role=Role.READER,
         scope=Scope.SERVICES,
+        shape=shapes.Status | shapes.TeamStatus,
         handler=status,
         fresh=True,
     ),

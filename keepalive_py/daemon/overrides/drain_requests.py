@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
+from keepalive_py import shapes
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, unavailable
 from keepalive_py.daemon.overrides.requests import no_such_reason
@@ -75,7 +76,7 @@ class DrainRequests:
             "persisted": not self._node.drains.has_failed,
         }
 
-    def describe(self) -> list[Json]:
+    def describe(self) -> list[shapes.Json]:
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = {
             str(held.address): {"state": held.export.state.value, "evidence": held.export.evidence}

@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from keepalive_py import shapes
 from keepalive_py.cluster.membership import Membership
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, out_of_scope
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
@@ -160,13 +161,12 @@ class OverrideRequests:
         reason = reason_to_end(preferred or found, by)
         return [override for override in found if override.reason == reason]
 
-    async def describe(self, context: SnapshotContext, selector: Selector) -> list[Json]:
+    async def describe(self, context: SnapshotContext, selector: Selector) -> list[shapes.ListedOverride]:
         """Return the overrides, each with the number of its servers and of their connections."""
         overrides = self._store.overrides
         counts: dict[Key, Counter[str]] = {key: Counter() for key in overrides.by_key}
         if counts:
             await self._count(context, overrides, counts)
-        names = ("servers", *COUNTED)
         is_known = all(each.knows_open_connections for each in context.counters.values())
         services = {"", selector.service, *self._spellings(selector)}
         own = self._spellings(Selector())
@@ -183,8 +183,9 @@ class OverrideRequests:
                 **override.as_json(),
                 "covered": override != overrides.by_key.get(override.key),
                 "service_name": self._balancer.name_of(override.service),
-                **{name: counts[override.key][name] for name in names},
-                **({} if is_known else dict.fromkeys(COUNTED)),
+                "servers": counts[override.key]["servers"],
+                "active_connections": counts[override.key]["active_connections"] if is_known else None,
+                "inactive_connections": counts[override.key]["inactive_connections"] if is_known else None,
                 "remaining": remaining.connections,
                 "obstacle": remaining.obstacle,
             }

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
-from keepalive_py import __version__, dataclasses
+from keepalive_py import __version__, dataclasses, shapes
 from keepalive_py.announcer.component import Announcer
 from keepalive_py.client_address.component import ModuleKeeper
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
@@ -44,6 +44,7 @@ from keepalive_py.notify.notifier import Notifier
 from keepalive_py.observer.component import Observer
 from keepalive_py.plan.desired import Slot, place_in, slots
 from keepalive_py.probing import Histogram, Statistics
+from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import log
 from keepalive_py.vrrp.component import VrrpComponent
@@ -71,46 +72,61 @@ def sections(context: SnapshotContext) -> Json:
     groups = config.local_address_groups.items()
     return {
         **numbers(context),
+        **node_fields(context, context.components.problems()),
         "config": {"files": list(config.files)},
-        "problems": [problem.as_json() for problem in context.components.problems()],
-        "table": table_status(context.balancer.writer),
         "announcer": status[Announcer.name] or None,
         "vrrp": status[VrrpComponent.name],
         "modules": status[ModuleKeeper.name],
-        "client_addresses": status[OptionInserter.name],
-        "syn_proxy": status[SessionRules.name] or None,
-        "refused_packets": status[AccessLists.name],
         "sampled_handshakes": status[Diagnosis.name],
         "local_addresses": {
             "groups": {name: [str(span) for span in group.addresses] for name, group in groups},
             **status[LocalAddresses.name],
             **context.components.get(Capacity).port_usage(),
         },
-        "capacity": status[Capacity.name] or None,
-        "session_replication": status[SessionReplicator.name] or None,
         "cluster": status[ClusterComponent.name] or None,
         "overrides": status[context.balancer.overrides.name],
         "transitions": transitions(context),
     }
 
 
-def numbers(context: SnapshotContext) -> Json:
-    balancer = context.balancer
+def process_fields(context: SnapshotContext) -> shapes.ProcessFields:
     return {
         "version": __version__,
         "pid": os.getpid(),
         "started_at": round(context.started_at, 3),
         "resident_kilobytes": dump.resident_kilobytes(),
+        "reloads": context.balancer.statistics.reloads,
+        "probe_engine": context.balancer.engine.reactor.name,
+    }
+
+
+def node_fields(context: SnapshotContext, problems: Iterable[Problem]) -> shapes.NodeFields:
+    status = context.components.status()
+    return {
+        **process_fields(context),
+        "table": table_status(context.balancer.writer),
+        "problems": [problem.as_json() for problem in problems],
+        "client_addresses": status[OptionInserter.name],
+        "syn_proxy": status[SessionRules.name] or None,
+        "refused_packets": status[AccessLists.name],
+        "capacity": status[Capacity.name] or None,
+        "session_replication": status[SessionReplicator.name] or None,
+    }
+
+
+def numbers(context: SnapshotContext) -> Json:
+    balancer = context.balancer
+    return {
+        **process_fields(context),
         **balancer.statistics.as_json(),
         "refused_steps": balancer.writer.refused,
         **context.components.status()[Notifier.name],
         "internal_errors": dict(log.internal_errors),
-        "probe_engine": balancer.engine.reactor.name,
         "probes": probe_statistics(balancer.engine.statistics),
     }
 
 
-def table_status(writer: TableWriter) -> Json:
+def table_status(writer: TableWriter) -> shapes.Table:
     drift, refusals = writer.drift.as_json(), writer.step_error_log.logged
     return {
         "dataplane": writer.dataplane.name,
@@ -150,32 +166,24 @@ def transitions(context: SnapshotContext) -> Json:
 # ------------------------------------------------------------ virtual servers
 
 
-def virtual_server(service: ServiceState, context: SnapshotContext) -> Json:
-    vs, vs_slots = service.vs, slots_of(service.vs, context)
+def virtual_server(service: ServiceState, context: SnapshotContext) -> shapes.Service:
+    vs = service.vs
     return {
-        "service": vs_name(vs),
-        "service_name": vs.name,
+        **measured_service(service, context, servers=True),
         **location(vs, context.config),
         "protocol": vs.protocol.name,
         "scheduler": vs.scheduler,
         "forwarding": vs.forwarding.value,
-        **pool_of(service),
-        "quorum": vs.quorum,
         "hysteresis": vs.hysteresis,
-        "alive_weight": service.alive_weight,
-        **count_servers(service),
         "age_seconds": round(context.now - service.since, 3),
         "changed_at": context.unix_time(service.since),
-        "suspended": service.suspended,
         "guards": guards_of(service),
-        "limits": limits_of(vs, context),
-        "sorry_server": sorry_server(service),
-        "counters": service_counters(vs_slots, context),
-        "real_servers": [real_server(service, server, context, vs_slots) for server in service.servers],
     }
 
 
-def measured_service(service: ServiceState, context: SnapshotContext, *, servers: bool) -> Json:
+def measured_service(
+    service: ServiceState, context: SnapshotContext, *, servers: bool
+) -> shapes.MeasuredService:
     """Return the part of `virtual_server` that metrics have."""
     vs, vs_slots = service.vs, slots_of(service.vs, context)
     return {
@@ -200,18 +208,18 @@ def limits_of(vs: VirtualServer, context: SnapshotContext) -> Mapping[str, Any]:
     return context.components.get(ServiceLimits).describe(vs) if vs.has_limits else {}
 
 
-def pool_of(service: ServiceState) -> Json:
+def pool_of(service: ServiceState) -> shapes.Pool:
     """Return whether it has its quorum, which servers are to serve, and whether any does."""
     return {"quorum_up": service.quorum_up, "tier": tier_of(service).value, "served": is_served(service)}
 
 
-def count_servers(service: ServiceState) -> Json:
+def count_servers(service: ServiceState) -> shapes.PoolCounts:
     """Leave out those that are leaving, because they are expected to stop."""
     alive = [server.alive for server in service.servers if not server.rs.is_leaving]
     return {"server_count": len(alive), "down_count": alive.count(False)}
 
 
-def guards_of(service: ServiceState) -> Json:
+def guards_of(service: ServiceState) -> shapes.Guards:
     """Return the settings and the state of its guards: see docs/pools.md#guards."""
     vs = service.vs
     return {
@@ -226,7 +234,7 @@ def guards_of(service: ServiceState) -> Json:
     }
 
 
-def location(vs: VirtualServer, config: Config) -> Json:
+def location(vs: VirtualServer, config: Config) -> shapes.Location:
     """Return its address and port, or its firewall mark, or its group with the members."""
     if vs.endpoint is not None:
         return {"address": str(vs.endpoint.address), "port": vs.endpoint.port}
@@ -243,7 +251,7 @@ def location(vs: VirtualServer, config: Config) -> Json:
     }
 
 
-def sorry_server(service: ServiceState) -> Json | None:
+def sorry_server(service: ServiceState) -> shapes.SorryServer | None:
     sorry = service.vs.sorry_server
     if sorry is None:
         return None
@@ -252,7 +260,7 @@ def sorry_server(service: ServiceState) -> Json | None:
 
 def real_server(
     service: ServiceState, server: ServerState, context: SnapshotContext, vs_slots: tuple[Slot, ...] = ()
-) -> Json:
+) -> shapes.Server:
     rs, name = server.rs, rs_name(service.vs, server.rs.endpoint)
     override, (state, weight) = server.override, shown(service, server)
     latest_changes = (
@@ -289,14 +297,15 @@ def real_server(
     }
 
 
-def clients_of(server: ServerState, context: SnapshotContext) -> Json:
+def clients_of(server: ServerState, context: SnapshotContext) -> shapes.Clients:
     """Return the handshakes as of the last reading, and the ejection."""
     totals, ejection = context.components.get(Observer).totals, server.ejection
     return {
         "begun": totals.begun[server],
         "completed": totals.completed[server],
-        "ejection": ejection
-        and {
+        "ejection": None
+        if ejection is None
+        else {
             "reason": ejection.reason.value,
             "failed": ejection.failed,
             "text": str(ejection),
@@ -306,7 +315,7 @@ def clients_of(server: ServerState, context: SnapshotContext) -> Json:
     }
 
 
-def check(checker: CheckerState, context: SnapshotContext) -> Json:
+def check(checker: CheckerState, context: SnapshotContext) -> shapes.Check:
     config = checker.config
     runs = latest_runs(checker.history, context)
     return {
@@ -337,7 +346,7 @@ def latest_runs(history: History | None, context: SnapshotContext) -> list[Run]:
     return [] if history.last is None else [history.last]
 
 
-def run(run: Run, context: SnapshotContext) -> Json:
+def run(run: Run, context: SnapshotContext) -> shapes.Run:
     return {
         "age_seconds": round(context.now - run.ended, 3),
         "duration_seconds": None if run.took is None else round(run.took, 6),
@@ -345,7 +354,7 @@ def run(run: Run, context: SnapshotContext) -> Json:
     }
 
 
-def verdict(last: Verdict | None) -> Json | None:
+def verdict(last: Verdict | None) -> shapes.Verdict | None:
     match last:
         case Passed(detail=detail):
             return {"result": "passed", "detail": detail}

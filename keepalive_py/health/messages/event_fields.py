@@ -5,13 +5,18 @@ from __future__ import annotations
 import re
 from functools import cache
 
+from keepalive_py import shapes
 from keepalive_py.health.events import CheckEvent, Event, ServerEvent
 from keepalive_py.health.messages.names import rs_name, vs_name
 
 
-def fields(event: Event) -> dict[str, str]:
+def fields(event: Event) -> shapes.EventFields:
     """Return the kind and reason of the event, and the names of its service, server and check."""
-    values = {"kind": kind(type(event).__name__), "reason": event.reason.value, "service": vs_name(event.vs)}
+    values: shapes.EventFields = {
+        "kind": kind(type(event).__name__),
+        "reason": event.reason.value,
+        "service": vs_name(event.vs),
+    }
     if isinstance(event, ServerEvent):
         values["server"] = rs_name(event.vs, event.rs.endpoint)
     if isinstance(event, CheckEvent):

@@ -20,7 +20,7 @@ def test_each_keyword_with_an_effect_has_a_case_or_a_reason():
     covered = {case.keyword for case in CASES} | FIXED.keys()
     assert [
         path for path in KEYWORDS if path not in covered and not path.startswith(tuple(WITHOUT_CASE))
-    ] == []
+    ] == [], "give it two values in tests/lab/reloads/cases.py"
     assert FIXED.keys() | WITHOUT_CASE.keys() <= KEYWORDS.keys()
     assert not [path for path in covered if path.startswith(tuple(WITHOUT_CASE))]
 

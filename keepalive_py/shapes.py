@@ -1,0 +1,350 @@
+"""The documents of the API as types. mypy checks their writers, and OpenAPI gets their schemas. Pure.
+
+A part that one component writes and only displays read is `Json`. `aliases.fields` adds the former names.
+"""
+
+from collections.abc import Mapping
+from typing import Any, NotRequired, TypedDict
+
+Json = Mapping[str, Any]
+
+
+class Problem(TypedDict):
+    """Something that is wrong on this node."""
+
+    kind: str
+    severity: str
+    what: str
+    where: str
+    evidence: str
+    remedy: str
+
+
+class EventFields(TypedDict):
+    kind: str
+    reason: str
+    service: NotRequired[str]
+    service_name: NotRequired[str]
+    server: NotRequired[str]
+    check: NotRequired[str]
+
+
+class Event(EventFields):
+    """A change of state. Some kinds have further texts."""
+
+    at: float
+    text: str
+
+
+class ListedEvent(Event):
+    """An event with the id after which a stream can continue."""
+
+    id: str
+
+
+class Override(TypedDict):
+    """A drain, disable or weight of a real server. Without a `service` it is for all virtual servers."""
+
+    action: str
+    server: str
+    service: str
+    weight: int
+    by: str
+    reason: str
+    created_at: float
+    expires_at: float
+    cluster: bool
+    by_team: bool
+    keep_others: bool
+
+
+class ListedOverride(Override):
+    """An override, with the servers and connections that it concerns."""
+
+    covered: bool
+    service_name: str | None
+    servers: int
+    active_connections: int | None
+    inactive_connections: int | None
+    remaining: int | None
+    obstacle: str
+
+
+class Verdict(TypedDict):
+    result: str
+    reason: NotRequired[str]
+    detail: str
+
+
+class Run(TypedDict):
+    age_seconds: float
+    duration_seconds: float | None
+    passed: bool | None
+
+
+class Check(TypedDict):
+    """A health check of a real server."""
+
+    kind: str
+    label: str
+    up: bool
+    has_run: bool
+    failures: int
+    retry: int
+    successes: int
+    rise: int
+    delay_loop: float
+    parts: int
+    requested_weight: int | None
+    last: Verdict | None
+    last_at: float | None
+    duration_seconds: float | None
+    history: list[Run]
+
+
+class Ejection(TypedDict):
+    reason: str
+    failed: int
+    text: str
+    ejected_at: float
+    trial_at: float
+
+
+class Clients(TypedDict):
+    begun: int
+    completed: int
+    ejection: Ejection | None
+
+
+class Server(TypedDict):
+    """A real server of a virtual server."""
+
+    server: str
+    address: str
+    port: int
+    forwarding: str
+    backup: bool
+    source: str
+    departure: str | None
+    awaits_dns: bool
+    state: str
+    alive: bool
+    serving: bool
+    kept_despite_failure: bool
+    suppressed: bool
+    slow_start_percent: int
+    penalty: float
+    failed_checks: int
+    weight: int
+    configured_weight: int
+    pool_weight: int | None
+    effective_weight: int | None
+    override: Override | None
+    age_seconds: float
+    changed_at: float
+    counters: Json | None
+    clients: Clients | None
+    changes: list[Event]
+    checks: list[Check]
+
+
+class Guards(TypedDict):
+    depool_threshold: float
+    needed: int
+    staying: int
+    kept_despite_failure: int
+    damping_half_life: float
+    suppressed: int
+    slow_start: float
+    starting: int
+
+
+class SorryServer(TypedDict):
+    server: str
+    in_use: bool
+
+
+class ServiceNames(TypedDict):
+    service: str
+    service_name: str | None
+
+
+class Pool(TypedDict):
+    quorum_up: bool
+    tier: str
+    served: bool
+
+
+class PoolCounts(TypedDict):
+    server_count: int
+    down_count: int
+
+
+class MeasuredService(ServiceNames, Pool, PoolCounts):
+    """The part of a virtual server that metrics have."""
+
+    quorum: int
+    alive_weight: int
+    suspended: bool
+    guards: Guards | None
+    limits: Json
+    sorry_server: SorryServer | None
+    counters: Json | None
+    real_servers: list[Server]
+
+
+class Location(TypedDict, total=False):
+    address: str
+    port: int
+    fwmark: int
+    group: str | None
+    members: list[str]
+
+
+class Service(MeasuredService, Location):
+    """A virtual server. It has an address and a port, a firewall mark, or a group."""
+
+    protocol: str
+    scheduler: str
+    forwarding: str
+    hysteresis: int
+    age_seconds: float
+    changed_at: float
+
+
+class ListedServer(ServiceNames, Server):
+    """A real server, with the names of its virtual server."""
+
+
+class ListedCheck(ServiceNames, Check):
+    """A health check, with the names of its virtual server and its real server."""
+
+    server: str
+
+
+class TeamTable(TypedDict):
+    dataplane: str
+    in_sync: bool
+    trouble: str
+    drift: list[str]
+
+
+class Table(TeamTable):
+    """Whether the dataplane has what the daemon wants."""
+
+    sent_steps: int
+    refused_steps: int
+    refusals: list[Json]
+    repaired: int
+    policy: str
+    differences: list[Json]
+    drift_counts: dict[str, int]
+    foreign_policy: str
+    foreign_services: list[str]
+
+
+class ServiceCounts(TypedDict):
+    total: int
+    with_quorum: int
+    suspended: int
+    with_backups: int
+    emptied_by_override: int
+
+
+class ServerCounts(TypedDict):
+    total: int
+    alive: int
+    kept_despite_failure: int
+    suppressed: int
+
+
+class Counts(TypedDict):
+    services: ServiceCounts
+    servers: ServerCounts
+
+
+class ProcessFields(TypedDict):
+    """What the status, the snapshot, the metrics and the statistics of SIGUSR2 all have."""
+
+    version: str
+    pid: int
+    started_at: float
+    resident_kilobytes: int
+    reloads: int
+    probe_engine: str
+
+
+class NodeFields(ProcessFields):
+    """What the status, the snapshot and the metrics all have."""
+
+    table: Table
+    problems: list[Problem]
+    client_addresses: Json
+    syn_proxy: Json | None
+    refused_packets: Mapping[str, int]
+    capacity: Json | None
+    session_replication: Json | None
+
+
+class Summary(Counts):
+    host: str
+    uptime_seconds: float
+    overrides: int
+    config_files: list[str]
+
+
+class Status(NodeFields, Summary):
+    """The summary of the daemon."""
+
+    tasks: int
+    configuration: Json
+    announcer: Json | None
+    vrrp: dict[str, int]
+    drains: list[str]
+    modules: dict[str, str]
+    local_addresses_full: list[Json]
+    stop_obstacle: str
+    config_source: Json
+
+
+class TeamStatus(Summary):
+    """The summary for a token that is limited to some services."""
+
+    version: str
+    reloads: int
+    table: TeamTable
+    addresses: dict[str, str]
+    problems: list[Problem]
+    refused_packets: Mapping[str, int]
+
+
+class Snapshot(NodeFields):
+    """The whole state of the daemon. It has a further section for each feature."""
+
+    at: float
+    virtual_servers: list[Service]
+
+
+class Services(TypedDict):
+    at: float
+    services: list[Service]
+
+
+class Servers(TypedDict):
+    at: float
+    servers: list[ListedServer]
+
+
+class Checks(TypedDict):
+    at: float
+    checks: list[ListedCheck]
+
+
+class Events(TypedDict):
+    events: list[ListedEvent]
+
+
+class Overrides(TypedDict):
+    persisted: bool
+    overrides: list[ListedOverride]
+    addresses: list[Json]
