@@ -18,6 +18,7 @@ from keepalive_py.sources.checkout import CONFIG_DIRECTORY, CheckoutFiles
 from keepalive_py.sources.registered import TemplateInputs
 from keepalive_py.sources.rendered import SUFFIXES, find_template
 from keepalive_py.system.state_directory import state_directory
+from keepalive_py.text import encode_text
 
 __all__ = ["CONFIG_DIRECTORY", "Checkout", "ConfigSource", "Values"]
 
@@ -89,5 +90,5 @@ class Checkout(CheckoutFiles):
 
     def read(self, path: str) -> bytes | SourceProblem:
         if path in self._texts:
-            return self._texts[path].encode("utf-8", "surrogateescape")
+            return encode_text(self._texts[path])
         return super().read(path)

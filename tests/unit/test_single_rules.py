@@ -9,6 +9,7 @@ import pytest
 
 PACKAGE = Path(__file__).resolve().parents[2] / "keepalive_py"
 HOMES = {
+    "text.py": r'code\("utf-8", "surrogateescape"\)',
     "net.py": r'"ipvs"',
     "system/tls.py": r"ssl\.SSLContext\(|create_default_context\(",
     "system/accounts.py": r"\bget(pw|gr)nam\b",

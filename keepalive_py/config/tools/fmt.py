@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from keepalive_py.config.language.lexer import BLANKS, PLAIN, Text, cuts_word, uncomment
 from keepalive_py.config.preprocess.physical_lines import MAX_LINE_LENGTH
 from keepalive_py.dataclasses import dataclass, replace
+from keepalive_py.text import encode_text
 
 __all__ = ["format_text"]
 
@@ -54,7 +55,7 @@ def _laid_out(line: _Line, indent: str) -> str:
 
 
 def _fits(line: str) -> bool:
-    return len(line.encode("utf-8", "surrogateescape")) <= MAX_LINE_LENGTH
+    return len(encode_text(line)) <= MAX_LINE_LENGTH
 
 
 def _is_broken(line: str) -> bool:

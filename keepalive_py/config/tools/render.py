@@ -13,6 +13,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.source import Source, SourceProblem
 from keepalive_py.config.redact import has_secret
 from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.text import decode_text
 
 __all__ = ["SourceLines", "as_json", "render_text"]
 
@@ -35,7 +36,7 @@ class SourceLines:
             content = self.source.read(file)
             if isinstance(content, SourceProblem):
                 content = b""
-            self._files[file] = content.decode("utf-8", "surrogateescape").split("\n") if content else []
+            self._files[file] = decode_text(content).split("\n") if content else []
         lines = self._files[file]
         return lines[number - 1].rstrip("\r") if 0 < number <= len(lines) else None
 

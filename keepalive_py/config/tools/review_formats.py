@@ -13,6 +13,7 @@ from xml.sax.saxutils import quoteattr
 
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.tools.render import printable
+from keepalive_py.text import encode_text
 
 __all__ = ["checkstyle", "github", "sarif"]
 
@@ -63,10 +64,7 @@ def _location(span: Span) -> dict[str, Any]:
 def _uri(path: str) -> str:
     """Percent-encoded as RFC 3986 asks for a path."""
     plain = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-._~/"
-    parts = (
-        chr(byte) if chr(byte) in plain else f"%{byte:02X}"
-        for byte in path.encode("utf-8", "surrogateescape")
-    )
+    parts = (chr(byte) if chr(byte) in plain else f"%{byte:02X}" for byte in encode_text(path))
     return "".join(parts)
 
 

@@ -17,6 +17,7 @@ from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.secret_files import SecretFile, read_secret
 from keepalive_py.system import disk
+from keepalive_py.text import decode_text
 
 __all__ = ["read_hmac_keys"]
 
@@ -79,7 +80,7 @@ class _Reader:
     def _key_in(self, file: SecretFile, instance: VrrpInstance) -> Secret:
         """Keep a byte order mark where keepalived takes it for a part of the key: a peer with the same file
         would refuse our adverts, and both would be master."""
-        whole = Secret(file.content.rstrip(b"\r\n").decode("utf-8", "surrogateescape"))
+        whole = Secret(decode_text(file.content.rstrip(b"\r\n")))
         if whole == file.secret or find_key_mistake(whole):
             return file.secret
         text = f"the byte order mark of {file.path} is a part of the key, as in keepalived"

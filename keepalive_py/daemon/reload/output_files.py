@@ -14,6 +14,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.system import disk, log
 from keepalive_py.system.atomic_write import append_text, open_for_writing, write_atomic
 from keepalive_py.system.conditions import Condition, unwritten
+from keepalive_py.text import as_utf8
 
 __all__ = ["OutputFiles"]
 
@@ -58,7 +59,7 @@ class OutputFiles:
             filter(None, (defs.config_save_dir, defs.reload_check_config, defs.reload_file))
         )
         if (directory := defs.config_save_dir) is not None:
-            save = partial(_save_copy, directory, write(config).encode("utf-8", "backslashreplace"))
+            save = partial(_save_copy, directory, as_utf8(write(config)))
             text = f"Unable to save a copy of the configuration in {directory}"
             self._write(directory, save, text)
 

@@ -20,6 +20,7 @@ from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.registered import PoolTexts, TemplateInputs, is_pool_file
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import state_directory
+from keepalive_py.text import encode_text
 
 __all__ = ["PoolUpdate", "with_pools"]
 
@@ -80,7 +81,7 @@ class PoolUpdate:
             result = render_limited(self._options.template, options.values, node_of(options), inputs=inputs)
             if result.error is not None:
                 return None, log.diagnostic_line(result.error)
-            text = result.text.encode("utf-8", "surrogateescape")
+            text = encode_text(result.text)
             capture = replace(capture, texts={**capture.texts, capture.main: text}, inputs=result.inputs)
         if capture.texts == running.capture.texts:
             return None, ""

@@ -25,6 +25,7 @@ from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import disk
+from keepalive_py.text import encode_text
 
 __all__ = ["SharedText", "has_text"]
 
@@ -111,7 +112,7 @@ class SharedText:
             result = render_limited(options.template, options.values, node_of(options), inputs=inputs)
             if result.error is not None:
                 return LoadedConfig(None, (result.error,), capture=files)
-            text = result.text.encode("utf-8", "surrogateescape")
+            text = encode_text(result.text)
             snapshot = replace(snapshot, texts={**snapshot.texts, snapshot.main: text}, inputs=result.inputs)
         return self._load(options, snapshot, self._running.known or KnownBlocks())
 

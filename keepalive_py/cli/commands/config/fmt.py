@@ -16,6 +16,7 @@ from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
 from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.text import encode_text
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -71,7 +72,7 @@ def replace(file: str, text: str, after: str) -> int:
     path = os.path.realpath(file)
     status = os.stat(path)
     owner = (status.st_uid, status.st_gid) if os.geteuid() == 0 else None
-    content = after.encode("utf-8", "surrogateescape")
+    content = encode_text(after)
     write_atomic(path, content, mode=status.st_mode & 0o7777, owner=owner, durable=True)
     write_document(f"{file}\n")
     return 0

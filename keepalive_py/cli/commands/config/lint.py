@@ -32,6 +32,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, Table
 from keepalive_py.system.linux import IS_LINUX, needs_linux
+from keepalive_py.text import encode_text
 
 
 def lint_arguments(parser: argparse.ArgumentParser) -> None:
@@ -88,7 +89,7 @@ def _services(args: argparse.Namespace) -> tuple[list[Found], list[Diagnostic]]:
         if not IS_LINUX:
             raise KeepaliveError(needs_linux("reading the IPVS table"))
         return from_table(asyncio.run(_read(args.namespace))), []
-    content = read_input(args.saved).encode("utf-8", "surrogateescape")
+    content = encode_text(read_input(args.saved))
     return from_ipvsadm(clean_text(content, "replace"), args.saved)
 
 

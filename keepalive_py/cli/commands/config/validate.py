@@ -19,6 +19,7 @@ from keepalive_py.daemon.reload.preview import describe
 from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
+from keepalive_py.text import encode_text
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -47,7 +48,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(args: argparse.Namespace) -> int:
     """Return the exit status of `reload`."""
-    text = read_input(args.file).encode("utf-8", "surrogateescape")
+    text = encode_text(read_input(args.file))
     candidate = Candidate(os.path.abspath(args.target) if args.target else "", text)
     if args.no_daemon or not is_listening(args.control):
         preview = judge_alone(candidate, args)

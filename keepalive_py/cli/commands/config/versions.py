@@ -20,6 +20,7 @@ from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.dataclasses import asdict
 from keepalive_py.system.atomic_write import open_for_writing
 from keepalive_py.system.state_directory import StateDirectory
+from keepalive_py.text import encode_text
 
 Json = dict[str, Any]
 
@@ -209,7 +210,7 @@ def write_files(texts: dict[str, str], directory: str) -> int:
         try:
             os.makedirs(os.path.dirname(target), exist_ok=True)
             with os.fdopen(open_for_writing(target, os.O_CREAT | os.O_EXCL, 0o666), "wb") as file:
-                file.write(text.encode("utf-8", "surrogateescape"))
+                file.write(encode_text(text))
         except OSError as error:
             print(f"keepalive-ctl: {target}: {error.strerror}", file=sys.stderr)
             return 1
