@@ -14,12 +14,13 @@ from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
 from importlib.machinery import ModuleSpec, PathFinder
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol, Unpack
 
 if TYPE_CHECKING:
     import pytest
 
     from keepalive_py.testing import Daemon, Pair, Server, VirtualClock
+    from keepalive_py.testing.arguments import DaemonArguments, PairArguments, ServerArguments
 
 
 class PlainImports:
@@ -73,7 +74,7 @@ with contextlib.suppress(ImportError):
 
     @pytest_asyncio.fixture
     async def live_daemon(tmp_path: Path, pytestconfig: pytest.Config) -> AsyncIterator[StartDaemon]:
-        """Start daemons whose checks use real sockets, in real time unless they get a `clock`."""
+        """Start daemons whose checks use real sockets, in real time unless the test has `virtual_clock`."""
         async with contextlib.AsyncExitStack() as stack:
             yield daemon_starter(stack, tmp_path, sockets=True, **settings_of(pytestconfig))
 
@@ -123,7 +124,7 @@ with contextlib.suppress(ImportError):
 class StartDaemon(Protocol):
     """`config` is a text or a path. The options are those of keepalive_py.testing.run_daemon."""
 
-    def __call__(self, config: str | Path = "", **options: Any) -> Awaitable[Daemon]: ...
+    def __call__(self, config: str | Path = "", **options: Unpack[DaemonArguments]) -> Awaitable[Daemon]: ...
 
 
 class StartPair(Protocol):
@@ -131,7 +132,7 @@ class StartPair(Protocol):
     of keepalive_py.testing.run_pair."""
 
     def __call__(
-        self, config: str | Path | Mapping[str, str | Path], *names: str, **options: Any
+        self, config: str | Path | Mapping[str, str | Path], *names: str, **options: Unpack[PairArguments]
     ) -> Awaitable[Pair]: ...
 
 
@@ -139,7 +140,7 @@ class StartServer(Protocol):
     """`kind`: tcp, http, smtp, redis, agent, udp, dns. The options are those of
     keepalive_py.testing.Server."""
 
-    def __call__(self, kind: str = "tcp", **options: Any) -> Awaitable[Server]: ...
+    def __call__(self, kind: str = "tcp", **options: Unpack[ServerArguments]) -> Awaitable[Server]: ...
 
 
 Start, MakeServer = StartDaemon, StartServer  # their names in the first release

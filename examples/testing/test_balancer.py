@@ -1,6 +1,6 @@
 """Tests of a configuration: what the balancer does when servers fail. Nothing sleeps.
 
-pip install 'keepalive_py[testing]'
+pip install '.[testing]'  # in a clone
 pytest examples/testing
 """
 

@@ -63,9 +63,10 @@ class Client:
     """Opens one connection for each request. All methods raise NotAnswered and RequestRejected, and leave
     out parameters that are None."""
 
-    def __init__(self, path: str, timeout: float = REPLY_TIMEOUT) -> None:
+    def __init__(self, path: str, timeout: float = REPLY_TIMEOUT, *, is_checks_only: bool = False) -> None:
         self.path = path
         self.timeout = timeout
+        self.is_checks_only = is_checks_only  # the commands in its hints must not address the real daemon
 
     def get(self, resource: str, **query: object) -> Any:
         return self.request("GET", with_query(resource, query))
@@ -83,6 +84,9 @@ class Client:
                 data = response.read()
             except (OSError, http.client.HTTPException) as error:
                 raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
+        if self.is_checks_only and not resource.startswith("/v1/config/history"):  # which has users' files
+            data = data.replace(b"`keepalive-ctl reload", b"`keepalive-ctl --checks-only reload")
+            data = data.replace(b"keepalive-ctl config ", b"keepalive-ctl --checks-only config ")
         if response.headers.get_content_type() == "application/json":
             reply = decode_reply(data)
             aliases.shape_of(resource).add_present(reply)
@@ -177,4 +181,4 @@ def control_argument(parser: argparse.ArgumentParser, default: str = argparse.SU
 
 def asking(work: Callable[[Client, argparse.Namespace], int]) -> Callable[[argparse.Namespace], int]:
     """Return a command that calls `work` with a client for --control."""
-    return lambda args: work(Client(args.control), args)
+    return lambda args: work(Client(args.control, is_checks_only=getattr(args, "checks_only", False)), args)

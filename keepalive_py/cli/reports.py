@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+import os
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace  # the standard ones, for users' own tools
 from typing import Literal
 
 from keepalive_py import dataclasses
-from keepalive_py.cli.nodes import OTHER_NODES, describe_nodes, merged
+from keepalive_py.cli.nodes import OTHER_NODES, Reading, describe_nodes, merged
 from keepalive_py.config.build import Loaded
-from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
+from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config
 from keepalive_py.config.tools import diff
 from keepalive_py.config.tools.lint import lint
@@ -88,7 +90,29 @@ def _errors(loaded: Loaded) -> list[Diagnostic]:
     return [each for each in loaded.diagnostics if each.severity is Severity.ERROR and each.is_loss]
 
 
-def warnings_of(nodes: Mapping[str, Loaded], place: Callable[[Span], Span]) -> list[Diagnostic]:
-    """Return the findings of lint for all nodes. `place` maps a position to the template."""
-    found = merged({name: lint(each.config) if each.config else [] for name, each in nodes.items()})
-    return [dataclasses.replace(each, subject=each.subject and place(each.subject)) for each in found]
+def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
+    """Return the findings of lint for all nodes."""
+    return list(merged({name: _warnings(reading) for name, reading in nodes.items()}))
+
+
+def _warnings(reading: Reading) -> list[Diagnostic]:
+    if reading.written.config is None or reading.ready.config is None:
+        return []
+    found = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]
+    return [dataclasses.replace(each, subject=each.subject and reading.place(each.subject)) for each in found]
+
+
+def _missing_functions(config: Config) -> Iterator[Diagnostic]:
+    """Yield a warning for each function of a PYTHON_CHECK that its file does not define. No code runs."""
+    if not config.has_python_checks():
+        return
+    from keepalive_py.python_checks.sharing import names_in
+
+    calls = {getattr(check, "call", ""): check for check in config.all_checks()}
+    for call, check in calls.items():
+        file, _, function = call.rpartition(":")
+        names = names_in(file) if file.startswith("/") and os.path.isfile(file) else None
+        if names is not None and function.partition(".")[0] not in names:
+            meant = nearest(function, names)
+            summary = f"{file} has no function `{function}`" + (f": did you mean `{meant}`?" if meant else "")
+            yield Diagnostic(Severity.WARNING, "unknown-function", summary, check.where, loses=False)

@@ -33,11 +33,15 @@ FilePath = str | os.PathLike[str]
 
 @dataclass(frozen=True)
 class _Readings:
-    """`own` is the reading that a `Configuration` shows, and `nodes` are those that were validated."""
+    """`own` is the reading that a `Configuration` shows."""
 
     options: Options
     own: Reading
-    nodes: Mapping[str, Loaded]
+    validated: Mapping[str, Reading]
+
+    @property
+    def nodes(self) -> dict[str, Loaded]:
+        return {name: reading.written for name, reading in self.validated.items()}
 
     def read_as(self, node: str) -> Loaded:
         return read(replace(self.options, config_id=node))
@@ -134,9 +138,8 @@ def load(
         warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
     if own.ready.config is None:  # it lacks a definition that each node has
         own = next(iter(readings.values()))
-    nodes = {name: each.written for name, each in readings.items()}
     services = _servers_by_service(_config_of(own.written))
-    return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, nodes))
+    return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, readings))
 
 
 def _read(options: Options) -> Reading:
@@ -192,7 +195,7 @@ def diff(old: Configuration, new: Configuration) -> list[Change]:
 def lint(configuration: Configuration) -> list[Finding]:
     """Return what `keepalive-ctl config lint` finds."""
     loaded = configuration._loaded
-    found = (*errors_of(loaded.nodes), *warnings_of(loaded.nodes, loaded.own.place))
+    found = (*errors_of(loaded.nodes), *warnings_of(loaded.validated))
     return [
         Finding(
             severity="error" if each.severity is Severity.ERROR else "warning",

@@ -15,7 +15,7 @@ from typing import Final
 
 from keepalive_py.python_checks.libraries import find_module, named_directories, search_path
 
-__all__ = ["find_groups", "group_names"]
+__all__ = ["find_groups", "group_names", "names_in"]
 
 OWN_MODULES: Final = "<modules>"  # stands for the state in the user's other modules
 INDIRECT_ACCESS: Final = frozenset(
@@ -41,6 +41,18 @@ def find_groups(place: str, names: set[str]) -> list[set[str]]:
             return group_names(ast.parse(stream.read()), names, is_own)
     except (OSError, SyntaxError, ValueError, RecursionError):
         return [names]
+
+
+def names_in(file: str) -> set[str] | None:
+    """Return the global names of a file. None: it cannot be read, or can get names in other ways."""
+    try:
+        with open(file, "rb") as stream:
+            tree = ast.parse(stream.read())
+    except (OSError, SyntaxError, ValueError, RecursionError):
+        return None
+    names = {*_bound(tree), *_assigned_later(tree)}
+    is_open = "__getattr__" in names or INDIRECT_ACCESS & _used(tree, lambda package: False)
+    return None if is_open else names
 
 
 def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]) -> list[set[str]]:

@@ -6,9 +6,12 @@ The text form has the message alone, in the words of keepalived. The JSON form h
 from __future__ import annotations
 
 import os
+import re
+import shlex
 import time
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from functools import partial
 from logging import DEBUG, INFO
 
 import structlog
@@ -61,8 +64,9 @@ OUTPUTS = LogRouter()
 
 def configure(options: Options, ident: str, stderr: int = 2) -> None:
     """Set the log outputs of the command line. Raises OSError if a log file cannot be opened."""
+    own = [partial(add_socket_option, options.control)] if options.checks_only else []
     structlog.configure(
-        processors=processors_for(options.log_format),
+        processors=[*own, *processors_for(options.log_format)],
         wrapper_class=structlog.make_filtering_bound_logger(DEBUG if options.log_detail else INFO),
         logger_factory=lambda *_: OUTPUTS,
     )
@@ -89,6 +93,13 @@ def add_server_address(_logger: object, _level: str, fields: EventDict) -> Event
         if name.startswith("["):
             name = name[1:].partition("]")[0]
         fields["server_address"] = name.partition(":")[0] if name.count(":") == 1 else name
+    return fields
+
+
+def add_socket_option(control: str | None, _logger: object, _level: str, fields: EventDict) -> EventDict:
+    """A command in a hint of `--checks-only` must not address the daemon that serves this host."""
+    command = f"`keepalive-ctl --control {shlex.quote(str(control))} "
+    fields["event"] = re.sub("`keepalive-ctl (?!--)", lambda _: command, str(fields["event"]))
     return fields
 
 

@@ -8,7 +8,7 @@
 | `host`, `programs`, `stand_ins`, `confinement` | the simulated host, and the paths and listeners on it |
 | `sandbox` | what the daemon may touch, and the refusal of the rest |
 | `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
-| `servers`, `dialogues`, `application` | servers with switchable behaviour, and what they speak |
+| `servers`, `dialogues`, `application`, `asgi` | servers with switchable behaviour, and what they speak |
 | `backends`, `redirection` | which of them plays a real server, and how its checks get there |
 | `described`, `proxy_header` | real servers as the test describes them |
 | `checkout`, `reading` | the files that stand for /etc/keepalived, and what is refused of them |
@@ -18,6 +18,7 @@
 | `verdicts` | checks with results that the test sets |
 | `clock`, `threads`, `loops` | the virtual time of an event loop |
 | `records`, `events` | what has happened, as a test asks for it and a failure shows it |
+| `arguments` | the types of the fixtures' arguments |
 | `former_names` | the names of earlier releases |
 
 The fixtures are in `keepalive_py.pytest_plugin`. The handbook page is docs/testing.md.

@@ -1,19 +1,36 @@
-"""A server that passes its requests to an aiohttp application of the test."""
+"""A server that passes its requests to an application of the test."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from typing import Any, Final
+from typing import Any, Final, TypeGuard
 
 from aiohttp import web
 
+from keepalive_py.testing.asgi import AsgiApplication, is_asgi, works_in_thread, wrap_asgi
 from keepalive_py.testing.dialogues import read_request
 from keepalive_py.testing.servers import Server
 
-__all__ = ["ApplicationServer"]
+__all__ = ["Application", "ApplicationServer", "is_application", "start_application"]
 
 CHUNK_SIZE: Final = 65536
+SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit
+
+Application = web.Application | AsgiApplication
+
+
+def is_application(value: object) -> TypeGuard[Application]:
+    return isinstance(value, web.Application) or is_asgi(value)
+
+
+async def start_application(application: Application) -> web.AppRunner:
+    """Return a runner that is set up. Its `cleanup` ends the application."""
+    if not isinstance(application, web.Application):
+        application = wrap_asgi(application)
+    runner = web.AppRunner(application, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT)
+    await runner.setup()
+    return runner
 
 
 class ApplicationServer(Server):
@@ -23,6 +40,11 @@ class ApplicationServer(Server):
     def __init__(self, handlers: web.Server, name: str) -> None:
         super().__init__(kind="http", name=name)
         self._handlers = handlers
+
+    def withholds_reply(self, client: Any, target: tuple[str, int]) -> bool:
+        """A handler in a thread needs real time, for which the virtual clock has to wait."""
+        is_working = self.behaviour == "serve" and works_in_thread()
+        return not is_working and super().withholds_reply(client, target)
 
     async def _converse(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self.behaviour == "fail":
@@ -39,7 +61,7 @@ class ApplicationServer(Server):
             to_application.write(request)
             async with asyncio.TaskGroup() as group:
                 copying = group.create_task(self._copy(response, writer))
-                await _wait_closed(reader)
+                await _pass_on(reader, to_application)
                 copying.cancel()
         finally:
             to_application.close()
@@ -53,9 +75,11 @@ class ApplicationServer(Server):
         writer.close()
 
 
-async def _wait_closed(reader: asyncio.StreamReader) -> None:
+async def _pass_on(reader: asyncio.StreamReader, to_application: asyncio.StreamWriter) -> None:
+    """Pass on the body of a request, and return when the client has closed."""
     try:
-        await reader.read(-1)
+        while data := await reader.read(CHUNK_SIZE):
+            to_application.write(data)
     except OSError:
         return
 

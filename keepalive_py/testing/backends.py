@@ -18,7 +18,7 @@ from keepalive_py.config.model import Config, RealServer
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.net import Address, Endpoint
 from keepalive_py.pools.members import pools_of
-from keepalive_py.testing.application import ApplicationServer
+from keepalive_py.testing.application import Application, ApplicationServer, is_application, start_application
 from keepalive_py.testing.dialogues import DIALOGUES, Answer
 from keepalive_py.testing.names import table_name
 from keepalive_py.testing.sandbox import Sandbox, inside
@@ -28,9 +28,8 @@ from keepalive_py.testing.spellings import canonical, unknown
 __all__ = ["Backend", "BackendChoice", "Backends"]
 
 DATAGRAM_KINDS: Final = ("dns", "udp")
-SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit
 
-BackendChoice = Server | web.Application
+BackendChoice = Server | Application
 
 
 class Target(NamedTuple):
@@ -64,13 +63,17 @@ class Backends:
         self._is_complete = chosen is not None
         self._common: BackendChoice | None = None
         self._named: Mapping[str, BackendChoice] = {}
-        if isinstance(chosen, BackendChoice):  # an application is a mapping, too
+        if isinstance(chosen, Server) or is_application(chosen):  # that of aiohttp is a mapping, too
             self._common = chosen
-        elif chosen is not None:
+        elif isinstance(chosen, Mapping):
             self._named = {canonical(name).rpartition(" ")[2]: each for name, each in chosen.items()}
+        elif chosen is not None:
+            raise TypeError("`backends` is no scripted server and no application of aiohttp or ASGI")
         for name, choice in self._named.items():
-            if not isinstance(choice, BackendChoice):
-                raise TypeError(f"the backend for {name} is no scripted server and no aiohttp application")
+            if not isinstance(choice, Server) and not is_application(choice):
+                raise TypeError(
+                    f"the backend for {name} is no scripted server and no application of aiohttp or ASGI"
+                )
         self._backends: dict[Target, Backend] = {}
         # Where checks go while their backend ignores SYNs: the kernel repeats a SYN in real time.
         self.blackhole: Server | None = None
@@ -144,7 +147,7 @@ class Backends:
         if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
             return Backend(choice, is_ours=False)
         raise_descriptor_limit()
-        if isinstance(choice, web.Application) and kind in ("http", "tcp"):
+        if is_application(choice) and kind in ("http", "tcp"):
             backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_ours=True)
         else:
             server = (DatagramServer if is_datagram else Server)(kind=kind, name=name)
@@ -152,11 +155,10 @@ class Backends:
         await backend.server.serve()
         return backend
 
-    async def _handlers_of(self, application: web.Application) -> web.Server:
+    async def _handlers_of(self, application: Application) -> web.Server:
         runner = self._runners.get(id(application))
         if runner is None:
-            runner = web.AppRunner(application, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT)
-            await runner.setup()
+            runner = await start_application(application)
             self._runners[id(application)] = runner
         assert runner.server is not None
         return runner.server

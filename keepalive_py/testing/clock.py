@@ -183,6 +183,12 @@ class VirtualClock:
         timer.start()
 
 
+def running_clock() -> VirtualClock | None:
+    """Return the clock that has stopped the time of the running loop, if there is one."""
+    time_of_loop: object = asyncio.get_running_loop().time
+    return time_of_loop.clock if isinstance(time_of_loop, _VirtualTime) else None
+
+
 class _Deadline(float):
     """The time of a timer. Of equal ones the lower `number` is first: asyncio leaves their order open."""
 

@@ -32,7 +32,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.probing.reactor import TICK
 from keepalive_py.testing.backends import BackendChoice, Backends
 from keepalive_py.testing.checkout import Values
-from keepalive_py.testing.clock import VirtualClock
+from keepalive_py.testing.clock import VirtualClock, running_clock
 from keepalive_py.testing.described import DescribedServer, create_backends
 from keepalive_py.testing.events import RecordedEvent, format_criteria
 from keepalive_py.testing.expectations import Expectations
@@ -504,9 +504,10 @@ async def run_daemon(
 ) -> AsyncIterator[Daemon]:
     """Run a daemon in this process until the end of the block. `config` is a text, or the path of a file.
 
-    `sockets` False: checks use no sockets and return what `Daemon.set_results` set. `clock` None: real
-    time. `dataplane`: for example the one that an earlier daemon left. `backends` play the real servers of
-    checks with sockets. With `run_scripts`, MISC_CHECK and PYTHON_CHECK run as the user of the test,
+    `sockets` False: checks use no sockets and return what `Daemon.set_results` set. `clock` None: that of
+    the loop, or else real time. `dataplane`: for example the one that an earlier daemon left. `backends` play
+    the real servers of checks with sockets.
+    With `run_scripts`, MISC_CHECK and PYTHON_CHECK run as the user of the test,
     without script security; no other script runs. `reach` names what the daemon may touch beyond the test's
     own (see Sandbox). `servers` describes all servers that exist, in place of `backends`. With `values`, or a
     name that ends in .j2, `config` is a template; so is the file `template`. `config_id` is for `@id` lines.
@@ -517,6 +518,7 @@ async def run_daemon(
     options = options or Options()
     if config_id is not None:
         options = dataclasses.replace(options, config_id=config_id)
+    clock = clock or running_clock()
     if clock is not None:
         require_loop(clock.loop)
     async with AsyncExitStack() as stack:

@@ -8,15 +8,13 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
-from aiohttp import web
-
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.checkers.tcp import TcpCheck
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.testing.application import ApplicationServer
+from keepalive_py.testing.application import Application, ApplicationServer, is_application
 from keepalive_py.testing.backends import (
     DATAGRAM_KINDS,
     Backend,
@@ -64,7 +62,7 @@ class DescribedServer:
     endpoint: str
     protocol: str = "http"
     pages: Mapping[str, Page] = field(default_factory=dict)
-    app: web.Application | None = None
+    app: Application | None = None
     tls: bool | str | ssl.SSLContext = False
     proxy_protocol: bool = False
 
@@ -72,8 +70,8 @@ class DescribedServer:
         object.__setattr__(self, "protocol", choose("protocol", self.protocol, KINDS))
         if self.target.is_datagram and (self.tls or self.proxy_protocol):
             raise ValueError(f"{self.endpoint}: a server over UDP has neither TLS nor a PROXY header")
-        if self.app is not None and not isinstance(self.app, web.Application):
-            raise ValueError(f"{self.endpoint}: `app` is no aiohttp application")
+        if self.app is not None and not is_application(self.app):
+            raise ValueError(f"{self.endpoint}: `app` is no application of aiohttp or ASGI")
         if self.app is not None and (self.pages or self.protocol != "http"):
             raise ValueError(f"{self.endpoint}: `app` is for the protocol http, in place of `pages`")
 

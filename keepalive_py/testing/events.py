@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.aliases.names import EVENT_KINDS
@@ -81,14 +81,19 @@ def format_criteria(criteria: Mapping[str, str | None]) -> str:
     return ", ".join(f"{name} {value}" for name, value in criteria.items() if value is not None)
 
 
-def format_events(events: Iterable[RecordedEvent]) -> str:
-    """Return the last events, for the text of a failure."""
-    lines = [f"  {event}" for event in events]
-    if not lines:
-        return "events: none"
-    is_cut = len(lines) > MAX_EVENTS_SHOWN
-    title = f"events (the last {MAX_EVENTS_SHOWN} of {len(lines)}):" if is_cut else "events:"
-    return "\n".join([title, *lines[-MAX_EVENTS_SHOWN:]])
+def format_events(
+    events: Sequence[RecordedEvent], is_relevant: Callable[[RecordedEvent], bool] = lambda event: True
+) -> str:
+    """Return the last events that concern a failure, and the test's own actions, for its text."""
+    relevant = [event for event in events if event.kind == "test" or is_relevant(event)]
+    remarks = []
+    if len(relevant) > MAX_EVENTS_SHOWN:
+        remarks.append(f"the last {MAX_EVENTS_SHOWN} of {len(relevant)}")
+    if len(relevant) < len(events):
+        remarks.append(f"without {len(events) - len(relevant)} about other things")
+    title = f"events ({', '.join(remarks)}):" if remarks else "events:"
+    lines = [f"  {event}" for event in relevant[-MAX_EVENTS_SHOWN:]]
+    return "\n".join([title, *lines]) if lines else f"{title} none"
 
 
 Weights = Mapping[str, Mapping[str, int]]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import Final, TypeVar
 
 from keepalive_py.health.service_state import ServerState
@@ -24,14 +24,15 @@ from keepalive_py.testing.spellings import UnknownName, address_name, canonical,
 from keepalive_py.vrrp.protocol.states import RouterState
 
 T = TypeVar("T")
+Relevance = Callable[[RecordedEvent], bool]
 
 TIMEOUT: Final = 10.0  # real seconds
 POLL_INTERVAL: Final = 0.01  # real seconds
 
 
 class Expectations:
-    """The `expect_...` methods of a daemon. They raise AssertionError with the difference and the last
-    events.
+    """The `expect_...` methods of a daemon. They raise AssertionError with the difference and the events
+    that concern it.
 
     In real time they wait up to `within` seconds. On a virtual clock they decide at once, after all that is
     possible without time passing.
@@ -85,7 +86,10 @@ class Expectations:
         table = await self._poll(self.table, lambda table: table == self._as_in(table, expected), within)
         if table != (meant := self._as_in(table, expected)):
             text = format_difference(meant, table)
-            self._fail(f"the table is not as expected (- expected, + present):\n{text}")
+            differing = {name for name in (*meant, *table) if meant.get(name) != table.get(name)}
+            self._fail(
+                f"the table is not as expected (- expected, + present):\n{text}", self._of_services(differing)
+            )
         doubts.warn("expect_table shows little", self._doubts_about_table(None))
 
     async def expect_service(
@@ -105,7 +109,10 @@ class Expectations:
             present = {name: table[name] for name in meant if name in table}
             text = format_difference(meant, present)
             others = "" if present else f"\n{unknown('service', service, table, 'services')}"
-            self._fail(f"{service} is not as expected (- expected, + present):\n{text}{others}")
+            self._fail(
+                f"{service} is not as expected (- expected, + present):\n{text}{others}",
+                self._of_services(meant),
+            )
         doubts.warn("expect_service shows little", self._doubts_about_table(canonical(service)))
 
     def _as_in(self, table: Weights, expected: Weights) -> Weights:
@@ -155,7 +162,9 @@ class Expectations:
         events = await self._poll(lambda: self._matching_events(criteria, since), bool, within)
         if not events:
             await self._require_known(criteria)  # only now: a reload may have brought the name meanwhile
-            self._fail(f"no event with {criteria}{' since the mark' if since else ''}")
+            self._fail(
+                f"no event with {criteria}{' since the mark' if since else ''}", self._of_subject(criteria)
+            )
         return events[-1]
 
     async def expect_no_event(
@@ -181,11 +190,22 @@ class Expectations:
         if lasting and not self.is_real_time:
             await self.advance(lasting)
         if events := await self._poll(lambda: self._matching_events(criteria, since), bool, lasting):
-            self._fail(f"there is an event with {criteria}:\n  {events[-1]}")
+            found = events[-1]
+            subject = Criteria(
+                criteria.kind,
+                found.server or None,
+                found.full_service or None,
+                instance=found.instance or None,
+                address=found.address or None,
+            )
+            self._fail(f"there is an event with {criteria}:\n  {found}", self._of_subject(subject))
         await self._require_known(criteria)
         never_up = list(self._down_from_the_start(criteria))
         if never_up and since is None and self.environment.backends is not None:
-            self._fail(f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}")
+            self._fail(
+                f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}",
+                self._of_subject(criteria),
+            )
         doubts.warn(f"expect_no_event({kind!r}) shows little", (*never_up, *self._doubts_about(criteria)))
 
     def _down_from_the_start(self, criteria: Criteria) -> Iterator[str]:
@@ -217,9 +237,10 @@ class Expectations:
         expected, names = set(map(address_name, addresses)), self.environment.names
         states = await self._poll(self.announcements, lambda states: _announced(states) == expected, within)
         if _announced(states) != expected:
-            lines = [f"  {address:20} {state}" for address, state in sorted(states.items())]
-            lines = lines or ["  no VIPs"]
-            self._fail("\n".join([f"expected to be announced: {sorted(expected)}", *lines]))
+            wrong = expected ^ _announced(states)
+            lines = [_line_of(address, states, expected) for address in sorted({*states, *expected})]
+            text = "\n".join([f"expected to be announced: {sorted(expected)}", *lines])
+            self._fail(text, self._of_addresses(wrong))
         if not names.prefixes and not states:
             doubts.warn("expect_announced shows little", ["the configuration has no bgp_announcer"])
 
@@ -232,7 +253,10 @@ class Expectations:
         if states.get(instance) != state:
             listed = ", ".join(f"{name} is {present}" for name, present in states.items())
             advice = "" if instance in known else f"; {unknown('vrrp_instance', instance, known)}"
-            self._fail(f"expected {instance} to be {state}, but {listed or 'no instance runs'}{advice}")
+            self._fail(
+                f"expected {instance} to be {state}, but {listed or 'no instance runs'}{advice}",
+                lambda event: not event.service,
+            )
 
     async def _matching_events(
         self, criteria: Criteria, since: Mark | RecordedEvent | None
@@ -260,9 +284,52 @@ class Expectations:
             value = await read()
         return value
 
-    def _fail(self, text: str) -> None:
+    def _fail(self, text: str, is_relevant: Relevance) -> None:
         __tracebackhide__ = True
-        raise AssertionError(f"{self.name and f'{self.name}: '}{text}\n{format_events(self.history)}")
+        events = format_events(self.history, is_relevant)
+        raise AssertionError(f"{self.name and f'{self.name}: '}{text}\n{events}")
+
+    def _of_services(self, services: Collection[str]) -> Relevance:
+        """Select the events of these services of the table."""
+        is_service = self.environment.names.is_service
+        return lambda event: (
+            bool(event.service)
+            and any(is_service(name, event.full_service or event.service) for name in services)
+        )
+
+    def _of_subject(self, criteria: Criteria) -> Relevance:
+        """Select the events of any kind about what `criteria` name."""
+        if criteria.address is not None:
+            return self._of_addresses({criteria.address})
+        if "instance" in FIELDS[criteria.kind]:
+            return lambda event: not event.service
+        if criteria.service is None and criteria.server is None:
+            return lambda event: True
+        names = self.environment.names
+
+        def is_relevant(event: RecordedEvent) -> bool:
+            service = event.full_service or event.service
+            is_server = names.is_server(criteria.server, service, event.server)
+            is_of_whole_service = criteria.service is not None and not event.server
+            return (
+                bool(service)
+                and names.is_service(criteria.service, service)
+                and (is_server or is_of_whole_service)
+            )
+
+        return is_relevant
+
+    def _of_addresses(self, addresses: Collection[str]) -> Relevance:
+        """Select the events of these addresses and of their services, and those of the whole node."""
+        of_services = self._of_services(addresses)
+        return lambda event: of_services(event) if event.service else event.address in ("", *addresses)
+
+
+def _line_of(address: str, states: Mapping[str, str], expected: Collection[str]) -> str:
+    state, mark = states.get(address, "unknown"), ""
+    if (state == "announced") != (address in expected):
+        mark = "<- missing" if address in expected else "<- not expected"
+    return f"  {address:20} {state:14} {mark}".rstrip()
 
 
 def _announced(states: Mapping[str, str]) -> set[str]:

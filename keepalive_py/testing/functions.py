@@ -7,8 +7,6 @@ from collections.abc import Callable, Mapping
 from contextlib import AsyncExitStack
 from pathlib import Path
 
-from aiohttp import web
-
 from keepalive_py.checkers.called.common import CalledCheck, Function, Option
 from keepalive_py.checkers.called.python import PythonCheck
 from keepalive_py.checkers.operations import ANYWHERE, Call
@@ -26,10 +24,11 @@ from keepalive_py.python_checks.messages import Run
 from keepalive_py.python_checks.supervisor import Ticket
 from keepalive_py.python_checks.vetting import CannotRun, read_option
 from keepalive_py.system.tasks import cancel_and_wait
-from keepalive_py.testing.application import ApplicationServer
-from keepalive_py.testing.backends import SHUTDOWN_TIMEOUT, BackendChoice
+from keepalive_py.testing.application import ApplicationServer, start_application
+from keepalive_py.testing.backends import BackendChoice
 from keepalive_py.testing.checkout import Checkout
 from keepalive_py.testing.sandbox import Sandbox, inside
+from keepalive_py.testing.servers import Server
 
 __all__ = ["SimulatedPythonChecks", "run_function"]
 
@@ -41,11 +40,10 @@ async def run_function(
     options: Mapping[str, str] | None = None,
     connect_timeout: float = 5.0,
 ) -> Verdict:
-    """Return the verdict of one run against a scripted server or an aiohttp application."""
+    """Return the verdict of one run against a scripted server or an application."""
     async with AsyncExitStack() as stack:
-        if isinstance(backend, web.Application):
-            runner = web.AppRunner(backend, handler_cancellation=True, shutdown_timeout=SHUTDOWN_TIMEOUT)
-            await runner.setup()
+        if not isinstance(backend, Server):
+            runner = await start_application(backend)
             stack.push_async_callback(runner.cleanup)
             assert runner.server is not None
             backend = ApplicationServer(runner.server, "application")

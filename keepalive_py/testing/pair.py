@@ -14,7 +14,7 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import parse_address
 from keepalive_py.testing.backends import BackendChoice
 from keepalive_py.testing.checkout import ConfigSource, Values
-from keepalive_py.testing.clock import VirtualClock
+from keepalive_py.testing.clock import VirtualClock, running_clock
 from keepalive_py.testing.daemon import Daemon, create_daemon
 from keepalive_py.testing.described import DescribedServer, create_backends
 from keepalive_py.testing.events import Mark, RecordedEvent, format_events
@@ -159,14 +159,14 @@ async def run_pair(
     """Run nodes until the end of the block: one for each name with the same `config`, or one for each entry
     of a mapping. The name of a node is what its `@id` lines are compared with.
 
-    With `start` False the test starts the nodes. With `backends` their checks are real. `clock` None: a new
-    one. The other arguments are those of `run_daemon`."""
+    With `start` False the test starts the nodes. With `backends` their checks are real. `clock` None: that
+    of the loop, or a new one. The other arguments are those of `run_daemon`."""
     sources = dict(config) if isinstance(config, Mapping) else dict.fromkeys(names, config)
     if len(sources) < 2 or not all(sources) or (isinstance(config, Mapping) and names):
         raise ValueError("a pair needs a configuration and two or more names, or a configuration by name")
     async with contextlib.AsyncExitStack() as stack:
         directory = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-")))
-        clock = clock or stack.enter_context(contextlib.closing(VirtualClock()))
+        clock = clock or running_clock() or stack.enter_context(contextlib.closing(VirtualClock()))
         require_loop(clock.loop)
         played = create_backends(backends, servers)
         if played is not None:

@@ -248,6 +248,8 @@ async def test_a_service_whose_servers_are_all_drained_is_not_well(page: Page, s
         )
     await page.until(f"{ROW}.getAttribute('aria-label').includes('no server gets connections')")
     assert "no server gets connections: 3 drained" in await text_of(page, "#attention")
+    await page.until("document.querySelector('#attention').innerText.includes('3 drained. Remedy: ')")
+    assert await page.eval("document.querySelectorAll('#attention li').length") == 1
     assert seen.daemon.balancer.services[0].quorum_up
     assert page.complaints == []
 

@@ -130,12 +130,17 @@ function folded(text) {
 }
 
 function* troubles() {
+  const outages = new Map(store.services.filter((service) => service.state === "bad").map((service) => [service.name, ""]));
   for (const { kind, severity, what, where, evidence, remedy } of store.summary.problems || []) {
+    if (kind === "no_server" && outages.has(where)) { // the line of its service tells it
+      outages.set(where, `. Remedy: ${remedy}`);
+      continue;
+    }
     const title = where ? `${where}: ${what}` : what.charAt(0).toUpperCase() + what.slice(1);
     yield { state: { critical: "bad", note: "off" }[severity] || "warn", title, text: [evidence, remedy && `Remedy: ${remedy}`].filter(Boolean).join(". "), isProblem: true, isFolded: kind === "reload_refused" };
   }
   for (const service of store.services) {
-    if (service.state === "bad") yield { state: "bad", title: service.title, text: [describeState(service), counts(service.servers)].filter(Boolean).join(": "), service: service.name, more: age(store.at - service.changed_at) };
+    if (service.state === "bad") yield { state: "bad", title: service.title, text: [describeState(service), counts(service.servers)].filter(Boolean).join(": ") + outages.get(service.name), isProblem: Boolean(outages.get(service.name)), service: service.name, more: age(store.at - service.changed_at) };
   }
   yield* networkTroubles();
   yield* nodeTroubles(store.summary);

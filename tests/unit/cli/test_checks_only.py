@@ -23,6 +23,16 @@ def home(monkeypatch):
         yield Path(directory)
 
 
+def test_hints_do_not_address_the_daemon_of_the_host(home, capsys):
+    file = home / "keepalived.conf"
+    file.write_text(service(("127.0.0.1 80", "weight 1")))
+    with checks_only(home):
+        file.write_text(service(("127.0.0.1 80", "wieght 2")))
+        wait_for_line(home, "control.sock reload --confirm`")
+        assert ctl.main(["--checks-only", "reload"]) == 1
+    assert "`keepalive-ctl --checks-only reload --confirm`" in capsys.readouterr().err
+
+
 def test_a_checkout_is_checked_and_reloaded_and_nothing_else_happens(home, capsys):
     (outside := home / "outside").mkdir()
     (home / "check.sh").write_text("#!/bin/sh\nexit 1\n")

@@ -196,3 +196,18 @@ def test_the_hooks_for_pre_commit_find_mistakes_in_an_included_file(tmp_path, mo
     assert statuses(SERVICE.replace("name", "nmae")) == [5, 2, 0]
     assert statuses(SERVICE.replace("    ", " ")) == [0, 0, 0]
     assert "\n    name shop\n" in Path("shop.conf").read_text()
+
+
+@pytest.mark.parametrize(
+    ("code", "status"),
+    [
+        ("def is_up(t): ...", 0),
+        ("from os import *", 0),
+        ("from x import y as is_up", 0),
+        ("def is_pu(t): ...", 1),
+    ],
+)
+def test_lint_finds_a_misspelt_function_without_running_it(run, code, status):
+    Path("new").mkdir()
+    Path("new/checks.py").write_text(f"raise SystemExit\n{code}\n")
+    assert run("lint", with_python_check("call /etc/keepalived/checks.py:is_up"))[0] == status

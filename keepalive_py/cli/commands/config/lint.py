@@ -45,9 +45,8 @@ def lint_arguments(parser: argparse.ArgumentParser) -> None:
 def lint(args: argparse.Namespace) -> int:
     """Return 1 if there are warnings, 2 if the configuration is invalid."""
     readings = select_nodes(options_of(args, args.file), read_node)
-    nodes = {name: reading.written for name, reading in readings.items()}
-    errors = errors_of(nodes)
-    warnings = warnings_of(nodes, next(iter(readings.values())).place)
+    errors = errors_of({name: reading.written for name, reading in readings.items()})
+    warnings = warnings_of(readings)
     if args.format in FORMATS:
         print(FORMATS[args.format]([*errors, *warnings]), end="")
     elif args.format == "json":

@@ -1,0 +1,133 @@
+"""An ASGI application, such as one of FastAPI or Starlette, as an application of aiohttp."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
+from typing import Any, TypeGuard
+
+from aiohttp import web
+
+from keepalive_py.system.tasks import cancel_and_wait
+
+__all__ = ["AsgiApplication", "is_asgi", "works_in_thread", "wrap_asgi"]
+
+Message = dict[str, Any]
+AsgiApplication = Callable[[Any, Any, Any], Awaitable[None]]
+
+
+def is_asgi(value: object) -> TypeGuard[AsgiApplication]:
+    """It takes a scope and two functions. One of WSGI takes two arguments."""
+    if not callable(value) or inspect.isclass(value):
+        return False
+    try:
+        inspect.signature(value).bind(None, None, None)
+    except (TypeError, ValueError):
+        return False
+    return True
+
+
+def works_in_thread() -> bool:
+    """Tell whether a plain `def` of Starlette or FastAPI runs. They use the threads of anyio."""
+    threads = sys.modules.get("anyio.to_thread")
+    return threads is not None and threads.current_default_thread_limiter().borrowed_tokens > 0
+
+
+def wrap_asgi(application: AsgiApplication) -> web.Application:
+    state: dict[str, Any] = {}  # what its start leaves for its requests
+
+    async def handle(request: web.Request) -> web.StreamResponse:
+        return await _Exchange(request).run(application, state)
+
+    wrapper = web.Application()
+    wrapper.router.add_route("*", "/{path:.*}", handle)
+    wrapper.cleanup_ctx.append(partial(_lifespan, application, state))
+    return wrapper
+
+
+async def _lifespan(application: AsgiApplication, state: dict[str, Any], _: object) -> AsyncIterator[None]:
+    """Run the start and the end of an application. One that ends without an answer has neither."""
+    requests: asyncio.Queue[Message] = asyncio.Queue()
+    answers: asyncio.Queue[Message] = asyncio.Queue()
+
+    async def run() -> None:
+        try:
+            await application(
+                {"type": "lifespan", "asgi": {"version": "3.0"}, "state": state}, requests.get, answers.put
+            )
+        except Exception:  # by the specification, that is how it declines
+            return
+        finally:
+            answers.put_nowait({"type": "ended"})
+
+    async def perform(step: str) -> None:
+        requests.put_nowait({"type": f"lifespan.{step}"})
+        answer = await answers.get()
+        if answer["type"].endswith(".failed"):
+            raise RuntimeError(f"the {step} of the application has failed: {answer.get('message', '')}")
+
+    task = asyncio.create_task(run())
+    try:
+        await perform("startup")
+        yield
+        if not task.done():
+            await perform("shutdown")
+    finally:
+        await cancel_and_wait([task])
+
+
+class _Exchange:
+    """One request and its response."""
+
+    def __init__(self, request: web.Request) -> None:
+        self._request = request
+        self._response = web.StreamResponse()
+        self._has_body = False
+        self._is_answered = asyncio.Event()
+
+    async def run(self, application: AsgiApplication, state: dict[str, Any]) -> web.StreamResponse:
+        await application({**self._scope(), "state": dict(state)}, self._receive, self._send)
+        if not self._response.prepared:
+            raise web.HTTPInternalServerError(text="the application has sent no response")
+        return self._response
+
+    def _scope(self) -> Message:
+        request, transport = self._request, self._request.transport
+        assert transport is not None
+        return {
+            "type": "http",
+            "asgi": {"version": "3.0", "spec_version": "2.3"},
+            "http_version": f"{request.version.major}.{request.version.minor}",
+            "method": request.method,
+            "scheme": "http",
+            "path": request.path,
+            "raw_path": request.rel_url.raw_path.encode(),
+            "query_string": request.rel_url.raw_query_string.encode(),
+            "root_path": "",
+            "headers": [(name.lower(), value) for name, value in request.raw_headers],
+            "client": transport.get_extra_info("peername")[:2],
+            "server": transport.get_extra_info("sockname")[:2],
+        }
+
+    async def _receive(self) -> Message:
+        if self._has_body:
+            await self._is_answered.wait()
+            return {"type": "http.disconnect"}
+        self._has_body = True
+        return {"type": "http.request", "body": await self._request.read()}
+
+    async def _send(self, message: Message) -> None:
+        response = self._response
+        if message["type"] == "http.response.start":
+            response.set_status(message["status"])
+            for name, value in message.get("headers", ()):
+                response.headers.add(name.decode("latin-1"), value.decode("latin-1"))
+            await response.prepare(self._request)
+        elif message["type"] == "http.response.body":
+            await response.write(message.get("body", b""))
+            if not message.get("more_body"):
+                await response.write_eof()
+                self._is_answered.set()
