@@ -35,6 +35,7 @@ __all__ = [
     "read_node",
     "read_nodes",
     "select_nodes",
+    "skipped_nodes",
 ]
 
 OTHER_NODES: Final = "*"  # in place of a name: the nodes that no condition names
@@ -135,6 +136,20 @@ def merged(by_node: Mapping[str, Iterable[Diagnostic]]) -> Iterator[Diagnostic]:
     for diagnostic, names in nodes.items():
         note = () if len(names) == len(by_node) else (f"on {describe_nodes(names)}",)
         yield replace(diagnostic, notes=(*diagnostic.notes, *note))
+
+
+def skipped_nodes(options: Options, loaded: Loaded) -> list[Diagnostic]:
+    """Warn if a command that shows one node has read the files as none of those that they name."""
+    if options.config_id is not None or not loaded.named_ids or node_of(options) in loaded.named_ids:
+        return []
+    summary = (
+        f"this host is none of the nodes {', '.join(sorted(loaded.named_ids))}, so their lines are left out"
+    )
+    return [
+        Diagnostic(
+            Severity.WARNING, "other-nodes", summary, notes=("name one with --config-id",), loses=False
+        )
+    ]
 
 
 def describe_nodes(names: Iterable[str]) -> str:

@@ -338,10 +338,10 @@ def set_text(service, server, rng):
         "set a text",
         service,
         server,
-        "snmp_name",
+        "virtualhost",
         text,
-        lambda block: block.settings["snmp_name"] == text,
-        ["snmp_name"],
+        lambda block: block.settings["virtualhost"] == text,
+        ["virtualhost"],
     )
     edit.may_be_refused = is_unwritable or text.endswith("\\") or re.search(r"\$\{|\\[#!]", text) is not None
     return edit
@@ -477,7 +477,7 @@ def is_new(edit: Edit, before: dict[str, bytes], after: dict[str, bytes]) -> boo
     """Tell whether the edit has added something, and not only changed a value."""
     words = [len(re.findall(rb"[a-z_]{5,}", b" ".join(files.values()))) for files in (before, after)]
     return edit.shape == "insertion" or (
-        words[1] > words[0] and b"snmp_name" not in b"".join(before.values())
+        words[1] > words[0] and b"virtualhost" not in b"".join(before.values())
     )
 
 

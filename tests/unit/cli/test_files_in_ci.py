@@ -211,3 +211,13 @@ def test_lint_finds_a_misspelt_function_without_running_it(run, code, status):
     Path("new").mkdir()
     Path("new/checks.py").write_text(f"raise SystemExit\n{code}\n")
     assert run("lint", with_python_check("call /etc/keepalived/checks.py:is_up"))[0] == status
+
+
+@pytest.mark.parametrize("command", ["export {}", "explain {} shop", "fmt {} --flat"])
+def test_a_command_that_shows_one_node_names_the_lines_that_it_skips(run, command):
+    assert "none of the nodes lb1, lb2" in run(command.format(""), PAIR + SERVICE)[1]
+    assert "none of the nodes" not in run(command.format("--config-id lb1"), PAIR + SERVICE)[1]
+
+
+def test_a_template_is_not_refused_for_what_this_host_lacks(run):
+    assert run("render --check --node lb1 -t", PAIR)[0] == 0

@@ -36,7 +36,7 @@ FORMATS: Final[Mapping[str, Callable[[Iterable[Diagnostic]], str]]] = {
 def reading_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--extra-file", metavar="FILE", help="also read keywords of keepalive-py from FILE")
     parser.add_argument(
-        "--config-id", metavar="ID", help="read the lines that @ID selects (default: of each node)"
+        "--config-id", metavar="ID", help="read the lines that @ID selects (default: each node, or this host)"
     )
 
 

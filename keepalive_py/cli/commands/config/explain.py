@@ -11,6 +11,7 @@ from keepalive_py.aliases import fields as aliases
 from keepalive_py.checkers import REGISTRY
 from keepalive_py.cli.commands import Command, json_argument, no_arguments, print_json
 from keepalive_py.cli.commands.config.check import file_arguments, options_of
+from keepalive_py.cli.nodes import skipped_nodes
 from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.config.build import language
 from keepalive_py.config.language.diagnostics import Span
@@ -42,7 +43,9 @@ def explain_arguments(parser: argparse.ArgumentParser) -> None:
 
 def explain(args: argparse.Namespace) -> int:
     """Return 1 if there is no such virtual or real server, 2 if the configuration is invalid."""
-    loaded, written, place = read_with_places(options_of(args, args.file))
+    options = options_of(args, args.file)
+    loaded, written, place = read_with_places(options)
+    print_diagnostics(skipped_nodes(options, loaded), sys.stderr)
     if loaded.config is None:
         print_diagnostics(loaded.diagnostics, sys.stderr)
         return 2
@@ -136,8 +139,9 @@ def print_schema(_args: argparse.Namespace) -> int:
 
 def export(args: argparse.Namespace) -> int:
     """Return 2 if the configuration is invalid."""
-    loaded = read(options_of(args, args.file))
-    print_diagnostics(loaded.diagnostics, sys.stderr)
+    options = options_of(args, args.file)
+    loaded = read(options)
+    print_diagnostics([*skipped_nodes(options, loaded), *loaded.diagnostics], sys.stderr)
     if loaded.config is None:
         return 2
     print_json(aliases.EXPORT.with_former(as_plain(loaded.config)))

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import checkout_argument, options_of, reading_arguments
 from keepalive_py.cli.input_files import read_input
+from keepalive_py.cli.nodes import skipped_nodes
 from keepalive_py.cli.output import print_diagnostics, write_document
 from keepalive_py.config.tools.fmt import format_text
 from keepalive_py.config.tools.writer import write
@@ -80,8 +81,9 @@ def replace(file: str, text: str, after: str) -> int:
 
 def print_flat(args: argparse.Namespace, file: str) -> int:
     """Return the exit status of `keepalived -t` if the configuration is invalid."""
-    loaded = read(options_of(args, file))
-    print_diagnostics(loaded.diagnostics, sys.stderr)
+    options = options_of(args, file)
+    loaded = read(options)
+    print_diagnostics([*skipped_nodes(options, loaded), *loaded.diagnostics], sys.stderr)
     if loaded.config is None:
         return loaded.exit_status or 1
     write_document(write(loaded.config))

@@ -9,8 +9,9 @@ import sys
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import checkout_argument
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
+from keepalive_py.cli.nodes import read_node
 from keepalive_py.cli.output import print_diagnostics, write_document
-from keepalive_py.cli.reading import load_with_tokens, with_checkout
+from keepalive_py.cli.reading import with_checkout
 from keepalive_py.config.language.diagnostics import Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.rendering import render_limited
@@ -60,11 +61,9 @@ def run(args: argparse.Namespace) -> int:
 
 
 def check(options: Options) -> int:
-    ready = load_with_tokens(options)
-    print_diagnostics(ready.diagnostics, sys.stderr)
-    for remark in ready.remarks:
-        print(remark, file=sys.stderr)
-    return ready.exit_status_of_test
+    reading = read_node(options)
+    print_diagnostics([*reading.diagnostics, *reading.remarks], sys.stderr)
+    return reading.exit_status
 
 
 COMMAND = Command("config render", "create a configuration from a template and values", arguments, run)
