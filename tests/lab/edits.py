@@ -343,7 +343,9 @@ def set_text(service, server, rng):
         lambda block: block.settings["virtualhost"] == text,
         ["virtualhost"],
     )
-    edit.may_be_refused = is_unwritable or text.endswith("\\") or re.search(r"\$\{|\\[#!]", text) is not None
+    edit.may_be_refused = (
+        is_unwritable or text in "{}" or text.endswith("\\") or re.search(r"\$\{|\\[#!]", text) is not None
+    )
     return edit
 
 

@@ -54,6 +54,11 @@ class Node:
 
     @property
     def layout(self) -> Layout:
+        """After a missing brace, the parser takes even the later blocks for a part of the open one."""
+        for each in self.before.diagnostics:
+            if each.code in ("missing-brace", "unfinished-block"):
+                text = render_text(each, SourceLines(self.files))
+                raise EditError(f"correct the braces before an edit:\n{text}")
         storage = self.files.storage
         contents = {**storage.original, **storage.edited}
         if self._layout is None or contents != self._layout_of:

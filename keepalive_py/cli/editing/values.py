@@ -67,6 +67,8 @@ def line_for(keyword: Keyword, value: Value, defined: Collection[str]) -> Logica
     kind = _kind_of(keyword)
     if isinstance(kind, Flag | Block) and len(words) == 1 and words[0] in TRUE_WORDS:
         words = []
+    if "{" in words or "}" in words:
+        raise EditError(f"a brace alone cannot be one value of `{keyword.name}`, even in quotes")
     quote, split = _quoting(kind)
     text = " ".join([keyword.name, *map(quote, words)])
     line = _read_back(text, defined)

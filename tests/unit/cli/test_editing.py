@@ -226,7 +226,7 @@ def test_a_command_with_arguments_is_one_value():
 
 
 @pytest.mark.parametrize(
-    "text", ["a\nweight 9", 'a" "b', "a\0", "a\rb", "$X y", "${Y}", "a" * 2000, "\ud800"]
+    "text", ["a\nweight 9", 'a" "b', "a\0", "a\rb", "}", "$X y", "${Y}", "a" * 2000, "\ud800"]
 )
 def test_a_value_that_the_syntax_cannot_hold_is_refused(text):
     MAIN.write_text("$X=1\n" + TEXT)
@@ -281,6 +281,13 @@ def test_a_line_that_is_not_simply_written_there_is_refused_with_its_source(line
     refused(message, "remove_server", "10.0.0.3", service=SHOP)
     refused(message, "set", "weight", 7, server="10.0.0.3", service=SHOP)
     refused(message, "add_server", "10.0.0.9", like="10.0.0.3", service=SHOP)
+
+
+@pytest.mark.parametrize("text", [HEAD + "real_server 10.0.0.1 80\n}\n", HEAD + SECOND, HEAD + SECOND + TEXT])
+def test_a_file_that_lacks_a_brace_is_not_edited(text):
+    MAIN.write_text(text)
+    refused("correct the braces", "add_service", "192.0.2.11:80", servers=["10.0.0.3"])
+    refused("correct the braces", "remove_service", SHOP)
 
 
 def test_the_plain_lines_beside_a_variable_can_be_edited():
