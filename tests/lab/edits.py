@@ -10,7 +10,7 @@ includes, one-line blocks, comments, no last line end), and makes one edit. Then
 - keepalived (KEEPALIVED, or the one on the PATH) accepts the result if it accepted the input.
 
 A refusal must leave the files as they were. In the files of our own generator, which have no mistakes, only a
-value that the syntax cannot hold may be refused. The output counts the refusals.
+value that the syntax cannot hold, or a line of a shared include, may be refused. The output counts refusals.
 
     python -m lab.edits 2000
 """
@@ -234,12 +234,17 @@ def add_server(service, server, rng):
         asks_original = any(each.settings.get("connect_ip") == server.address for each in new.checks)
         return new.weight == (weight or server.weight) and kinds[0] == kinds[1] and not asks_original
 
+    def is_intended(change):
+        if change.keyword == "quorum":  # one above all weights was lowered to their sum
+            return int(change.old) == sum(each.weight for each in service.real_servers)
+        return is_at(change, "added", service, (NEW_SERVER, server.port)) and len(change.blocks) == 2
+
     settings = {"weight": weight} if weight else {}
     return Edit(
         "add server",
         "insertion",
         lambda editor: editor.add_server(name, service=service.id, like=like, settings=settings),
-        lambda change: is_at(change, "added", service, (NEW_SERVER, server.port)) and len(change.blocks) == 2,
+        is_intended,
         holds,
         lambda editor: editor.remove_server(NEW_SERVER),
     )
@@ -275,6 +280,9 @@ def add_service(service, server, rng):
         lambda change: change.kind == "added" and NEW_SERVICE in change.blocks[0] and len(change.blocks) == 1,
         holds,
         lambda editor: editor.remove_service(name),
+        # The copy shares the includes of its original, so the servers in them cannot be replaced.
+        may_be_refused=bool(like and servers)
+        and any(each.file != service.file for each in service.real_servers),
     )
 
 
@@ -459,7 +467,8 @@ def play(seed: int, directory: Path) -> list[str]:
     if was_accepted:
         assert is_accepted(main), f"keepalived refuses the result of {edit.name}"
         counts.append("accepted by keepalived")
-    if edit.undo and is_new(edit, before, after):
+    has_fixed_quorum = any(change.keyword == "quorum" for change in changes)  # its undo would add an error
+    if edit.undo and is_new(edit, before, after) and not has_fixed_quorum:
         editor = Editor(main)
         edit.undo(editor)
         editor.save()

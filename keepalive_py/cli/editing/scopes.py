@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from functools import cache
+from itertools import takewhile
 from typing import Final
 
 from keepalive_py.checkers import REGISTRY
@@ -24,6 +25,7 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint, Family, Protocol
 
+METHOD_KEYWORDS: Final = ("lb_kind", "lvs_method")
 SERVER_KEYWORDS: Final = ("real_server", "backup_real_server")
 
 
@@ -253,7 +255,13 @@ def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock
     own = service.head.endpoint
     if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
         return False
-    methods = [*service.scope.first.named("lb_kind", "lvs_method"), *entry.named("lvs_method")]
+    assert entry.parent is not None
+    above = takewhile(lambda each: each is not entry, entry.parent.children)
+    methods = (
+        entry.named("lvs_method")
+        or [each for each in above if each.keyword in METHOD_KEYWORDS]
+        or service.scope.first.named(*METHOD_KEYWORDS)
+    )
     return bool(methods) and methods[-1].line.text(1) in ("DR", "TUN")
 
 

@@ -114,7 +114,7 @@ def test_a_host_is_replaced_in_all_its_services():
 
 
 def test_a_server_of_direct_routing_is_found_by_its_name_in_the_api():
-    MAIN.write_text(TEXT.replace("NAT", "DR"))
+    MAIN.write_text(TEXT.replace("NAT", "DR").replace(SECOND, f"{SECOND}lb_kind NAT\n"))
     assert SECOND not in saved("remove_server", "[10.0.0.2]:tcp:80")
 
 
