@@ -90,7 +90,7 @@ class Override:
     def is_exception_to(self, broader: Override) -> bool:
         if self.by_team and not broader.by_team:
             return False
-        if self.action is Action.DRAIN and not self.replaces(broader):
+        if (self.action is Action.DRAIN or broader.keep_others) and not self.replaces(broader):
             return False
         return 0 < broader.created_at < self.created_at
 
@@ -220,13 +220,12 @@ class Overrides:
         applying = None
         narrower: list[Override] = []
         for key in ((name, with_port), (name, alone), ("", with_port), ("", alone)):
-            override = self.by_key.get(key)
-            if override is None:
-                continue
-            is_stricter = applying is None or override.strictness > applying.strictness
-            if is_stricter and not any(other.is_exception_to(override) for other in narrower):
-                applying = override
-            narrower.append(override)
+            overrides = self.all_of(key)
+            for override in overrides:  # an exception to the prevailing one uncovers the next
+                is_stricter = applying is None or override.strictness > applying.strictness
+                if is_stricter and not any(other.is_exception_to(override) for other in narrower):
+                    applying = override
+            narrower += overrides[:1]
         return applying
 
     def in_grace(self, at: float) -> list[Override]:

@@ -86,6 +86,25 @@ async def test_the_timeout_of_a_drain_leaves_it_too(
     assert await weight(rig) == expected
 
 
+async def test_an_exception_to_a_disable_is_none_to_a_later_drain(start: Start) -> None:
+    rig = await start(TWO)
+    await create(rig, "disable", reason="repair")
+    await create(rig, "weight", server=f"{A}:80", weight=5, reason="canary")
+    assert await weight(rig) == 5
+    await create(rig, "drain", reason="deployment")
+    assert await weight(rig) == 0
+    await delete(rig, reason="deployment")
+    assert await weight(rig) == 5
+
+
+async def test_another_actor_makes_no_exception_to_a_drain_that_keeps_others(start: Start) -> None:
+    rig = await start(TWO)
+    await create(rig, "drain", reason="deployment", keep_others=True)
+    with pytest.raises(ApiError, match="no effect"):
+        await create(rig, "weight", server=f"{A}:80", weight=5, reason="autoscaler")
+    assert await weight(rig) == 0
+
+
 async def test_the_drain_of_one_port_is_no_exception_to_a_disable(start: Start) -> None:
     rig = await start(TWO)
     await create(rig, "disable", reason="repair")
