@@ -157,7 +157,8 @@ def _with_account(draft: Draft, script: Script) -> Script:
         name = group
         accounts.account(user, group)
     except LookupError:
-        draft.refuse("unknown-account", f"`{name}` is not an account on this host", field="user")
+        draft.report("unknown-account", f"`{name}` is not an account on this host", field="user")
+        draft.refused = True  # for the state of the host, so the text is not damaged
     return replace(script, user=user, group=group)
 
 

@@ -324,8 +324,7 @@ def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) ->
     own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     if side.context.server not in members:
         summary = f"{side.title} is not in this virtual server of the main file"
-        note = "the block is ignored: remove it, or add the server there"
-        side.report("not-ours", summary, note, drops_block=True)
+        side.report("not-ours", summary, "the block is ignored: remove it, or add the server there")
     for name in side.written:
         if name not in (*own, "checks"):
             _report_not_ours(side, name)

@@ -8,26 +8,43 @@ from typing import Final
 from keepalive_py.config.blocks.access_lists import AccessKeywords, AccessList
 from keepalive_py.config.language.diagnostics import Diagnostic
 from keepalive_py.config.language.new_diagnostics import new_losses
+from keepalive_py.config.language.source import SourceProblem
 from keepalive_py.config.model import Config
 from keepalive_py.config.schema.declarations import keywords_of
 from keepalive_py.config.tools.diff import service_name
 
-__all__ = ["has_new_damage", "loses_access_list"]
+__all__ = ["has_new_damage", "has_new_unreadable_file", "loses_access_list"]
 
 NOT_READ_TO_THE_END: Final = frozenset({
     "bad-sequence", "carriage-return", "definition-too-long", "encoding", "endless-definition",
-    "include-too-wide", "include-unreadable", "missing-brace", "not-text", "nul-byte", "stray-brace",
+    "extra-brace", "include-too-wide", "missing-brace", "not-text", "nul-byte", "stray-brace",
     "too-deep", "too-many-files", "too-many-lines", "unfinished-block",
 })  # fmt: skip
+WITHOUT_TEXT: Final = (SourceProblem.MISSING, SourceProblem.NULL, SourceProblem.DIRECTORY)
 BROKEN_LIST: Final = frozenset({"empty-allow-list", "incomplete-list"})
 ACCESS_KEYWORDS: Final = frozenset(
     name for keyword in keywords_of(AccessKeywords) for name in (keyword.name, *keyword.aliases)
 )
 
 
-def has_new_damage(before: Sequence[Diagnostic], after: Sequence[Diagnostic]) -> bool:
+def has_new_damage(
+    before: Sequence[Diagnostic], after: Sequence[Diagnostic], texts: Mapping[str, bytes]
+) -> bool:
     """Return whether a text newly cannot be read to its end, drops a block, or has a broken access list."""
-    return any(map(_is_damage, new_losses(before, after)))
+    return any(_is_damage(loss) or _is_in_cut_line(loss, texts) for loss in new_losses(before, after))
+
+
+def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[str, SourceProblem]) -> bool:
+    """Return whether a file has a text that newly cannot be read. A deleted file has none."""
+    return any(why not in WITHOUT_TEXT and before.get(path) is not why for path, why in after.items())
+
+
+def _is_in_cut_line(loss: Diagnostic, texts: Mapping[str, bytes]) -> bool:
+    """A mistake in a last line without its end shows a file that was cut between two blocks."""
+    if loss.subject is None or loss.code != "unknown-keyword":
+        return False
+    text = texts.get(loss.subject.file)
+    return text is not None and loss.subject.line > text.count(b"\n")
 
 
 def _is_damage(loss: Diagnostic) -> bool:

@@ -14,7 +14,8 @@ class ReasonKind(enum.Enum):
     NEEDS_RESTART = enum.auto()  # only a new process can run the configuration
     OBSTACLE = enum.auto()  # something else must change first, such as another program on the host
 
-    HOLD = enum.auto()  # a failed trial or a rollback holds the files
+    FAILED_TRIAL = enum.auto()  # these two are holds on the files
+    ROLLBACK = enum.auto()
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`
     LOSS = enum.auto()  # a part of the text would not take effect
     HOST_LOSS = enum.auto()  # the same, but only the running daemon can tell

@@ -136,7 +136,7 @@ class Configurations(Protocol):
     def stop_trials(self, reason: str) -> None:
         """Have the running trial and the waiting ones fail at once."""
 
-    async def apply(self, *, confirm: bool, keep_rollback: bool = False) -> Json:
+    async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
         """Reload, and return the new status and whether the reload has finished."""
 
     async def try_files(

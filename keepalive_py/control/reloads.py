@@ -45,6 +45,7 @@ class ReloadRequest:
     shared: SharedFile | None = None
     is_confirmed: bool = False  # accept the reasons of the last refusal
     ends_rollback: bool = False  # return to the files, if none has changed since an operator's rollback
+    keeps_holds: bool = False  # refuse any edit that follows a rollback or an undone change
     trial_seconds: float | None = None
     accepted: tuple[Effect, ...] = ()  # they do not fail the trial
     accepts_shown: bool = False  # neither do those for which these files have failed a trial on this node

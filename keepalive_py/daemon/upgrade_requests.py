@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Awaitable, Callable
 
+from keepalive_py.config.reasons import ReasonKind
 from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.reload.holds import State
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
@@ -67,8 +68,11 @@ async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: Lo
         return ""  # the new program finds the hold, and continues with the running generation
     running = reloader.running.loaded
     verdict = judge(reloader.options, running, files, life_cycle.hold_reasons(files))
-    if verdict.refusal:
-        return f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")
-    if life_cycle.state is State.REFUSED_BY_HOST and files.capture.digest != running.capture.digest:
-        return "the last reload was refused for a reason of this host; reload successfully first"
-    return ""
+    if not verdict.refusal and files.capture.digest != running.capture.digest:
+        if life_cycle.state is State.REFUSED_BY_HOST:
+            return "the last reload was refused for a reason of this host; reload successfully first"
+        async with reloader.lock:
+            verdict = await reloader.verdict(files)
+        if ReasonKind.NEEDS_RESTART in verdict.kinds:
+            return ""  # only the new program has the code for these files
+    return f"{verdict.refusal}; {verdict.remedy}".removesuffix("; ")

@@ -26,6 +26,7 @@ from keepalive_py.problem import Problem
 __all__ = ["Control", "Hold", "ReloadRefused", "ServerStatus"]
 
 POLL_INTERVAL: Final = 0.25  # seconds
+CONFIRM_HINT: Final = "hint: in Python, `--confirm` is `confirm=True`"
 NOT_FOUND: Final = 404
 
 Row = dict[str, Any]
@@ -148,16 +149,18 @@ class Control:
         Without `confirm` it does not end a rollback or apply what a trial has undone, even if the files were
         edited since: such an edit is usually about something else."""
         config = await self.get("/v1/config")
-        for hold in () if confirm else _holds_in(config):
-            if hold.cause != "damaged":
-                raise ReloadRefused(f"{hold.why}\n  hint: correct the files, and reload with `confirm=True`")
-        keep_rollback = (not confirm) if "holds" in config else None  # release 0.7 does not know it
-        config = await self._connection.post("/v1/config/apply", confirm=confirm, keep_rollback=keep_rollback)
+        keep_holds = None
+        if "holds" in config:
+            keep_holds = not confirm  # the daemon decides at the reload's turn, which may follow a trial
+        elif config["instead_of_files"] and not confirm:  # release 0.7 does not know that field
+            raise ReloadRefused(f"{config['instead_of_files']}\n{CONFIRM_HINT}")
+        config = await self._connection.post("/v1/config/apply", confirm=confirm, keep_holds=keep_holds)
         while not config.get("finished", True) and config["reloading"]:
             await asyncio.sleep(POLL_INTERVAL)
             config = {**await self.get("/v1/config"), "finished": False}
         if config["refused"]:
-            raise ReloadRefused("\n".join(refusal_lines(config)))
+            hints = [CONFIRM_HINT] if config["refused"].get("reasons") else []
+            raise ReloadRefused("\n".join([*refusal_lines(config), *hints]))
         return list(config["last_plan"])
 
     # Overrides.

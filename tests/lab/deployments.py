@@ -228,8 +228,9 @@ class History:
 
     def _is_held(self):
         files = self._read_files()
-        is_rolled_back = any(files.get(name) == text for name, text in self.rolled_back.items())
-        return bool(files) and (is_rolled_back or bool(self.cut))
+        included = (MAIN, *PORTS) if files.get(MAIN, "").strip() else files
+        held = [name for name in included if name in self.rolled_back]
+        return bool(self.cut) or any(files.get(name) == self.rolled_back[name] for name in held)
 
     def _accept(self):
         assert not self._is_held(), "held files were applied"

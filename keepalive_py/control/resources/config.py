@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from keepalive_py.control.http.caller import Role, Scope
-from keepalive_py.control.http.errors import not_found
+from keepalive_py.control.http.errors import bad_request, not_found
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, Resource, Response
 from keepalive_py.shapes import Json
@@ -40,6 +40,12 @@ KEEP_ROLLBACK: Final = Field(
     type="boolean",
     default=False,
 )
+KEEP_HOLDS: Final = Field(
+    name="keep_holds",
+    doc="Fail after a rollback or an undone change, even if its files were edited since. Not with a trial.",
+    type="boolean",
+    default=False,
+)
 CANDIDATE: Final = Field(name="candidate", doc="Token of a file that `config validate` offers.", default="")
 
 
@@ -67,13 +73,17 @@ async def preview(call: Call) -> Response:
 async def apply(call: Call) -> Response:
     body, configurations = call.body, call.host.config_state()
     if body["trial_seconds"] is not None:
+        if body["keep_holds"]:
+            raise bad_request("bad-value", "`keep_holds` is only for a reload without `trial_seconds`")
         return await configurations.try_files(
             body["trial_seconds"],
             confirm=body["confirm"],
             accept=body["accept"],
             keep_rollback=body["keep_rollback"],
         )
-    return await configurations.apply(confirm=body["confirm"], keep_rollback=body["keep_rollback"])
+    return await configurations.apply(
+        confirm=body["confirm"], keep_rollback=body["keep_rollback"], keep_holds=body["keep_holds"]
+    )
 
 
 async def rollback(call: Call) -> Response:
@@ -131,7 +141,7 @@ CONFIG: Final = (
         answer="As /v1/config, and whether the reload has finished.",
         role=Role.OPERATOR,
         scope=Scope.NODE,
-        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK),
+        body=(CONFIRM, TRIAL, ACCEPT, KEEP_ROLLBACK, KEEP_HOLDS),
         handler=apply,
         errors=(409,),
     ),

@@ -162,11 +162,10 @@ class ConfigRequests:
         candidate.path = candidate.path or usual_target(options)
         return reloader.with_offered_pools(load(options, candidate=candidate))
 
-    async def apply(self, *, confirm: bool, keep_rollback: bool = False) -> Json:
+    async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
         """Reload. `confirm` accepts the reasons of the last refusal, or any if there was none."""
-        return await self._answer(
-            self.submit(ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback))
-        )
+        request = ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback, keeps_holds=keep_holds)
+        return await self._answer(self.submit(request))
 
     async def try_files(
         self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from fnmatch import fnmatchcase
 from typing import Final
 
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -20,6 +21,7 @@ class WrittenFiles:
 
     def __init__(self, capture: ConfigSnapshot, state_directory: str) -> None:
         self.texts = capture.source_texts()
+        self._capture = capture
         self._state_directory = state_directory
         self._digests: dict[str, str] = {}
 
@@ -34,8 +36,13 @@ class WrittenFiles:
         }
 
     def unchanged(self, edit: Edit) -> Edit:
-        """Return the part of an edit that these files have."""
-        return {path: digest for path, digest in edit.items() if self._digest(path) == digest}
+        """Return the part of an edit that these files have. A deleted file counts while it is included."""
+        same = {path: digest for path, digest in edit.items() if self._digest(path) == digest}
+        return {path: digest for path, digest in same.items() if digest != ABSENT or self._is_included(path)}
+
+    def _is_included(self, path: str) -> bool:
+        capture = self._capture
+        return path in capture.problems or any(fnmatchcase(path, pattern) for pattern in capture.matches)
 
     def lacking(self, edit: Edit) -> Edit:
         """Return the part of an edit that these files do not have."""

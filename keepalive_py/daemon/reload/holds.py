@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
+from keepalive_py.config.reasons import ReasonKind
 from keepalive_py.control.reloads import Effect
 from keepalive_py.daemon.reload.edits import Edit, WrittenFiles
 from keepalive_py.dataclasses import asdict, dataclass, replace
@@ -19,7 +20,7 @@ from keepalive_py.system import disk
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-__all__ = ["UNDONE", "Hold", "Holds", "State"]
+__all__ = ["BLOCKING", "UNDONE", "Hold", "Holds", "State"]
 
 FILE: Final = Format("config/held.json", 1)
 MAX_KEPT: Final = 20  # holds in each state
@@ -46,6 +47,8 @@ CAUSES: Final = {
     State.REFUSED_BY_HOST: ("undone", "was undone by --rollback"),
     State.REFUSED: ("damaged", "is damaged"),
 }
+# These holds also refuse reloads. A reload finds damage and a refusal of the kernel by itself.
+BLOCKING: Final = {State.FAILED: ReasonKind.FAILED_TRIAL, State.ROLLED_BACK: ReasonKind.ROLLBACK}
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,11 +60,6 @@ class Hold:
     before: Edit
     why: str
     effects: tuple[Effect, ...] = ()
-
-    @property
-    def blocks_reloads(self) -> bool:
-        """A reload finds damage and a refusal of the kernel by itself, as long as they exist."""
-        return self.state in (State.FAILED, State.ROLLED_BACK)
 
     @property
     def summary(self) -> str:

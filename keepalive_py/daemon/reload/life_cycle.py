@@ -18,10 +18,10 @@ from collections.abc import Awaitable, Callable, Collection
 from functools import partial
 from typing import Final
 
-from keepalive_py.config.reasons import Reason, ReasonKind, reasons_of
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, Standing, TrialResult
 from keepalive_py.daemon.reload.history import holds_in_force
-from keepalive_py.daemon.reload.holds import UNDONE, Hold, State
+from keepalive_py.daemon.reload.holds import BLOCKING, UNDONE, Hold, State
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.rejected import RejectedReload
 from keepalive_py.daemon.reload.reload_checks import (
@@ -94,7 +94,7 @@ class LifeCycle:
         self.has_started_on_hold = bool(self.holds) and not upgrade.IS_SUCCESSOR
         if self.state is not State.ROLLED_BACK:
             verdict = judge(self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True)
-            remedy = verdict.remedy if verdict.is_final or ReasonKind.HOLD in verdict.kinds else CONFIRM
+            remedy = verdict.remedy if verdict.is_final or self.state is State.FAILED else CONFIRM
             self.rejected = RejectedReload.create(files, Verdict(loaded.why, remedy, reasons=verdict.reasons))
 
     async def on_started(self) -> None:
@@ -125,8 +125,15 @@ class LifeCycle:
     def hold_reasons(self, files: LoadedConfig, allowed: Collection[Hold] = ()) -> list[Reason]:
         """Return why a reload holds these files back, whatever else speaks against them."""
         holds = [hold for hold in self._holds.on(files.capture) if hold not in allowed]
-        texts = dict.fromkeys(hold.summary for hold in holds if hold.blocks_reloads)
-        return reasons_of(ReasonKind.HOLD, *texts)
+        reasons = [Reason(BLOCKING[hold.state], hold.summary) for hold in holds if hold.state in BLOCKING]
+        return list(dict.fromkeys(reasons))
+
+    async def _reasons_of_changed_holds(self, files: LoadedConfig) -> list[Reason]:
+        """A program's edit of a held file is no correction, unless it restores the running text."""
+        undone = [hold for hold in self._holds.all if hold.state is not State.REFUSED]
+        if not undone or not (await self._new_hold(State.REFUSED, files, "")).edit:
+            return []
+        return [Reason(BLOCKING.get(hold.state, ReasonKind.FAILED_TRIAL), hold.summary) for hold in undone]
 
     async def _allowed_holds(self, request: ReloadRequest, files: LoadedConfig) -> list[Hold]:
         """Return the holds whose edit this request asks for on purpose."""
@@ -256,6 +263,8 @@ class LifeCycle:
         try:
             loaded = await self._reloader.read(request)
             holds = self.hold_reasons(loaded, await self._allowed_holds(request, loaded))
+            if request.keeps_holds and not holds:
+                holds = await self._reasons_of_changed_holds(loaded)
         except ProgramReplaced as error:
             return NOTHING_READ, Verdict(str(error))
         except disk.DiskStalled as error:

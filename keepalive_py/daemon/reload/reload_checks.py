@@ -14,7 +14,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from operator import attrgetter
 from typing import Final
 
-from keepalive_py.config.damage import has_new_damage, loses_access_list
+from keepalive_py.config.damage import has_new_damage, has_new_unreadable_file, loses_access_list
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem
@@ -156,7 +156,9 @@ def _remedy(kinds: set[ReasonKind], outages: Sequence[str]) -> str:
         more = f" and {len(outages) - MAX_IN_REFUSAL} more" if len(outages) > MAX_IN_REFUSAL else ""
         names = ", ".join(outages[:MAX_IN_REFUSAL]) + more
         return f"correct that and reload; a confirmation would close {names} to all clients"
-    return END_HOLD if kinds == {ReasonKind.HOLD} else CONFIRM
+    if kinds == {ReasonKind.ROLLBACK}:
+        return "correct those files, or return to them with `keepalive-ctl reload --confirm`"
+    return END_HOLD if kinds <= {ReasonKind.FAILED_TRIAL, ReasonKind.ROLLBACK} else CONFIRM
 
 
 def _in_one_line(reasons: Sequence[Reason]) -> str:
@@ -172,7 +174,8 @@ def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> 
     if files.config is None:
         return not files.lacks_main_file
     return (
-        has_new_damage(running.diagnostics, files.diagnostics)
+        has_new_damage(running.diagnostics, files.diagnostics, files.capture.texts)
+        or has_new_unreadable_file(running.capture.problems, files.capture.problems)
         or loses_access_list(running.config, files.config)
         or removal_limit_exceeded(options, running, files) is not None
     )

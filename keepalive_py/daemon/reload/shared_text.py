@@ -19,6 +19,7 @@ from keepalive_py.control.reloads import SharedFile, Standing
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.history import ConfigHistory
+from keepalive_py.daemon.reload.holds import BLOCKING
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
 from keepalive_py.daemon.reload.reload_checks import judge
 from keepalive_py.daemon.reload.rendering import render_limited
@@ -68,7 +69,7 @@ class SharedText:
         alone = self._load_alone(files.capture, names)
         if alone.config is not None and alone.capture.digest == files.capture.digest:
             return files
-        is_held = any(hold.blocks_reloads for hold in self._holds.on(files.capture))
+        is_held = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
         if not is_held and not is_overwritten and not self._fits(alone) and self._fits(files):
             return files
         if alone.config is None:

@@ -53,6 +53,10 @@ def main(old, new):
 TYPO = main(" interface lo", " interface lo\n nopremt")
 DAMAGED = {
     "a cut file": {"conf.d/shop.conf": SHOP[:150]},
+    "a file cut between two blocks": {"conf.d/blog.conf": BLOG + "virtual_ser"},
+    "a lost first line of the last block": {
+        "conf.d/blog.conf": BLOG.replace(" }", " connect_timeout 1\n }\n }")
+    },
     "a file of zeros": {"conf.d/blog.conf": "\0" * 100},
     "a lost closing brace": shop("  }\n }\n", "  }\n"),
     "a lost opening brace": shop("10.0.0.2 80 {", "10.0.0.2 80"),
@@ -79,7 +83,10 @@ NOT_DAMAGED = {
     "a skipped line beside a secret": main("auth_pass", "colour blue\n auth_pass"),
     "an invalid number": shop("weight 3", "weight 1O"),
     "an invalid address in a list of addresses": main("192.0.2.10", "192.0.2.10\n192.0.2.300"),
-    "a brace after the end": {"conf.d/blog.conf": BLOG + "}\n"},
+    "a missing account": shop("weight 3", "MISC_CHECK {\n misc_path /bin/true\n user nosuchuser\n }"),
+    "an extension of a removed server": {
+        "keepalive_py.conf": "virtual_server 192.0.2.11 80 {\nreal_server 10.0.0.9 80 {\nTCP_CHECK {\n}\n}\n}\n"
+    },
     "a blank include": {"conf.d/blog.conf": "\n"},
     "a blank main file": {"main.conf": "\n\n"},
     "a deleted main file": {"main.conf": None},
@@ -117,6 +124,22 @@ def test_a_refused_text(edited, name):
 def test_damage_that_runs_already_is_none(edited, name):
     options, _, files = edited(DAMAGED[name])
     assert not is_damaged(options, files, files)
+
+
+@pytest.mark.parametrize(("change", "expected"), [("link", False), ("directory", False), ("program", True)])
+def test_an_include_that_is_not_read_is_damaged_only_if_it_has_a_text(edited, tmp_path, change, expected):
+    options, running, _ = edited({})
+    blog = tmp_path / "conf.d/blog.conf"
+    blog.unlink()
+    if change == "link":
+        blog.symlink_to("gone")
+    elif change == "directory":
+        blog.mkdir()
+    else:
+        blog.write_text(BLOG)
+        blog.chmod(0o755)
+    assert judge(options, running, load(options)).refusal
+    assert is_damaged(options, running, load(options)) == expected
 
 
 def test_a_blank_file_that_removes_too_much_is_damaged(edited):

@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 from until import until
 
+from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing, TrialResult
 from keepalive_py.daemon.options import Options
@@ -154,6 +155,21 @@ async def test_no_hold_starts_a_node_without_its_main_file(node):
     assert load_at_start(node.runtime.options, read_only=True).config is None
 
 
+async def test_a_deleted_file_is_held_only_while_it_is_included(node):
+    (node.directory / "team-blog.conf").unlink()
+    await node.try_files(FAILURE)
+    assert node.at_start() == [1, 1]
+    node.main.write_text("\n")
+    assert node.at_start() == []
+
+
+async def test_an_upgrade_asks_the_components_about_an_edit_that_no_reload_has_seen(node, monkeypatch):
+    review = mock.AsyncMock(return_value=[Reason(ReasonKind.HOST_LOSS, "a check cannot run")])
+    monkeypatch.setattr(node.runtime.basic.node, "review_reload", review)
+    node.edit("blog", 2)
+    assert "a check cannot run" in await node.runtime.upgrade_obstacle()
+
+
 async def test_an_upgrade_neither_applies_nor_holds_refused_files(node):
     node.edit("blog", 2, DAMAGE)
     assert "virtual_servre" in await node.runtime.upgrade_obstacle()
@@ -277,6 +293,23 @@ async def test_a_reload_waits_for_a_trial_and_a_start_does_not_run_it(node, verd
     assert (await trial)["trial"]["failure"] == verdict.failure
     assert bool((await reload.result()).failure) == bool(verdict.failure)
     assert (node.running(), node.at_start()) == (end, end)
+
+
+async def test_a_program_that_keeps_holds_does_not_apply_a_failed_edit_with_its_own(node):
+    node.edit("blog", 2)
+    trial = await node.begin_trial()
+    node.edit("blog", 2, "# an edit by the program\n")
+    reload = node.requests.submit(ReloadRequest(keeps_holds=True))
+    node.verdicts.put_nowait(FAILURE)
+    await trial
+    assert "has failed its trial" in (await reload.result()).failure
+    node.edit("blog", 2, DAMAGE)
+    await node.signal()
+    node.edit("blog", 2, "# repaired\n")
+    assert (await node.requests.apply(confirm=False, keep_holds=True))["refused"]
+    assert node.running() == [1, 1]
+    node.edit("blog", 1)
+    assert (await node.requests.apply(confirm=False, keep_holds=True))["state"] == "accepted"
 
 
 async def test_a_rollback_fails_the_trial(node):
