@@ -12,7 +12,7 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.model import Session
-from keepalive_py.sessions.owners import Member, Owners, Path, is_translated, path_of
+from keepalive_py.sessions.owners import Member, Owners, Path, is_translated, path_of, persistent_in
 
 MAX_REQUESTS: Final = 500  # of one send
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
@@ -77,7 +77,7 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         servers.setdefault(key, set()).add(server)
     for key in added:
         servers.setdefault(key, set())
-    owners = Owners(servers)
+    owners = Owners(servers, persistent_in(table))
     addresses = {server.address.packed for _, server in removed}
     addresses |= {key.endpoint.address.packed for key in added if key.endpoint}
 

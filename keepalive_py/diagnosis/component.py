@@ -295,8 +295,12 @@ class Diagnosis(Component):
         if keeper.current().rush.is_on:
             return 0.0
         table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
-        owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
-        results, cost = await self._in_thread(lambda: self._sample_connections(owners))
+
+        def sample() -> tuple[Owners, Counter[tuple[ServiceKey, Result]]]:
+            owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
+            return owners, self._sample_connections(owners)
+
+        (owners, results), cost = await self._in_thread(sample)
         self._count_handshakes(results, owned)
         await self._watch_refusals(table, owned)
         stuck: dict[tuple[bytes, int], list[Session]] = {}

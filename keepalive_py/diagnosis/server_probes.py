@@ -15,7 +15,7 @@ from keepalive_py.diagnosis.services import Server, Service
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.owners import Member
 
-__all__ = ["Member", "ProbeResult", "probe_servers"]
+__all__ = ["ProbeResult", "probe_servers"]
 
 TIMEOUT: Final = 1.0  # s for an answer; a run waits for it twice at most
 

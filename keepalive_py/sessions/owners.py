@@ -43,6 +43,10 @@ def is_translated(connection: Connection) -> bool:
     return connection.server != connection.virtual or connection.server_port != connection.virtual_port
 
 
+def persistent_in(table: Table) -> set[ServiceKey]:
+    return {key for key, entry in table.items() if entry.service.persistence_timeout}
+
+
 class Owners:
     """Finds the services of connections. `servers` has the real servers of each service.
 
@@ -75,24 +79,27 @@ class Owners:
     @classmethod
     def of_table(cls, table: Table) -> Owners:
         servers = {key: entry.destinations for key, entry in table.items()}
-        return cls(servers, {key for key, entry in table.items() if entry.service.persistence_timeout})
+        return cls(servers, persistent_in(table))
 
     def find(self, connection: Connection) -> tuple[ServiceKey, ...]:
-        """Return the service of a connection, also if its server has left. Only services by mark can be
-        several; the likeliest is first."""
-        addressed = self.by_address(connection)
-        if len(addressed) == 1 and not self._marked:
-            return addressed
-        return tuple(dict.fromkeys(key for key, _ in self.members(connection))) or addressed[:1]
+        """Return the service of a connection. Only services by mark can be several; the likeliest is first.
+
+        A service by address has all connections to it, because their server may be new or have left."""
+        if addressed := self.by_address(connection):
+            return addressed[:1]
+        return tuple(dict.fromkeys(key for key, _ in self._members_by_mark(connection)))
 
     def members(self, connection: Connection) -> list[Member]:
-        """Return the services of `find` that have the server of the connection, each with that server."""
+        """Return the present servers that a connection can be using, each with its service.
+
+        Unlike in `find`, that can be one of a mark although a service by address matches: the kernel prefers
+        the mark, and a drain or removal of the server must not miss the connection."""
         for key in self.by_address(connection):
             address = ip_address(connection.server)
             for port in _ports_of_server(connection):
                 if Endpoint(address, port) in self.servers[key]:
                     return [(key, Endpoint(address, port))]
-        return self._members_by_mark(connection) if is_translated(connection) else []
+        return self._members_by_mark(connection)
 
     def by_address(self, connection: Connection) -> tuple[ServiceKey, ...]:
         """Return the service for the address and port of a connection, then that for all its ports."""
@@ -103,6 +110,8 @@ class Owners:
         return (exact,) if whole is None else (exact, whole)
 
     def _members_by_mark(self, connection: Connection) -> list[Member]:
+        if not self._marked or not is_translated(connection):
+            return []
         family = Family.INET if len(connection.virtual) == 4 else Family.INET6
         at_address = self._marked.get((family, connection.server), [])
         if not at_address or not self._knows_ports:

@@ -52,7 +52,12 @@ class ConfiguredServices:
         self.servers: dict[ServiceKey, dict[Endpoint, ConfiguredServer]] = {}
         for block in range(len(config.virtual_servers)):
             self._add(block)
-        self._owners = Owners(self.servers)
+        persistent = {
+            key
+            for key, blocks in self.blocks.items()
+            if any(config.virtual_servers[block].persistence_timeout for block in blocks)
+        }
+        self._owners = Owners(self.servers, persistent)
 
     def _add(self, block: int) -> None:
         vs = self.config.virtual_servers[block]

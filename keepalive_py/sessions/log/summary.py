@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.sessions.log.endings import BY_PACKET, Ended, Ending
 from keepalive_py.sessions.model import NAMES, show_end
+from keepalive_py.sessions.owners import Path, path_of
 
 FAILURES: Final = frozenset((Ending.SERVER_RESET, Ending.REFUSED, Ending.UNANSWERED))
 COLUMNS: Final = "%-28s %-24s %11s %7s %9s %9s %9s  %s"
@@ -43,12 +44,12 @@ class Summary:
     """Collects the connections of one period. Only those that a packet has closed give a duration."""
 
     def __init__(self) -> None:
-        self._tallies: dict[tuple[int, bytes, int, bytes, int], _Tally] = {}
+        self._tallies: dict[Path, _Tally] = {}
 
     def add(self, connection: Ended, service_name: str) -> None:
         session = connection.session
         duration = connection.duration
-        key = (session.protocol, session.virtual, session.virtual_port, session.server, session.server_port)
+        key = path_of(session)
         tally = self._tallies.get(key)
         if tally is None:
             tally = self._tallies[key] = _Tally(service_name)

@@ -11,6 +11,7 @@ from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.config.schema.declarations import keywords_of
+from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.limits.services import find_limited
 from keepalive_py.net import Protocol
@@ -69,7 +70,8 @@ CASES = {
     "one of two marks on a host": ("192.0.2.7:80", "10.0.0.3:80", ["FWM 1"]),
     "the other of them": ("192.0.2.7:80", "10.0.0.3:81", ["FWM 2"]),
     "the sorry server of a mark": ("192.0.2.7:80", "10.0.0.8:80", ["FWM 1"]),
-    "a mark on the address of another service": ("192.0.2.1:80", "10.0.0.3:81", ["FWM 2"]),
+    "an unknown server that a mark has too": ("192.0.2.1:80", "10.0.0.3:81", ["TCP 192.0.2.1:80"]),
+    "an unknown server that all ports have too": ("192.0.2.1:80", "10.0.0.2:80", ["TCP 192.0.2.1:80"]),
     "a server without a port": ("192.0.2.7:443", "10.0.0.4:443", ["FWM 3"]),
     "two marks that both fit": ("192.0.2.7:80", "10.0.0.4:80", ["FWM 4", "FWM 3"]),
     "a persistent mark keeps the port": ("192.0.2.7:443", "10.0.0.5:443", ["FWM 5"]),
@@ -85,6 +87,16 @@ def test_the_configuration_and_the_kernel_give_a_connection_the_same_services(ca
     virtual, server, expected = CASES[case]
     for owners in (Owners.of_config(configuration(TEXT)), parse_services(PROC.splitlines()).owners()):
         assert list(map(str, owners.find(path(virtual, server)))) == expected
+
+
+def test_the_server_of_a_mark_keeps_its_connections_to_the_address_of_another_service():
+    ((key, server),) = Owners.of_config(configuration(TEXT)).members(path("192.0.2.1:80", "10.0.0.3:81"))
+    assert (str(key), str(server)) == ("FWM 2", "10.0.0.3:81")
+
+
+def test_a_trial_knows_that_a_persistent_mark_keeps_the_port():
+    key, _ = ConfiguredServices(configuration(TEXT)).member_of(path("192.0.2.7:443", "10.0.0.5:443"))
+    assert str(key) == "FWM 5"
 
 
 def test_each_keyword_of_a_limited_service_renews_its_rules_and_its_servers_do_not():
