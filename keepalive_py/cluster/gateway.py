@@ -212,7 +212,9 @@ def _certificates(block: Cluster) -> list[bytes]:
 
 def _tls_context(block: Cluster) -> ssl.SSLContext:
     """Raises OSError with the name of the file."""
-    return create_context(block.certificate, block.key, authority=block.authority, ciphers=CIPHERS)
+    return create_context(
+        block.certificate, block.key, authority=block.authority, ciphers=CIPHERS, trusts_intermediates=True
+    )
 
 
 async def _reply_of(response: ClientResponse) -> Json:

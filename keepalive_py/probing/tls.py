@@ -63,7 +63,14 @@ def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -
     ciphers = "" if verify else CIPHERS
     password = files.password.text if files.password else ""
     try:
-        context = create_context(files.certificate, files.key, password, authority=authority, ciphers=ciphers)
+        context = create_context(
+            files.certificate,
+            files.key,
+            password,
+            authority=authority,
+            ciphers=ciphers,
+            trusts_intermediates=verify,
+        )
     except (OSError, ValueError) as error:
         if authority and getattr(error, "filename", None) == authority:
             raise LocalProbeError(Reason.LOCAL_ERROR, f"CA certificates {authority}: {error}") from None

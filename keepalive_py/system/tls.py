@@ -18,14 +18,17 @@ def create_context(
     authority: str | None = None,
     ciphers: str = "",
     is_server: bool = False,
+    trusts_intermediates: bool = False,
 ) -> ssl.SSLContext:
-    """Return a context that trusts each certificate in the file `authority`, or with "" those of the host.
+    """Return a context that trusts the roots in the file `authority`, or with "" those of the host. If it
+    `trusts_intermediates`, a chain may end at any certificate there.
 
     `ssl.create_default_context` is not used: since Python 3.13 it refuses the CA of a plain `openssl req`.
     Blocks. Raises OSError, such as ssl.SSLError, whose `filename` names the files."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER if is_server else ssl.PROTOCOL_TLS_CLIENT)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
-    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # the file may have an intermediate CA
+    if trusts_intermediates:
+        context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if ciphers:  # first, because their security level also applies to our own key
         context.set_ciphers(ciphers)
     files = authority

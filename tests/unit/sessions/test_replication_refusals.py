@@ -93,3 +93,9 @@ async def test_renewed_files_are_other_settings_unless_they_are_unusable(tmp_pat
     for name, is_same in (("certificate", True), ("key", False)):
         (tmp_path / getattr(other, name)).replace(getattr(files, name))
         assert ((await component._find_settings(config, block))[0] == first) is is_same
+
+
+def test_a_chain_must_end_at_a_root_and_not_at_an_intermediate_in_the_own_certificate(tmp_path):
+    for context in create_contexts(settings_in(tmp_path / "own")):
+        assert context.verify_mode == ssl.CERT_REQUIRED
+        assert not context.verify_flags & ssl.VERIFY_X509_PARTIAL_CHAIN
