@@ -2,14 +2,16 @@
 
 The text is searched for the names of keywords, because lines that a condition or a comment disables hold
 secrets too. A keyword that is secret in one block is therefore hidden in every block: the `key` of
-`auth_hmac`, and also that of `SSL`. So is a word that looks like a mistyped one.
+`auth_hmac`, and also that of `SSL`. So is a word that looks like a mistyped one, or like the name of a
+password in another program. The parser's messages use the same search.
 """
 
 from __future__ import annotations
 
+import enum
 import re
 from collections.abc import Iterable, Iterator, Mapping
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Final
 
 from keepalive_py.config.language.spelling import nearest
@@ -21,52 +23,67 @@ __all__ = ["SECRET_KEYWORDS", "has_secret", "redact"]
 SECRET_KEYWORDS: Final = (
     "auth_pass", "header", "http_body", "http_header", "key", "password", "secret_option", "send", "url",
 )  # fmt: skip
-_USUAL_NAMES: Final = ("pass", "pw", "pwd", "secret", "token")  # of a password in other programs
+_USUAL_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
+_USUAL_ENDINGS: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
 _DISTINCT_LENGTH: Final = 8  # no other word begins with a keyword that is so long, except before a `_`
 # A value ends with its line. A backslash at the end continues it (keepalived.conf(5)), and so may a quote
 # that is still open.
 _VALUE: Final = r'((?:[^\n]*\\\r?\n|[^\n"]*"[^\n"]*\n(?=[^\n"]*"[^\n"]*$))*[^\n]*)'
 # A brace of a block, and `password ID file PATH`.
 _NO_SECRET: Final = r"[{}](?:\s|$)|\{[a-z_]+[ \t]|\{\}|\d+[ \t]+file[ \t]+\S"
-_FIRST_WORD: Final = re.compile(r'(?:^|[{}])[ \t]*"?([A-Za-z_-]++)', re.MULTILINE)
-# What follows a first word: perhaps a sign as in other formats, and a value that may be on the next line.
-_AFTER_WORD: Final = re.compile(rf'"?[\s:=]*+(?!{_NO_SECRET}|\Z){_VALUE}', re.MULTILINE)
-# The text of the line before a keyword: nothing but marks of a comment, or a brace at its end. In a line that
-# begins with a definition, a condition or a sequence ($, @, ~), a keyword may be anywhere.
-_BEFORE_KEYWORD: Final = re.compile(r"""[ \t#!]*(?:[$@~].*[ \t=])?"?|.*[{}][ \t]*"?""")
+_WORD: Final = re.compile(r"""(?<![^\s{};=#!"'])[A-Za-z][A-Za-z_-]*+""")
+# What follows a keyword: perhaps a sign as in other formats, and a value. After the first word of a line,
+# that may be on the next line.
+_AFTER_FIRST_WORD: Final = re.compile(rf"""["']?[\s:=]*+(?!{_NO_SECRET}|\Z){_VALUE}""", re.MULTILINE)
+_AFTER_WORD: Final = re.compile(rf"""["']?(?:[^\S\r\n]|[:=])++(?!{_NO_SECRET}|\r?$){_VALUE}""", re.MULTILINE)
+# The text of the line before its first word: perhaps a condition, or anything up to a brace.
+_BEFORE_FIRST_WORD: Final = re.compile(r"""(?:.*[{}])?[ \t]*(?:@\S+[ \t]+)?["']?""")
+# The text before a word that is not prose: marks of a comment, or words without such a mark or an open quote.
+# In a line that begins with a definition, a condition or a sequence ($, @, ~), a keyword may be anywhere.
+_BEFORE_SETTING: Final = re.compile(r"""[ \t#!]*(?:[$@~].*|.*[{}][ \t]*)?["']?|(?:[^#!"]|"[^"]*")*+""")
 _REFERENCE: Final = re.compile(r"\$\{?(\w+)")
 
 Span = tuple[int, int]
 
 
-@cache
-def _patterns() -> tuple[re.Pattern[str], ...]:
-    """Return a pattern for each secret keyword. Each begins with a literal, so that the search takes 0.3 s
-    for 5 MB; one pattern for all took 8 s."""
-    patterns = (rf'{name}"?[ \t]++(?!{_NO_SECRET}){_VALUE}' for name in SECRET_KEYWORDS)
-    return tuple(re.compile(pattern, re.MULTILINE) for pattern in patterns)
+class _Likeness(enum.Enum):
+    """How much a word looks like a secret keyword, which decides where it counts as one."""
+
+    FAINT = "a typo of a short keyword, or the start of a sentence: as the first word of a line"
+    ORDINARY = "also a word of prose: not amid a comment or a quoted text"
+    DISTINCT = "anywhere"
 
 
-@lru_cache(maxsize=1024)
-def _length_of_keyword(word: str) -> int:
-    """Return how many characters of a word stand for a secret keyword, in any spelling; 0 if none do."""
+@lru_cache(maxsize=4096)
+def _as_keyword(word: str) -> tuple[int, _Likeness] | None:
+    """Return how many characters of a word stand for a secret keyword, in any spelling; None if none do."""
     lowered = word.lower()
     for name in SECRET_KEYWORDS:
         if len(name) >= _DISTINCT_LENGTH and lowered.startswith(name):
-            return 0 if lowered.startswith(f"{name}_") else len(name)
-    is_similar = lowered in _USUAL_NAMES or nearest(lowered, SECRET_KEYWORDS) is not None
-    return len(word) if is_similar else 0
+            return None if lowered.startswith(f"{name}_") else (len(name), _Likeness.DISTINCT)
+    if lowered in SECRET_KEYWORDS or lowered in _USUAL_NAMES:
+        return len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY
+    meant = nearest(lowered, SECRET_KEYWORDS) or ""
+    if len(meant) >= _DISTINCT_LENGTH or lowered.endswith(_USUAL_ENDINGS):
+        return len(word), _Likeness.DISTINCT
+    return (len(word), _Likeness.FAINT) if meant else None
 
 
 def _find_values(text: str) -> Iterator[Span]:
-    for pattern in _patterns():
-        for match in pattern.finditer(text):
-            line_start = text.rfind("\n", 0, match.start()) + 1
-            if _BEFORE_KEYWORD.fullmatch(text, line_start, match.start()):
-                yield match.span(1)
-    for word in _FIRST_WORD.finditer(text):
-        length = _length_of_keyword(word[1])
-        if length and (value := _AFTER_WORD.match(text, word.start(1) + length)):
+    for word in _WORD.finditer(text):
+        if (keyword := _as_keyword(word[0])) is None:
+            continue
+        length, likeness = keyword
+        before = text[text.rfind("\n", 0, word.start()) + 1 : word.start()]
+        if _BEFORE_FIRST_WORD.fullmatch(before):
+            after = _AFTER_FIRST_WORD
+        elif likeness is _Likeness.DISTINCT or (
+            likeness is _Likeness.ORDINARY and _BEFORE_SETTING.fullmatch(before)
+        ):
+            after = _AFTER_WORD
+        else:
+            continue
+        if value := after.match(text, word.start() + length):
             yield value.span(1)
 
 

@@ -24,6 +24,7 @@ from keepalive_py.config.schema.declarations import (
     Keyword,
     OnDuplicate,
     finish_block,
+    has_secret_keywords,
     run_hook,
 )
 from keepalive_py.config.schema.registry import Grammar, Language
@@ -196,7 +197,8 @@ class Parser:
     # keywords
 
     def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
-        if keyword.secret:
+        # In a block with secrets, a word after the value may be one whose line break or keyword is missing.
+        if keyword.secret or (len(line.words) > 2 and has_secret_keywords(draft.block)):
             self.remarks.hide(line)
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)

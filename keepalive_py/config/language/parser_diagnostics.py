@@ -221,12 +221,13 @@ class ParserDiagnostics:
         is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
         if is_value:
             label, replacement = "", None
-        is_secret = has_secret(line.raw) or replacement in SECRET_KEYWORDS
+        is_definition = word.text.startswith("$") and "=" in line.raw  # it may be that of a password
+        is_secret = is_definition or has_secret(line.raw) or replacement in SECRET_KEYWORDS
         is_secret = is_secret or (replacement is None and has_secret_keywords(draft.block))
         is_hidden = is_value or (not label and has_secrets(draft.block))
         if is_secret:
             self.hide(line)
-            is_hidden = is_hidden or not is_plain(word.text)
+            is_hidden = is_hidden or not is_plain(word.text.removeprefix("$"))
         shown = "the first word" if is_hidden else f"`{word.text}`"
         self.diagnostics.add(
             Diagnostic(

@@ -118,6 +118,13 @@ def test_texts_are_shown_without_secrets() -> None:
         ("$LINE=password x", True),
         ("SSL { password x }", True),
         ('"password" x', True),
+        ("REDIS_CHECK { connect_port 1 password x }", True),
+        ("# username bob password x", True),
+        ("auth_type PASS\r\nvirtual_router_id 1", False),
+        ('notify "/bin/tool send mail"', False),
+        ("dns_pool auth.example 80", False),
+        ("# end of the block", False),
+        ("# Send the address to the servers.", False),
         ("url {", False),
         ("# see the url of the page", False),
         ("router_id password", False),
@@ -170,6 +177,12 @@ def spellings(name: str, before: str):
     for sign in (": ", ":", "=", " = ", "\n", "\n\n  ", ":\n", "\t", "\u00a0"):
         yield f"{name}{sign}{before}{SECRET}"
         yield f'{name}{sign}{before}"{SECRET}"'
+    for start in ("# ", "@node ", "- ", "username bob ", "connect_port 1 ", "retry x; ", "auth_type PASS "):
+        for word in (name, f"{name}:", f"'{name}'", "pasword"):
+            yield f"{start}{word} {before}{SECRET}"
+    for word in ("requirepass", "redis_password", "auth", "auth_type PASS", "Authorization: Bearer"):
+        yield f"{word} {SECRET}"
+    yield f"$X = {SECRET}\n{name} {before}$X"
 
 
 # Each block once, in the last of the places where it can stand.
