@@ -21,6 +21,7 @@ from keepalive_py.kernel.codecs import nftables as wire
 from keepalive_py.kernel.codecs.nft_steps import Step, batches, bytes_of
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket, ReceiveOverflow
 from keepalive_py.kernel.raw_tcp import attach
+from keepalive_py.text import encode_text
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
 MAX_RESTARTS = 50  # of a transaction that others keep overtaking
@@ -224,7 +225,7 @@ class NftablesMonitor:
         with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
             attach(duplicate, netlink.filter_out_ports([table.port for table in tables]))
         # A large set in another table has a notification for each element.
-        self._names = re.compile(b"|".join(re.escape(table.name.encode() + b"\0") for table in tables))
+        self._names = re.compile(b"|".join(re.escape(encode_text(table.name) + b"\0") for table in tables))
         self._tables = tables
 
     @contextlib.contextmanager

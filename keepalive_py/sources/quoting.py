@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import Final
 
 from keepalive_py.config.language.characters import name_of
+from keepalive_py.text import encode_text
 
 __all__ = ["FILTERS", "conf_word", "one_line"]
 
@@ -22,7 +23,7 @@ def one_line(value: object) -> str:
         raise ValueError(
             f"has the character {name_of(next(each for each in text if not each.isprintable()))}"
         )
-    if len(text.encode()) > MAX_BYTES:
+    if len(encode_text(text)) > MAX_BYTES:
         raise ValueError(f"is longer than {MAX_BYTES} bytes")
     return text
 

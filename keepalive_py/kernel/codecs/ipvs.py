@@ -42,6 +42,7 @@ from keepalive_py.kernel.codecs.netlink import (
 )
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.plan.table import NO_OPTIONS, Destination, Service, ServiceKey, ServiceOptions
+from keepalive_py.text import encode_text
 
 FAMILY_NAME: Final = "IPVS"
 
@@ -531,7 +532,7 @@ def _u32(value: int) -> bytes:
 
 
 def _name(kind: int, name: str) -> bytes:
-    return attribute(kind, name.encode() + b"\0")
+    return attribute(kind, encode_text(name) + b"\0")
 
 
 def _nest(payload: memoryview, kind: int) -> Attributes:

@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.errors import WireError
+from keepalive_py.text import decode_text
 
 HEADER: Final = struct.Struct("=IHHII")  # length, type, flags, sequence, port
 GENERIC: Final = struct.Struct("=BBH")  # command, version, reserved
@@ -189,4 +190,4 @@ def number(value: memoryview) -> int:
 
 def text(value: memoryview) -> str:
     """Decode a string up to its first NUL byte. Undecodable bytes are replaced."""
-    return bytes(value).split(b"\0", 1)[0].decode(errors="replace")
+    return decode_text(bytes(value).split(b"\0", 1)[0])

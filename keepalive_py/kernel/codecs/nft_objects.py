@@ -22,6 +22,7 @@ from keepalive_py.kernel.codecs.nft_expressions import TYPE_INTEGER, Field, leng
 from keepalive_py.kernel.codecs.nftables import DATA, ELEMENT, Fields, Nested, Value, list_of, text_of
 from keepalive_py.kernel_resources import Hook
 from keepalive_py.net import Family
+from keepalive_py.text import encode_text
 
 SET_ANONYMOUS, SET_CONSTANT, SET_INTERVAL, SET_MAP = 0x1, 0x2, 0x4, 0x8
 SET_TIMEOUT, SET_DYNAMIC, SET_CONCATENATION = 0x10, 0x20, 0x80
@@ -266,7 +267,8 @@ def _user_data(kind: int, *parts: bytes | int) -> bytes:
 
 
 def _comment(comment: str) -> bytes:
-    return b"\0%c%s\0" % (len(comment) + 1, comment.encode())
+    content = encode_text(comment)
+    return b"\0%c%s\0" % (len(content) + 1, content)
 
 
 def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -> bytes:

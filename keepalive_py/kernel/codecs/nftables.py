@@ -13,6 +13,7 @@ from typing import Final
 from keepalive_py.errors import WireError
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, NLM_F_ACK, attribute, netfilter_message
 from keepalive_py.net import Family
+from keepalive_py.text import decode_text, encode_text
 
 GROUP = 7  # NFNLGRP_NFTABLES: notifications of all changes
 NFPROTO_INET = 1
@@ -107,7 +108,7 @@ def _encode(kind: int, value: int | str | bytes) -> bytes:
     if isinstance(value, int):
         return number(kind, value & 0xFFFFFFFF)
     if isinstance(value, str):
-        return attribute(kind, value.encode() + b"\0")
+        return attribute(kind, encode_text(value) + b"\0")
     return attribute(kind | NESTED if type(value) is Nested else kind, value)
 
 
@@ -179,7 +180,7 @@ def table_of(body: bytes) -> str | None:
         number, name = next(attributes(body), (0, b""))
     except WireError:
         return None
-    return name.removesuffix(b"\0").decode(errors="replace") if number == 1 else None
+    return decode_text(name.removesuffix(b"\0")) if number == 1 else None
 
 
 def decode_expressions(raw: bytes) -> Iterator[tuple[str, Fields]]:
@@ -191,7 +192,7 @@ def decode_expressions(raw: bytes) -> Iterator[tuple[str, Fields]]:
 
 
 def text_of(raw: bytes) -> str:
-    return raw.rstrip(b"\0").decode(errors="replace")
+    return decode_text(raw.rstrip(b"\0"))
 
 
 def number_in(fields: Fields, name: str) -> int:

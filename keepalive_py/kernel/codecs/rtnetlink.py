@@ -29,6 +29,7 @@ from keepalive_py.kernel.codecs.netlink import (
     text,
 )
 from keepalive_py.net import Address, Family, family_of
+from keepalive_py.text import encode_text
 
 RTM_NEWADDR, RTM_DELADDR = 20, 21
 RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_GETADDR = 16, 17, 18, 22
@@ -114,7 +115,7 @@ def _encode_options(options: AddressOptions) -> bytes:
     if options.flags > 0xFF:
         body += attribute(IFA_FLAGS, struct.pack("=I", options.flags))
     if options.label:
-        body += attribute(IFA_LABEL, options.label.encode() + b"\0")
+        body += attribute(IFA_LABEL, encode_text(options.label) + b"\0")
     if options.broadcast is not None:
         body += attribute(IFA_BROADCAST, options.broadcast.packed)
     if options.preferred_lifetime is not None:
@@ -162,7 +163,7 @@ def encode_link_setting(ifindex: int, name: str, value: int) -> bytes:
 def encode_ipvlan(name: str, base: int, group: int, flags: int) -> bytes:
     """Encode a new ipvlan interface of mode L2. pyroute2 has no attribute for its flags."""
     data = attribute(1, struct.pack("=H", 0)) + attribute(2, struct.pack("=H", flags))  # IFLA_IPVLAN_...
-    body = _IFINFO.pack(AF_UNSPEC, 0, 0, 0, 0) + attribute(IFLA_IFNAME, name.encode() + b"\0")
+    body = _IFINFO.pack(AF_UNSPEC, 0, 0, 0, 0) + attribute(IFLA_IFNAME, encode_text(name) + b"\0")
     body += attribute(IFLA_LINK, struct.pack("=I", base)) + attribute(IFLA_GROUP, struct.pack("=I", group))
     body += attribute(IFLA_LINKINFO, attribute(1, b"ipvlan") + attribute(2, data))  # kind and its data
     return (

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from keepalive_py.cli.commands import print_json
+from keepalive_py.kernel.codecs import netlink, nftables, rtnetlink
 from keepalive_py.notify.mail import command
 from keepalive_py.text import decode_text
 
@@ -54,3 +55,13 @@ def test_a_mail_has_them():
 def test_json_stays_valid_and_keeps_them(capsysbinary):
     print_json({"name": NAME})
     assert json.loads(capsysbinary.readouterr().out.decode()) == {"name": NAME}
+
+
+def test_the_kernel_gets_them_in_labels_and_names():
+    assert BYTES + b"\0" in rtnetlink._encode_options(rtnetlink.AddressOptions(label=NAME))
+    assert BYTES + b"\0" in rtnetlink.encode_ipvlan(NAME, 1, 0, 0)
+    assert BYTES + b"\0" in nftables._encode(1, NAME)
+
+
+def test_a_name_comes_back_from_the_kernel_as_the_file_has_it():
+    assert netlink.text(BYTES + b"\0") == nftables.text_of(BYTES + b"\0") == NAME
