@@ -28,7 +28,7 @@ from keepalive_py.checkers.web.regex import TooSlow, UnusablePattern, compile_pa
 from keepalive_py.config.blocks.check import NetworkCheckConfig
 from keepalive_py.config.schema.declarations import BadValue, Draft, OnMissingValue, extra_keyword
 from keepalive_py.config.schema.value_types import EscapedText, Flag, RegexLine
-from keepalive_py.config.secret import hide_secrets_of
+from keepalive_py.config.secret import hide_in_reply, secrets_of
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import PASSED, Reason
 from keepalive_py.text import decode_text, encode_text
@@ -159,9 +159,8 @@ def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
 
 def _shown(reply: bytes, config: ExpectCheck) -> str:
     """Return the beginning of a reply, without what the server may repeat of a password."""
-    return (
-        repr(hide_secrets_of(config, decode_text(reply), MIN_HIDDEN_WORD)[:MAX_SHOWN]) if reply else "nothing"
-    )
+    text = hide_in_reply(decode_text(reply), secrets_of(config), MIN_HIDDEN_WORD)
+    return repr(text[:MAX_SHOWN]) if reply else "nothing"
 
 
 def at_most(config: ExpectCheck) -> float:

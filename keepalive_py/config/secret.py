@@ -10,13 +10,16 @@ from typing import Any, Final
 from keepalive_py.dataclasses import dataclass, fields, is_dataclass
 from keepalive_py.text import decode_text, encode_text
 
-__all__ = ["HIDDEN", "Secret", "hide", "hide_secrets_of"]
+__all__ = ["HIDDEN", "Secret", "hide", "hide_in_reply", "secrets_of"]
 
 HIDDEN: Final = "********"
 PIECE, OVERLAP = 12, 4  # characters of a secret in one pattern: a whole key would take seconds to compile
 MIN_PART: Final = 8  # characters; a shorter part of a secret is more likely an ordinary word
 BACKSLASH: Final = r"\\{1,4}"  # an escaped text may be escaped again
 PERCENT: Final = "%(?:25){0,2}"
+# Between two letters or digits, or at a dot of a number or an address.
+INSIDE_WORD: Final = re.compile(r"(?<=[^\W_])[^\W_]|(?<=\d)\.\d|(?<=\d\.)\d")
+ESCAPE_AT_END: Final = re.compile(r"(?:\\[nrtbf]|(?:\\x|\\u..|%(?:25)?)[0-9a-fA-F]{2})\Z")
 OTHER_FORMS: Final = {
     "\n": BACKSLASH + "n", "\r": BACKSLASH + "r", "\t": BACKSLASH + "t", "\b": BACKSLASH + "b",
     "\f": BACKSLASH + "f", " ": r"\+|%2B", "+": " |%20",
@@ -40,45 +43,56 @@ class Secret:
         return encode_text(self.text)
 
 
-def hide(text: str, secrets: Iterable[str]) -> str:
+def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
     """Replace the secrets in a text of another program. Each character may be escaped as in a URL, in Python,
-    JSON, SQL or HTML."""
+    JSON, SQL or HTML, and in either case. A secret below `shortest_part` is hidden only as a whole word."""
     forms = {form for secret in secrets if secret and text for form in (secret, _unquote(secret))}
     for form in sorted(forms, key=len, reverse=True):
         parts, shown, position = [], 0, 0
+        is_short = len(form) < shortest_part
         while first := _pattern(form[: PIECE + OVERLAP]).search(text, position):
             position = first.start() + 1
+            if is_short and _is_inside_word(text, *first.span()):
+                continue
             if (end := _match_rest(form, text, first.end())) is not None:
                 parts += [text[shown : first.start()], HIDDEN]
                 shown = position = end
-        text = "".join([*parts, text[shown:]]).replace(form, HIDDEN)
+        text = "".join([*parts, text[shown:]])
+        if not is_short:
+            text = text.replace(form, HIDDEN)
     return text
 
 
-def hide_secrets_of(block: object, text: str, shortest_word: int = MIN_PART) -> str:
-    """Hide each secret of a block in a server's reply, which may also have only a word or the start of it."""
-    parts = []
-    for secret in _secrets_in(block):
+def _is_inside_word(text: str, start: int, end: int) -> bool:
+    is_after_escape = ESCAPE_AT_END.search(text, max(start - 6, 0), start)
+    return bool(INSIDE_WORD.match(text, end) or (INSIDE_WORD.match(text, start) and not is_after_escape))
+
+
+def hide_in_reply(text: str, secrets: Iterable[str], shortest_word: int = MIN_PART) -> str:
+    """Hide secrets in a text with a server's reply, which may also have only a word or the start of one."""
+    parts, lowered = [], text.lower()
+    for secret in secrets:
         words = (word.strip("\"'") for word in secret.split())
         parts += [secret.strip(), *(word for word in words if len(word) >= shortest_word)]
         length = MIN_PART
-        while length <= len(secret) and secret[:length] in text:
+        while length <= len(secret) and secret[:length].lower() in lowered:
             length += 1
         if length > MIN_PART:
             parts.append(secret[: length - 1].strip())
-    return hide(text, parts)
+    return hide(text, parts, MIN_PART)
 
 
-def _secrets_in(value: Any) -> Iterator[str]:
+def secrets_of(value: Any) -> Iterator[str]:
+    """Yield the secrets of a block and of the blocks in it."""
     if isinstance(value, Secret):
         yield value.text
     elif isinstance(value, tuple):
         for each in value:
-            yield from _secrets_in(each)
+            yield from secrets_of(each)
     elif is_dataclass(value):
         for declared in fields(value):
             if declared.compare:
-                yield from _secrets_in(getattr(value, declared.name))
+                yield from secrets_of(getattr(value, declared.name))
 
 
 def _unquote(secret: str) -> str:
@@ -98,7 +112,7 @@ def _match_rest(secret: str, text: str, position: int) -> int | None:
 def _pattern(characters: str) -> re.Pattern[str]:
     """Match the first PIECE characters, if the others follow."""
     forms = [_forms(each) for each in characters]
-    return re.compile(f"{''.join(forms[:PIECE])}(?={''.join(forms[PIECE:])})")
+    return re.compile(f"{''.join(forms[:PIECE])}(?={''.join(forms[PIECE:])})", re.IGNORECASE)
 
 
 def _forms(character: str) -> str:
@@ -112,4 +126,4 @@ def _forms(character: str) -> str:
     if character in OTHER_FORMS:
         escapes.append(OTHER_FORMS[character])
     quoting = "" if character.isalnum() else r"\\{0,3}"
-    return f"(?:(?i:{'|'.join(escapes)})|{quoting}{re.escape(character)})"
+    return f"(?:{'|'.join(escapes)}|{quoting}{re.escape(character)})"

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.check import CheckConfig
 from keepalive_py.config.model import SslFiles
-from keepalive_py.config.secret import hide_secrets_of
+from keepalive_py.config.secret import hide_in_reply
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.verdict import HOST_IS_GONE, Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint
@@ -301,8 +301,8 @@ class Engine:
     def on_finished(self, job: Job, verdict: Verdict) -> None:
         """Report the verdict to the subscriptions that are due, and schedule the next run."""
         statistics, started, ended = self.statistics, job.started, self.clock()
-        if not isinstance(verdict, Passed) and verdict.reason not in WITHOUT_REPLY:
-            verdict = replace(verdict, detail=hide_secrets_of(job.config, verdict.detail))
+        if not isinstance(verdict, Passed) and verdict.reason not in WITHOUT_REPLY and job.secrets():
+            verdict = replace(verdict, detail=hide_in_reply(verdict.detail, job.secrets()))
         if job.path is not None:
             verdict = self.review(job.config, verdict, started)
         is_child = job.checker.child

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from keepalive_py.checkers.operations import Checker, Probe, source_of
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
+from keepalive_py.config.secret import secrets_of
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.verdict import Passed, Verdict
 from keepalive_py.probing.connect_run import ConnectRun
@@ -96,6 +97,7 @@ class Job:
     """
 
     __slots__ = (
+        "_secrets",
         "_wheel",
         "checker",
         "config",
@@ -135,6 +137,13 @@ class Job:
         self.due = NO_DEADLINE
         self.started = 0.0
         self.slot = NOT_SCHEDULED
+        self._secrets: tuple[str, ...] | None = None
+
+    def secrets(self) -> tuple[str, ...]:
+        """Return those of the check. They are searched once, and only if it fails."""
+        if self._secrets is None:
+            self._secrets = tuple(secrets_of(self.config))
+        return self._secrets
 
     def _create_run(self) -> ProbeRun | ConnectRun | ExchangeRun:
         checker, config, reactor = self.checker, self.config, self.scheduler.reactor

@@ -8,7 +8,7 @@ from urllib.parse import quote, quote_plus
 
 from yarl import URL
 
-from keepalive_py.config.secret import HIDDEN, hide
+from keepalive_py.config.secret import HIDDEN, hide, hide_in_reply
 
 IN_URLS = [
     str,
@@ -46,4 +46,16 @@ def test_a_library_may_also_remove_escapes():
 
 
 def test_other_text_stays():
-    assert hide("100% of secreT, secre", ["secret", ""]) == "100% of secreT, secre"
+    assert hide("100% of secre", ["secret", ""]) == "100% of secre"
+
+
+def test_a_short_secret_is_hidden_only_as_a_whole_word():
+    own = "status 503 from 10.0.0.1, timeout"
+    assert hide_in_reply(own, ["0", "t", "stat"]) == own
+    for reply in ("'{}'", "AUTH {}.", "AUTH\\r\\n{}\\r\\n", "a%20{}", "\\x00{}", "pw={}"):
+        assert hide_in_reply(reply.format("k9z"), ["k9z"]) == reply.format(HIDDEN)
+
+
+def test_a_secret_is_hidden_in_another_case():
+    assert hide_in_reply("-ERR ZQ7XKP9W, k9z", ["Zq7xKp9w", "K9Z"]) == f"-ERR {HIDDEN}, {HIDDEN}"
+    assert hide_in_reply("-ERR ZQ7XKP9WA", ["Zq7xKp9wAndMore"]) == f"-ERR {HIDDEN}"
