@@ -15,8 +15,9 @@ from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.node.drains import Drain
+from keepalive_py.printable import printable
 from keepalive_py.system import log
-from keepalive_py.system.stored import Format
+from keepalive_py.system.stored import Format, Json
 
 __all__ = ["DRAINED", "MAINTENANCE", "MaintenanceLock", "Outage"]
 
@@ -47,11 +48,17 @@ class Outage:
         )
 
 
+def _parse_outage(name: str, value: Json) -> Outage:
+    """Other programs may write the key, so its texts are escaped."""
+    texts = {field: printable(text) for field, text in value.items() if isinstance(text, str)}
+    return parse_record(Outage, {**value, **texts})
+
+
 class MaintenanceLock:
     """Keeps the key in agreement with this node. `drain` returns the drain of all its addresses, if any."""
 
     def __init__(self, node: str, drain: Callable[[], Drain | None] = lambda: None) -> None:
-        self.keys = Keys(VALUE, lambda _, value: parse_record(Outage, value))
+        self.keys = Keys(VALUE, _parse_outage)
         self.changed = asyncio.Event()  # the key or the drain
         self._node = node
         self._drain = drain

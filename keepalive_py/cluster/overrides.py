@@ -28,6 +28,7 @@ from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON
 from keepalive_py.health.override import Key, Override, Overrides, by_precedence, from_json, with_override
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import CLOCK_INTERVAL
+from keepalive_py.printable import printable
 from keepalive_py.sessions.model import parse_end
 from keepalive_py.system.stored import Format, Json, Unreadable, typed
 
@@ -206,10 +207,20 @@ def _as_json(override: Override) -> Json:
 def parse_value(name: str, value: Json) -> Value:
     """Raises ValueError or TypeError."""
     if DELETED_BY in value:
-        return Value((), str(value[DELETED_BY]))
-    entries = [value, *typed(value.get(COVERED, []), list)]
-    overrides = [parse_override(name, typed(entry, dict)) for entry in entries]
-    return Value(overrides, str(value.get(DELETED_LAST_BY, UNKNOWN_AUTHOR)))
+        return Value((), printable(str(value[DELETED_BY])))
+    overrides = [parse_override(name, entry) for entry in (value, *_covered_in(name, value))]
+    return Value(overrides, printable(str(value.get(DELETED_LAST_BY, UNKNOWN_AUTHOR))))
+
+
+def _covered_in(name: str, value: Json) -> list[Json]:
+    """Return the valid entries of `covered`. Another program may use that field for something else."""
+    entries = value.get(COVERED)
+    valid = []
+    for entry in entries if isinstance(entries, list) else ():
+        with contextlib.suppress(ValueError, TypeError):
+            parse_override(name, typed(entry, dict))
+            valid.append(entry)
+    return valid
 
 
 def parse_override(name: str, value: Json) -> Override:
@@ -217,10 +228,9 @@ def parse_override(name: str, value: Json) -> Override:
     service, server = key_of(name)
     if not name.isprintable():
         raise ValueError("its name has a control character")
-    if mistake := next(find_mistakes({"action": value.get("action")}, FIELDS), ""):
-        raise ValueError(mistake)
-    weight = value.get("weight") if value["action"] == "weight" else 0
-    if mistake := next(find_mistakes({"weight": weight}, FIELDS), ""):
+    action = value.get("action")
+    weight = value.get("weight") if action == "weight" else 0
+    if mistake := next(find_mistakes({"action": action, "weight": weight}, FIELDS), ""):
         raise ValueError(mistake)
     override = from_json({**value, "weight": weight, "service": service, "server": server, "cluster": True})
     if override is None:
@@ -233,7 +243,10 @@ def lint_value(name: str, value: Json) -> Iterator[str]:
         return
     if not _is_canonical(key_of(name)):
         yield "it selects no server: name it as 10.0.0.5, 10.0.0.5:80 or 10.0.0.5:80@[192.0.2.10]:tcp:80"
-    for entry in (value, *value.get(COVERED, [])):
+    covered = _covered_in(name, value)
+    if value.get(COVERED, []) != covered:
+        yield f"what is not a list of overrides in `{COVERED}` has no effect"
+    for entry in (value, *covered):
         yield from find_mistakes(entry, FIELDS)
         if entry.get("weight") and entry["action"] != "weight":
             yield "`weight` belongs to the action weight, and to no other"

@@ -313,7 +313,7 @@ def format_server(name: str, fields: Json) -> str:
         raise ValueError("the name of its pool is invalid")
     if not all(WORD.fullmatch(f"{field}={value}") for field, value in fields.items()):
         raise ValueError("each field must be a number or a word")
-    if str(fields.get(DEREGISTERED)).lower() in ("true", "1", "yes"):
+    if str(fields.get(DEREGISTERED)).lower() == "true":
         raise ValueError(f"`{DEREGISTERED}` must be the JSON value true")
     weight = _weight_of(fields)
     return json.dumps({**fields, "address": str(server.address), "port": server.port, "weight": weight})

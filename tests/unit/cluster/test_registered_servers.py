@@ -109,6 +109,8 @@ def test_a_template_can_name_a_pool_without_servers(tmp_path: Path) -> None:
         ({"weight": True}, 1, "etcd_key_doubtful"),
         ({"wieght": 5}, 1, "etcd_key_doubtful"),
         ({"deregistered": "false"}, 1, "etcd_key_doubtful"),
+        ({"deregistered": 1}, 1, "etcd_key_doubtful"),
+        ({"deregistered": "yes"}, 1, "etcd_key_doubtful"),
         ({"deregistered": "true"}, None, "stored_data_unreadable"),
     ],
     ids=str,

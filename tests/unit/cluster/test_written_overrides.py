@@ -75,3 +75,15 @@ def test_an_outage_with_an_impossible_time_is_unreadable():
         keys.read("", json.dumps({"node": "lb2", "action": "drained", "by": "", "created_at": 1e99})) is None
     )
     assert keys.unreadable
+
+
+@pytest.mark.parametrize("covered", [None, True, 7, "yes", {"a": 1}, [1], [{}], [{"action": []}]], ids=str)
+def test_a_drain_is_in_effect_whatever_its_field_covered_has(covered):
+    assert read("10.0.0.5", {**DRAIN, "covered": covered}) == (["drain"], ["etcd_key_doubtful"])
+
+
+def test_no_text_of_an_outage_begins_a_new_line():
+    fields = dict.fromkeys(("node", "action", "by", "reason"), "a\nb")
+    outage = MaintenanceLock("lb1").keys.read("", json.dumps(fields))
+    assert outage.reason == "a\\nb"
+    assert str(outage).isprintable()
