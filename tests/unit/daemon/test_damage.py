@@ -85,7 +85,7 @@ NOT_DAMAGED = {
     "an invalid address in a list of addresses": main("192.0.2.10", "192.0.2.10\n192.0.2.300"),
     "a missing account": shop("weight 3", "MISC_CHECK {\n misc_path /bin/true\n user nosuchuser\n }"),
     "an extension of a removed server": {
-        "keepalive_py.conf": "virtual_server 192.0.2.11 80 {\nreal_server 10.0.0.9 80 {\nTCP_CHECK {\n}\n}\n}\n"
+        "keepalive_py.conf": "virtual_server 192.0.2.11 80 {\nreal_server 10.0.0.9 80 {\n}\n}\n"
     },
     "a blank include": {"conf.d/blog.conf": "\n"},
     "a blank main file": {"main.conf": "\n\n"},
