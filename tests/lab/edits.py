@@ -271,7 +271,9 @@ def add_service(service, server, rng):
         new = configuration.virtual_server(name)
         addresses = [each.address for each in new.real_servers if not each.is_backup]
         expected = servers or [each.address for each in service.real_servers if not each.is_backup]
-        return addresses == expected and (like is None or dict(new.settings) == dict(service.settings))
+        own_address = rf"(?<![\d.]){re.escape(service.address)}(?!\d)"
+        settings = re.sub(own_address, NEW_SERVICE, str(dict(service.settings)))
+        return addresses == expected and (like is None or str(dict(new.settings)) == settings)
 
     return Edit(
         "add service",

@@ -1,20 +1,91 @@
-"""The text of a block with another head."""
+"""The text of a block with another head, which names the copy wherever it named the original."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import re
+from collections.abc import Collection, Mapping
+from typing import Final
 
 from keepalive_py.cli.editing.document import Splice, spliced
+from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
+from keepalive_py.cli.editing.scopes import SERVER_KEYWORDS
 
 __all__ = ["copy_of"]
 
+OTHER_HOSTS: Final = (*SERVER_KEYWORDS, "sorry_server", "bindto")  # their address need not follow the head
+NUMBERS: Final = re.compile(r"[-\d. ]*|[0-9A-Fa-f]{32}")  # a value such as a weight or a digest
 
-def copy_of(layout: Layout, block: Entry, head: str, values: Mapping[Entry, str]) -> tuple[str, str]:
-    """Return the first logical line of a copy, and the rest. `values` are new values of lines in the block.
-    A comment on the line of the head describes the original, and is left out."""
+
+def copy_of(
+    layout: Layout,
+    block: Entry,
+    head: str,
+    values: Mapping[Entry, str],
+    renaming: Renaming,
+    overridden: Collection[Entry],
+) -> str:
+    """Return the text of a copy. `values` are new values of lines in the block. The caller will set the lines
+    that are `overridden`, so they may name the original."""
     layout.require_whole(block)
+    for inner in block.descendants():
+        is_open = inner not in overridden and inner not in values
+        if is_open and _is_unclear(block, inner, renaming):
+            raise _unclear(layout, block, inner)
+        if inner in values or (is_open and renaming.applied(inner.line.raw) != inner.line.raw):
+            _require_in_text(layout, block, inner)
+    return f"{block.keyword} {head}{renaming.applied(_body(layout, block, values))}"
+
+
+def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
+    """Tell whether a line may mean the original in a way that cannot be rewritten."""
+    text = inner.line.raw
+    if inner.keyword in OTHER_HOSTS:
+        return renaming.leaves_address(text) or renaming.applied(text) != text
+    if renaming.leaves_address(text):
+        return True
+    if inner.keyword == "connect_port" and inner.parent is not None:
+        targets = inner.parent.named("connect_ip")
+        return renaming.leaves_port(text) and any(
+            renaming.mentions_address(each.line.raw) for each in targets
+        )
+    if NUMBERS.fullmatch(" ".join(inner.line.texts[1:])):
+        return False
+    # Within a real server, a port alone is that of the server.
+    is_own = block.keyword in SERVER_KEYWORDS or inner.parent is block or renaming.mentions_address(text)
+    return is_own and renaming.leaves_port(text)
+
+
+def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
+    steps, entry = [], inner
+    while entry is not block and entry.parent is not None:
+        twins = entry.parent.named(entry.keyword)
+        number = f" {twins.index(entry) + 1}" if entry.is_block and len(twins) > 1 else ""
+        steps.append(entry.keyword + number)
+        entry = entry.parent
+    path = "/".join(reversed(steps))
+    remedy = "copy the block by hand, or add it without --like"
+    if layout.is_editable(inner) and not path.startswith(SERVER_KEYWORDS):
+        remedy = (
+            f"give its value in the copy, also if that is the same, with --set '{path}' VALUE or `settings`"
+        )
+    where = layout.position(inner.line.span)
+    return EditError(f"{where}: `{inner.keyword}` may name the address or port of the original: {remedy}")
+
+
+def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
+    source = layout.source_of(inner.line) if inner.file == block.file else "is in an included file"
+    if source:
+        raise EditError(
+            f"{layout.position(inner.line.span)}: `{inner.keyword}` must differ in the copy, but "
+            f"{source.partition(': ')[0]}: copy the block by hand, or add it without --like"
+        )
+
+
+def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
+    """Return the text after the head. A comment on its line describes the original, and is left out."""
     assert block.opening is not None
     document = layout.document(block.file)
     start = document.end_of(block.line)
@@ -28,4 +99,4 @@ def copy_of(layout: Layout, block: Entry, head: str, values: Mapping[Entry, str]
         comment = (document.idle_rest(end) or "").rstrip("\r\n")
         splices.append(Splice(block.file, end - start, end - start + len(comment)))
     body = document.text[start : document.end_of(block.last_line)]
-    return f"{block.keyword} {head}", spliced(body, splices)
+    return spliced(body, splices)

@@ -18,7 +18,7 @@ from keepalive_py.config.schema.declarations import BadValue, Keyword
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Lines
 
-__all__ = ["Settings", "require_settings", "set_in", "set_keyword", "unset_keyword"]
+__all__ = ["Settings", "overridden_by", "require_settings", "set_in", "set_keyword", "unset_keyword"]
 
 Settings = Mapping[str, Value]
 
@@ -42,6 +42,24 @@ def unset_keyword(node: Node, path: str, service: str | None, server: str | None
 
 def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> list[Splice]:
     return [splice for scope in scopes for splice in _set(layout, scope, path, value)]
+
+
+def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry]:
+    """Return the lines of a block that these settings would replace or remove in a copy of it."""
+    whole = Scope(scope.grammar, scope.parent, scope.main, [*scope.side, *scope.shared])
+    found: set[Entry] = set()
+    for path, value in settings.items():
+        steps = path.split("/")
+        keywords = _declarations(scope.grammar, steps)
+        try:
+            inner, depth = _descend(layout, whole, steps, keywords)
+        except UnknownTarget:  # an earlier setting may create the block
+            continue
+        if depth == len(steps) - 1:
+            main, side = _entries(layout, inner, keywords[-1], steps[-1])
+            for entry in (*main, *side):
+                found.update([entry], entry.descendants() if is_off(keywords[-1], value) else ())
+    return found
 
 
 def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:

@@ -13,6 +13,7 @@ from keepalive_py.cli.editing.outline import Entry, outline
 from keepalive_py.cli.editing.storage import NodeFiles
 from keepalive_py.config.language.diagnostics import Span
 from keepalive_py.config.language.lines import LogicalLine
+from keepalive_py.config.model import Config
 from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.registry import Grammar
 from keepalive_py.config.schema.value_types import Block, Ignored, Lines
@@ -27,9 +28,10 @@ DEFINITION: Final = re.compile(r"^[ \t]*(?:@\S+[ \t]+)?(\$\w+)=", re.MULTILINE)
 
 class Layout:
     """`main` and `side` are the top levels of the two files. With `extensions_in_main`, keywords that
-    keepalived does not know may stand in the main file."""
+    keepalived does not know may stand in the main file. `config` is for the members of groups."""
 
-    def __init__(self, files: NodeFiles, *, extensions_in_main: bool) -> None:
+    def __init__(self, files: NodeFiles, config: Config, *, extensions_in_main: bool) -> None:
+        self.config = config
         self.extensions_in_main = extensions_in_main
         self.defined: set[str] = set()  # the names of variables
         self._files = files

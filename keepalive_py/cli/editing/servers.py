@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 
 from keepalive_py.cli.editing.copies import copy_of
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keywords import Settings, require_settings, set_in
+from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in
 from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.cli.editing.scopes import (
     ServerBlock,
@@ -23,8 +23,6 @@ from keepalive_py.cli.editing.scopes import (
 )
 from keepalive_py.cli.editing.session import Node
 from keepalive_py.config.blocks.real_server import ServerHead
-from keepalive_py.config.schema.declarations import BadValue
-from keepalive_py.config.schema.value_types import IpAddress
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
@@ -51,7 +49,10 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
             require_settings(layout, present.scope, settings)
             continue
         added.add((block.key, endpoint))
-        splices += _copies(layout, original, endpoint) if original else [_empty(layout, block, endpoint)]
+        if original:
+            splices += _copies(layout, original, endpoint, settings)
+        else:
+            splices.append(_empty(layout, block, endpoint))
     node.apply(splices)
     keys = {key for key, _ in added}
     for path, value in settings.items() if added else ():
@@ -109,53 +110,33 @@ def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
     return layout.insert_last(block, lines)
 
 
-def _copies(layout: Layout, original: ServerBlock, endpoint: Endpoint) -> Iterator[Splice]:
+def _copies(
+    layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings
+) -> Iterator[Splice]:
     """Copy the server in the main file and in the side file, unless that has the new one already."""
     scope, service = original.scope, original.service
     in_side = any(servers_in((*service.scope.side, *service.scope.shared), service, str(endpoint)))
+    overridden = overridden_by(layout, scope, settings)
     for entry in [*scope.main[:1], *(() if in_side else (*scope.side, *scope.shared))]:
+        lines = [NewLine(_copy(layout, entry, original.endpoint, endpoint, overridden))]
         if entry in scope.shared:
-            text = _copy(layout, entry, original.endpoint, endpoint)
-            yield service.scope.add_to_side(layout, [NewLine(text)])
+            yield service.scope.add_to_side(layout, lines)
         else:
-            yield layout.insert_after(entry, [NewLine(_copy(layout, entry, original.endpoint, endpoint))])
+            yield layout.insert_after(entry, lines)
 
 
-def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint) -> str:
+def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
     """Wherever the original names its own address or port, the copy must name the new one. Its checks would
     otherwise go on asking the original."""
-    spellings = {str(old.address), entry.line.texts[1]}
-    address = re.compile(rf"(?<![\w.:])(?:{'|'.join(map(re.escape, spellings))})(?![\w]|\.\w|:[\w:]*:)")
-    replaced = {}
-    for inner in entry.descendants():
-        if inner.keyword == "connect_ip" and _names(inner, old) and old.address != new.address:
-            replaced[inner] = str(new.address)
-        elif inner.keyword == "connect_port" and inner.line.text(1) == str(old.port) != str(new.port):
-            replaced[inner] = str(new.port)
-        elif address.search(inner.line.raw) and old.address != new.address:
-            _require_in_text(layout, entry, inner)
-    for inner in replaced:
-        _require_in_text(layout, entry, inner)
+    ports = {
+        inner: str(new.port)
+        for inner in entry.descendants()
+        if inner.keyword == "connect_port" and inner.line.text(1) == str(old.port) != str(new.port)
+    }
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
-    head_line, body = copy_of(layout, entry, head, replaced)
-    if old.port != new.port:
-        body = re.sub(rf"({address.pattern}\]?:){old.port}\b", rf"\g<1>{new.port}", body)
-    return head_line + address.sub(str(new.address), body)
-
-
-def _names(entry: Entry, endpoint: Endpoint) -> bool:
-    try:
-        return IpAddress().parse(entry.line) == endpoint.address
-    except BadValue:
-        return False
-
-
-def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
-    if inner.file != block.file:
-        where = layout.position(inner.line.span)
-        raise EditError(f"{where}: this included line names the original, and a copy would share it")
-    layout.require_line(inner.line)
+    renaming = Renaming({old.address}, new.address, old.port, new.port)
+    return copy_of(layout, entry, head, ports, renaming, overridden)
 
 
 def remove_server(node: Node, server: str, service: str | None) -> None:

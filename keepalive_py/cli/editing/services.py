@@ -9,16 +9,18 @@ from typing import Final
 from keepalive_py.cli.editing.copies import copy_of
 from keepalive_py.cli.editing.document import NewLine, Splice, nested
 from keepalive_py.cli.editing.errors import EditError, UnknownTarget
-from keepalive_py.cli.editing.keywords import Settings, require_settings, set_in
+from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_settings, set_in
 from keepalive_py.cli.editing.layout import Layout
+from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
 from keepalive_py.cli.editing.scopes import ServiceBlock, all_services, choose, find_servers, select_services
 from keepalive_py.cli.editing.servers import add_server, remove_server
 from keepalive_py.cli.editing.session import Node
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
+from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.net import Endpoint, Protocol
+from keepalive_py.net import Address, Endpoint, Protocol
 
 __all__ = ["add_service", "remove_service"]
 
@@ -50,7 +52,9 @@ def add_service(
                 raise EditError(f"{where}: {service} exists without {server}: add that server instead")
         return
     node.apply(
-        list(_copies(layout, original, head, protocol)) if original else [_empty(layout, head, protocol)]
+        list(_copies(layout, original, head, protocol, settings))
+        if original
+        else [_empty(layout, head, protocol)]
     )
     for path, value in settings.items():
         layout = node.layout
@@ -107,11 +111,12 @@ def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
 
 
 def _copies(
-    layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None
+    layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None, settings: Settings
 ) -> Iterator[Splice]:
     scope = original.scope
     if (head.fwmark is None) != (original.head.fwmark is None):
         raise EditError("only a service with a firewall mark can be like one that has a firewall mark")
+    renaming, overridden = _renaming(layout, original.head, head), overridden_by(layout, scope, settings)
     has_other_protocol = protocol not in (None, original.vs.protocol)
     for entry in (*scope.main, *scope.side, *scope.shared):
         lines = entry.named("protocol")
@@ -124,8 +129,31 @@ def _copies(
                 where = layout.position(entry.line.span)
                 raise EditError(f"{where}: a copy with another protocol needs a plain `protocol` line here")
             values = dict.fromkeys(lines, protocol.name)
-        text = "".join(copy_of(layout, entry, ServiceHead().write(head), values))
+        text = copy_of(layout, entry, ServiceHead().write(head), values, renaming, overridden)
         yield layout.insert_after(entry, [NewLine(text)])
+
+
+class _AddressesOf:
+    """The addresses of a group's members."""
+
+    def __init__(self, group: VirtualServerGroup) -> None:
+        self._ranges = [each.addresses for each in group.members if each.addresses is not None]
+
+    def __contains__(self, address: object) -> bool:
+        return isinstance(address, Address) and any(address in each for each in self._ranges)
+
+
+def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
+    """A command such as `quorum_down` would otherwise act on the original. A mark is treated as a port."""
+    if old.endpoint is not None:
+        address, port = (
+            (new.endpoint.address, new.endpoint.port) if new.endpoint else (None, old.endpoint.port)
+        )
+        return Renaming({old.endpoint.address}, address, old.endpoint.port, port)
+    group = layout.config.groups.get(old.group or "")
+    if group is not None and old != new:
+        return Renaming(_AddressesOf(group), None, 0, 0)
+    return Renaming((), None, old.fwmark or 0, new.fwmark or 0)
 
 
 def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> None:

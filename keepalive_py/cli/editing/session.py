@@ -62,7 +62,8 @@ class Node:
         storage = self.files.storage
         contents = {**storage.original, **storage.edited}
         if self._layout is None or contents != self._layout_of:
-            self._layout = Layout(self.files, extensions_in_main=self._extensions_in_main)
+            assert self.before.config is not None
+            self._layout = Layout(self.files, self.before.config, extensions_in_main=self._extensions_in_main)
             self._layout_of = {**storage.original, **storage.edited}
         return self._layout
 

@@ -100,6 +100,63 @@ def test_a_copy_of_an_ipv6_server_in_another_spelling():
     assert "connect_ip fd00::3\n" in saved("add_server", "fd00::3", like="[fd00::1]:8080")
 
 
+def with_command(command, address="10.0.0.1"):
+    text = f'{HEAD}real_server {address} 3306 {{\nMISC_CHECK {{\nmisc_path "{command}"\n}}\n}}\n}}\n'
+    MAIN.write_text(text.replace("192.0.2.10", "2001:db8::10") if ":" in address else text)
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "command", "copied"),
+    [
+        ("10.0.0.1", "10.0.0.3", "/bin/db -h10.0.0.1 -P3306", "/bin/db -h10.0.0.3 -P3306"),
+        ("10.0.0.1", "10.0.0.3:81", "/bin/db tcp:10.0.0.1:3306", "/bin/db tcp:10.0.0.3:81"),
+        ("10.0.0.1", "10.0.0.1:81", "/bin/db 10.0.0.1:3306", "/bin/db 10.0.0.1:81"),
+        ("10.0.0.1", "10.0.0.3", "/bin/db 110.0.0.1 10.0.0.12", "/bin/db 110.0.0.1 10.0.0.12"),
+        ("fd00::1", "[fd00::3]:81", "/bin/db [FD00:0::01]:3306 fd00::1:2", "/bin/db [fd00::3]:81 fd00::1:2"),
+    ],
+)
+def test_a_command_of_a_copy_names_the_new_server(old, new, command, copied):
+    with_command(command, old)
+    text = saved("add_server", new, like=f"[{old}]:3306")
+    assert text.split('"')[1::2] == [command, copied]
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "command"),
+    [
+        ("10.0.0.1", "10.0.0.3", "/bin/test -e /run/10.0.0.1.ok"),
+        ("10.0.0.1", "10.0.0.3", "/opt/check_10.0.0.1.sh"),
+        ("10.0.0.1", "10.0.0.3", "/bin/ping ip-10-0-0-1.test"),
+        ("10.0.0.1", "10.0.0.3:81", "/bin/nc -z 10.0.0.1 3306"),
+        ("10.0.0.1", "10.0.0.1:81", "/bin/db -P3306"),
+        ("fd00::1", "fd00::3", "/bin/db -afd00:0::1"),
+    ],
+)
+def test_a_command_that_may_name_the_original_needs_its_value(old, new, command):
+    with_command(command, old)
+    refused("keepalived.conf:7: .* --set 'MISC_CHECK/misc_path'", "add_server", new, like=old)
+    settings = {"MISC_CHECK/misc_path": command}
+    assert saved("add_server", new, like=f"[{old}]:3306", settings=settings).count(command) == 2
+
+
+def test_the_commands_of_a_copied_service_name_the_new_address():
+    MAIN.write_text(TEXT.replace(SECOND, 'quorum_down "/bin/withdraw 192.0.2.10/32 80"\n'))
+    assert '"/bin/withdraw 192.0.2.11/32 80"' in saved("add_service", "192.0.2.11:80", like=SHOP)
+    refused("--set 'quorum_down'", "add_service", "192.0.2.12:81", like=SHOP)
+    saved("add_service", "192.0.2.12:81", like=SHOP, settings={"quorum_down": "/bin/true"})
+    group = "virtual_server_group web {\n192.0.2.9-10 80\n}\n"
+    MAIN.write_text(group + MAIN.read_text().replace("192.0.2.10 80", "group web"))
+    refused("--set 'quorum_down'", "add_service", "192.0.2.13:80", like="group web")
+
+
+def test_a_service_whose_check_asks_its_own_port_is_not_copied_to_another():
+    MAIN.write_text(
+        TEXT.replace("connect_ip 10.0.0.1", "connect_ip 192.0.2.10").replace("port 8080", "port 80")
+    )
+    refused("connect_port. may name .* without --like", "add_service", "192.0.2.11:81", like=SHOP)
+    assert "connect_ip 192.0.2.11" in saved("add_service", "192.0.2.11:80", like=SHOP)
+
+
 def test_a_host_is_replaced_in_all_its_services():
     MAIN.write_text(TEXT + TEXT.replace("10 80", "10 443").replace("8080", "8443"))
     saved("add_server", "10.0.0.3", like="10.0.0.1")
