@@ -50,13 +50,14 @@ class NamesNodes(Protocol):
 T = TypeVar("T", bound=NamesNodes)
 
 
-def select_nodes(options: Options, read: Callable[[Options], T]) -> dict[str, T]:
+def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool = False) -> dict[str, T]:
     """Call `read` for each node of the files, and return the results by its name. The name is "" if the files
-    are read only once: for `--config-id`, on a node itself, or because they have no conditions."""
+    are read only once: for `--config-id`, on a node itself, or because they have no conditions. With
+    `every`, a node also reads them as the others."""
     host = node_of(options)
     own = read(options)
     is_node = host in own.named_ids and (options.checkout is None or options.template is not None)
-    if options.config_id is not None or is_node or not own.named_ids:
+    if options.config_id is not None or (is_node and not every) or not own.named_ids:
         return {"": own}
     results: dict[str, T] = {}
     unread = set(own.named_ids)

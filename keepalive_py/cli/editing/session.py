@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+import os
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.checkers import REGISTRY
@@ -11,7 +12,7 @@ from keepalive_py.cli.editing.errors import EditError, UnknownTarget
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.preview import unified_diff
 from keepalive_py.cli.editing.storage import Content, NodeFiles, Storage
-from keepalive_py.cli.nodes import merged, select_nodes
+from keepalive_py.cli.nodes import describe_nodes, merged, select_nodes
 from keepalive_py.cli.reports import Change, changes_between, errors_of
 from keepalive_py.config import build
 from keepalive_py.config.language.diagnostics import Diagnostic
@@ -19,7 +20,7 @@ from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_lo
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.checkout import require_includes
-from keepalive_py.daemon.reload.loading import mapped
+from keepalive_py.daemon.reload.loading import mapped, node_of
 from keepalive_py.errors import ConfigError
 from keepalive_py.sources.checkout import CheckoutFiles, is_installed
 from keepalive_py.text import decode_text, encode_text
@@ -44,6 +45,10 @@ class Node:
     @property
     def named_ids(self) -> frozenset[str]:
         return self.before.named_ids
+
+    def reads(self, path: str) -> bool:
+        """Tell whether the file with this real path is one of this node's."""
+        return path in map(self.files.identity, (*self.before.files, self.files.side))
 
     def load(self) -> build.Loaded:
         files, options = self.files, self._options
@@ -84,7 +89,11 @@ class Session:
 
     def __init__(self, options: Options, *, extensions_in_main: bool = False) -> None:
         self._storage = Storage()
-        self._nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main))
+        nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main), every=True)
+        own = nodes.get(node_of(options))
+        if own is not None and own.before.config is not None:  # a node need not have the files of the others
+            nodes = {name: node for name, node in nodes.items() if node.before.config is not None}
+        self._nodes = nodes
         self._files = next(iter(self._nodes.values())).files
         self._validated: tuple[dict[str, bytes], dict[str, build.Loaded]] | None = None
         unusable = {name: node.before for name, node in self._nodes.items() if node.before.config is None}
@@ -95,19 +104,57 @@ class Session:
         """Run an operation for each node, and return whether it has changed a text. After an exception all is
         as before. Its target may be missing on some nodes."""
         before = dict(self._storage.edited)
-        missing = []
         try:
-            for node in self._nodes.values():
-                try:
-                    operation(node)
-                except UnknownTarget as error:
-                    missing.append(error)
-            if len(missing) == len(self._nodes):
-                raise missing[0]
+            results = self._apply_separately(operation)
+            self._require_wanted_by_all(results)
+            combined = {path: text for result in results.values() for path, text in result.items()}
+            if all(result.items() <= combined.items() for result in results.values()):
+                self._storage.edited = {**before, **combined}
+            else:  # they have chosen different places in one file
+                for name in results:
+                    operation(self._nodes[name])
         except BaseException:
             self._storage.edited = before
             raise
         return self._storage.edited != before
+
+    def _apply_separately(self, operation: Callable[[Node], None]) -> dict[str, dict[str, bytes]]:
+        """Return the texts that each node with the target would change. Each starts from the same files, or
+        it would find the work done, and miss what only its own lines forbid."""
+        storage, results, missing = self._storage, {}, []
+        before = storage.edited
+        for name, node in self._nodes.items():
+            storage.edited = dict(before)
+            try:
+                operation(node)
+            except UnknownTarget as error:
+                missing.append(error)
+            else:
+                results[name] = dict(storage.edited.items() - before.items())
+            finally:
+                storage.edited = before
+        if not results:
+            raise missing[0]
+        return results
+
+    def _require_wanted_by_all(self, results: Mapping[str, Mapping[str, bytes]]) -> None:
+        """Refuse to change a file for one node if another that reads it has nothing to change in it."""
+        for name, result in results.items():
+            for path, text in result.items():
+                others = [
+                    other
+                    for other, node in self._nodes.items()
+                    if path not in results.get(other, ()) and node.reads(path)
+                ]
+                if others:
+                    old = self._storage.read(path)
+                    texts = [decode_text(old) if isinstance(old, bytes) else "", decode_text(text)]
+                    line = os.path.commonprefix(texts).count("\n") + 1
+                    raise EditError(
+                        f"{self._storage.names[path]}:{line}: the edit is for {describe_nodes([name])}, but "
+                        f"this file is shared with {describe_nodes(others)}, where it would change something "
+                        "else: edit it by hand, for all of them"
+                    )
 
     def diff(self) -> str:
         storage = self._storage

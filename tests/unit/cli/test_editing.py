@@ -11,6 +11,9 @@ from lab import edits
 
 from keepalive_py.cli import ctl
 from keepalive_py.cli.editing import storage
+from keepalive_py.cli.editing.servers import remove_server
+from keepalive_py.cli.editing.session import Session
+from keepalive_py.daemon.options import Options
 from keepalive_py.library import ConfigError, EditError, Editor, FilesChanged, load
 
 MAIN, SIDE = Path("keepalived.conf"), Path("keepalive_py.conf")
@@ -373,6 +376,42 @@ def test_the_edit_is_made_and_validated_for_each_node():
     assert Path("lb1.conf").read_text() == Path("lb2.conf").read_text() == TEXT.replace(SERVER, "")
     MAIN.write_text(TEXT.replace(SECOND, f"@lb1 {SECOND}@lb2 delay_loop 3\n"))
     refused("on lb2", "remove_server", "10.0.0.1")
+
+
+@pytest.mark.parametrize("line", ["connect_port 8080", "connect_ip 10.0.0.1", "include port.conf"])
+def test_a_copy_is_refused_for_a_line_of_any_node(line):
+    Path("port.conf").write_text("connect_port 8080\n")
+    MAIN.write_text(
+        f"{HEAD}real_server 10.0.0.1 8080 {{\nTCP_CHECK {{\n@lb1 retry 3\n@lb2 {line}\n}}\n}}\n}}\n"
+    )
+    refused(
+        r"conf:\d: .* must differ in the copy.* without --like", "add_server", "10.0.0.3:81", like="10.0.0.1"
+    )
+
+
+def test_an_include_that_services_of_different_nodes_share():
+    MAIN.write_text("@lb1 include a.conf\n@lb2 include b.conf\n")
+    Path("a.conf").write_text(HEAD + "include pool.conf\n}\n")
+    Path("b.conf").write_text(HEAD.replace("10 80", "20 80") + "include pool.conf\n}\n")
+    Path("pool.conf").write_text(SERVER + SECOND)
+    refused("pool.conf:2: .* shared with lb2", "set", "weight", 7, server="10.0.0.1", service=SHOP)
+    refused("shared with lb1", "remove_server", "10.0.0.1", service="192.0.2.20:80")
+    saved("remove_server", "10.0.0.1")
+    assert Path("pool.conf").read_text() == SECOND
+
+
+def test_a_server_is_added_once_if_the_nodes_have_different_last_servers():
+    MAIN.write_text(TEXT.replace(SECOND, f"@lb1 {SECOND}"))
+    assert saved("add_server", "10.0.0.3", service=SHOP).count("10.0.0.3") == 1
+
+
+def test_a_node_validates_an_edit_for_the_others():
+    host = os.uname().nodename
+    MAIN.write_text(TEXT.replace(SECOND, f"@{host} {SECOND}@other delay_loop 3\n"))
+    session = Session(Options(config_file=str(MAIN)))
+    session.apply(lambda node: remove_server(node, "10.0.0.1", None))
+    with pytest.raises(EditError, match="on other"):
+        session.save()
 
 
 def test_an_include_that_loses_its_last_block_is_not_left_blank():
