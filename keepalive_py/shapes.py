@@ -135,6 +135,7 @@ class Server(TypedDict):
     slow_start_percent: int
     penalty: float
     failed_checks: int
+    checks_left_out: int
     weight: int
     configured_weight: int
     pool_weight: int | None

@@ -110,12 +110,18 @@ class Control:
 
     async def wait_healthy(self, server: str, *, service: str | None = None, timeout: float = 60.0) -> None:
         """Wait until the server is up, and each of its checks has passed in a run that began after this call.
-        Raises TimeoutError with the reasons, and KeepaliveError for a server without a check."""
+        Raises TimeoutError with the reasons, and KeepaliveError for a server without a check, or with one
+        that is left out. It ignores overrides, such as a drain."""
         deadline = asyncio.get_running_loop().time() + timeout
         moment = await self._run_checks(server, service)
         while True:
             rows = await self._server_rows(service, server)
             for row in rows:
+                if row.get("checks_left_out"):  # earlier releases do not say it
+                    raise KeepaliveError(
+                        f"{row['server']} of {row['service']} has a check that is left out, because its "
+                        "script is missing or unsafe: `keepalive-ctl status` names it"
+                    )
                 if not row["checks"]:
                     raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
             reasons = list(health.obstacles(rows, moment))

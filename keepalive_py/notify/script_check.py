@@ -161,12 +161,15 @@ class ScriptChecker:
     def real_server(self, rs: RealServer) -> RealServer:
         unproven = any(map(self.never_passes, rs.checks))
         self.unproven += unproven
+        notify_up, notify_down = self.script(rs.notify_up), self.script(rs.notify_down)
+        checks = map_values(rs.checks, self.check)
         return replace_fields(
             rs,
             unproven=unproven,
-            notify_up=self.script(rs.notify_up),
-            notify_down=self.script(rs.notify_down),
-            checks=map_values(rs.checks, self.check),
+            notify_up=notify_up,
+            notify_down=notify_down,
+            checks=checks,
+            checks_left_out=len(rs.checks) - len(checks),
         )
 
     def check(self, check: CheckConfig) -> CheckConfig | None:

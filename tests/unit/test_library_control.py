@@ -121,6 +121,14 @@ async def test_only_checks_that_began_after_the_call_make_a_server_healthy(start
         await daemon.wait_healthy(B)
 
 
+def test_a_server_is_not_healthy_while_one_of_its_checks_is_left_out(daemon, file, tmp_path):
+    """The kit keeps such a check, so this needs the real daemon."""
+    checks = [f"MISC_CHECK {{\nmisc_path {path}\n}}" for path in ("/bin/true", tmp_path / "absent")]
+    file.write_text(service((f"{A} 80", "\n".join(checks))))
+    with checks_only(tmp_path, "--control=control"), pytest.raises(KeepaliveError, match="left out"):
+        asyncio.run(daemon.wait_healthy(A))
+
+
 async def test_a_run_that_began_before_the_call_does_not_count(start, daemon):
     lb = await start(
         service((f"{A} 80", "HTTP_GET {\nurl {\npath /\n}\n}"), more="delay_loop 600\nwarmup 600")

@@ -196,6 +196,7 @@ class RealServer:
     checks: tuple[CheckConfig, ...] = ()
     is_backup: bool = False
     unproven: bool = False  # a check with alpha cannot run on this host, so it never passes
+    checks_left_out: int = 0  # their scripts cannot run on this host
     source: str = ""  # the pool that it comes from, such as "dns NAME"; only a running daemon sets it
     departure: Departure = Departure.NONE
     awaits_dns: bool = False  # it comes from the saved pools, and DNS has not replied since the start

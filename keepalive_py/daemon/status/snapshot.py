@@ -283,6 +283,7 @@ def real_server(
         "slow_start_percent": server.share,
         "penalty": round(damping.penalty(server, service.vs.damping_half_life, context.now), 2),
         "failed_checks": server.failed,
+        "checks_left_out": rs.checks_left_out,
         "weight": server.weight,
         "configured_weight": rs.weight,
         "pool_weight": before_override(service, server, tier_of(service))[1],
