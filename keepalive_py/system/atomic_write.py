@@ -17,7 +17,7 @@ import re
 import stat
 import sys
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from typing import Final, NamedTuple, TextIO
 
 from keepalive_py.system.linux import IS_LINUX
@@ -25,6 +25,7 @@ from keepalive_py.system.linux import IS_LINUX
 __all__ = [
     "ForeignFile",
     "append_text",
+    "attributes_of",
     "make_fifo",
     "open_fifo",
     "open_for_writing",
@@ -43,6 +44,8 @@ PATH_FLAGS: Final = (os.O_PATH if IS_LINUX else os.O_RDONLY) | os.O_NOFOLLOW | o
 # Errors of open(2) for a file of another user (fs.protected_regular), a directory, a link, a FIFO.
 FOREIGN_FILE_ERRORS: Final = frozenset({errno.EACCES, errno.EISDIR, errno.ELOOP, errno.ENXIO})
 SHARED: Final = "in a directory that others can write to"
+ACCESS_ACL: Final = "system.posix_acl_access"
+CONTENT_HASHES: Final = ("security.ima", "security.evm")  # attributes that would be wrong for another content
 # Raised with the whole path (sys.audit): Python's own events have only the name in an open directory.
 AUDIT_EVENT: Final = "keepalive_py.write"
 MAX_LINKS: Final = 40  # on the way to a file, as in the kernel (path_resolution(7))
@@ -143,15 +146,40 @@ def open_fifo(path: str, flags: int, owners: Collection[int] | None = None) -> i
     return descriptor
 
 
+def attributes_of(file: str | int) -> dict[str, bytes]:
+    """Return the extended attributes of a file, such as its ACL and its SELinux label. Raises OSError."""
+    try:
+        names = os.listxattr(file) if IS_LINUX else []
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:
+            raise
+        return {}
+    return {name: os.getxattr(file, name) for name in names if name not in CONTENT_HASHES}
+
+
+def _set_attributes(descriptor: int, attributes: Mapping[str, bytes]) -> None:
+    present = attributes_of(descriptor)
+    if ACCESS_ACL in present and ACCESS_ACL not in attributes:  # from the default of the directory
+        os.removexattr(descriptor, ACCESS_ACL)
+    for name in sorted(attributes, key=ACCESS_ACL.__eq__):  # the ACL can end our right to set the others
+        try:
+            if present.get(name) != attributes[name]:
+                os.setxattr(descriptor, name, attributes[name])
+        except OSError as error:
+            raise OSError(error.errno, f"its attribute {name} cannot be kept ({error.strerror})") from None
+
+
 def write_atomic(
     path: str,
     content: bytes,
     *,
     mode: int = PRIVATE_MODE,
     owner: tuple[int, int] | None = None,
+    attributes: Mapping[str, bytes] | None = None,
     durable: bool = False,
 ) -> None:
-    """Replace the content of `path`, with this mode whatever the umask, and this owner and group.
+    """Replace the content of `path`, with this mode whatever the umask, this owner and group, and these
+    extended attributes.
 
     Readers find the old or the new content, never a part. `durable` waits for the disk, so that the content
     survives a power cut. A link at `path` is replaced and not followed. After an OSError the old file is
@@ -166,6 +194,8 @@ def write_atomic(
             with os.fdopen(descriptor, "wb") as stream:
                 stream.write(content)
                 stream.flush()
+                if attributes is not None:
+                    _set_attributes(descriptor, attributes)
                 os.fchmod(descriptor, mode)  # first: on the file of another user it needs CAP_FOWNER
                 if owner is not None:
                     os.fchown(descriptor, *owner)

@@ -20,7 +20,7 @@ from keepalive_py.daemon.reload.loading import main_of, node_of, source_of
 from keepalive_py.sources.checkout import CheckoutFiles
 from keepalive_py.sources.files import FileSystem
 from keepalive_py.sources.rendered import Rendered
-from keepalive_py.system.atomic_write import write_atomic
+from keepalive_py.system.atomic_write import attributes_of, write_atomic
 from keepalive_py.text import decode_text
 
 __all__ = ["NodeFiles", "Storage"]
@@ -91,12 +91,17 @@ def real_path(path: str) -> str:
 
 
 def _replace(path: str, content: bytes, model: str) -> None:
-    """Write a file with the owner and mode of `model`. Raises OSError, also if the owner cannot be kept."""
+    """Write a file with the owner, mode and attributes of `model`. Raises OSError if one cannot be kept."""
     status = os.stat(model)
     if path == model and not os.access(path, os.W_OK):  # a rename would not ask the file itself
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
     write_atomic(
-        path, content, mode=status.st_mode & 0o7777, owner=(status.st_uid, status.st_gid), durable=True
+        path,
+        content,
+        mode=status.st_mode & 0o7777,
+        owner=(status.st_uid, status.st_gid),
+        attributes=attributes_of(model),
+        durable=True,
     )
 
 

@@ -1,8 +1,10 @@
 """The editor, from Python and as commands."""
 
+import errno
 import json
 import os
 import shutil
+import struct
 import subprocess
 from pathlib import Path
 
@@ -435,6 +437,32 @@ def test_a_file_keeps_its_owner_its_mode_and_its_link():
     assert MAIN.is_symlink()
     for status in (real.stat(), SIDE.stat()):
         assert (status.st_uid, status.st_gid, status.st_mode & 0o777) == (1234, 4321, 0o640)
+
+
+def acl_for(user):
+    """Return what `setfacl -m u:USER:rw` stores for a file with the mode 600."""
+    entries = ((1, 6, -1), (2, 6, user), (4, 0, -1), (16, 6, -1), (32, 0, -1))
+    return struct.pack("<I", 2) + b"".join(struct.pack("<HHi", *each) for each in entries)
+
+
+def test_a_file_keeps_its_acl_and_gains_none():
+    name, acl = "system.posix_acl_access", acl_for(os.getuid())
+    os.setxattr(".", "system.posix_acl_default", acl)
+    saved("set", "weight", 5, server="10.0.0.1")
+    assert name not in os.listxattr(MAIN)
+    os.setxattr(MAIN, name, acl)
+    os.removexattr(".", "system.posix_acl_default")
+    saved("set", "weight", 6, server="10.0.0.1")
+    assert os.getxattr(MAIN, name) == acl
+
+
+def test_a_file_whose_attribute_cannot_be_kept_is_not_replaced(monkeypatch):
+    def deny(*_):
+        raise OSError(errno.EPERM, os.strerror(errno.EPERM))
+
+    os.setxattr(MAIN, "system.posix_acl_access", acl_for(os.getuid()))
+    monkeypatch.setattr(os, "setxattr", deny)
+    refused("keepalived.conf: its attribute system.posix_acl_access", "remove_server", "10.0.0.1")
 
 
 @pytest.mark.parametrize("changed", [MAIN, SIDE])
