@@ -218,6 +218,7 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
         return choose(layout, services, [each for each in services if find_servers([each], server)])
     chosen = [each for each in services if is_service(each.vs, name)]
     if not chosen:
+        require_no_member(layout, name)
         known = [each.vs.name or str(each.vs.endpoint or vs_name(each.vs)) for each in services]
         meant = nearest(name, known)
         hint = (
@@ -225,6 +226,17 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
         )
         raise UnknownTarget(f"{layout.main.file} has no virtual server `{name}`: {hint}")
     return choose(layout, services, chosen)
+
+
+def require_no_member(layout: Layout, name: str) -> None:
+    """Refuse the name of a group's member: the block of its service also serves the other members."""
+    for each in all_services(layout):
+        if each.head.group is not None and is_service(each.vs, name, layout.config):
+            group = f"group {each.head.group}"
+            raise EditError(
+                f"{layout.position(each.scope.first.line.span)}: {name} is a member of `{group}`: "
+                f"name `{group}` to edit the service of all members, or edit the group by hand"
+            )
 
 
 def require_server_name(name: str) -> None:

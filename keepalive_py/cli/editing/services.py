@@ -13,11 +13,19 @@ from keepalive_py.cli.editing.keywords import Settings, overridden_by, require_s
 from keepalive_py.cli.editing.layout import Layout
 from keepalive_py.cli.editing.mentions import Renaming
 from keepalive_py.cli.editing.outline import Entry
-from keepalive_py.cli.editing.scopes import ServiceBlock, all_services, choose, find_servers, select_services
+from keepalive_py.cli.editing.scopes import (
+    ServiceBlock,
+    all_services,
+    choose,
+    find_servers,
+    require_no_member,
+    select_services,
+)
 from keepalive_py.cli.editing.servers import add_server, remove_server
 from keepalive_py.cli.editing.session import Node
 from keepalive_py.config.blocks.virtual_server import Service, ServiceHead
 from keepalive_py.config.blocks.virtual_server_group import VirtualServerGroup
+from keepalive_py.config.language.spelling import nearest
 from keepalive_py.daemon.status.selection import parse_name
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Address, Endpoint, Protocol
@@ -51,6 +59,8 @@ def add_service(
                 where = layout.position(present[0].scope.first.line.span)
                 raise EditError(f"{where}: {service} exists without {server}: add that server instead")
         return
+    if head.group is None:
+        require_no_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
     node.apply(
         list(_copies(layout, original, head, protocol, settings))
         if original
@@ -174,10 +184,19 @@ def _server_name(entry: Entry) -> str:
     return f"[{address}]:{port}" if port else str(address)
 
 
+def _is_misspelt(layout: Layout, service: str) -> bool:
+    """Tell a typo from a repeated removal. `web1` is no typo for `web2`."""
+    stem = re.sub(r"\d", "", service)
+    names = [each.vs.name for each in all_services(layout) if each.vs.name]
+    return bool(nearest(service, [name for name in names if re.sub(r"\d", "", name) != stem]))
+
+
 def remove_service(node: Node, service: str) -> None:
     layout = node.layout
     try:
         found = select_services(layout, service)
     except UnknownTarget:
+        if _is_misspelt(layout, service):
+            raise
         return
     node.apply([layout.remove(entry) for each in found for entry in (*each.scope.main, *each.scope.side)])

@@ -236,6 +236,24 @@ def test_other_kinds_of_services(name):
     assert saved("remove_service", name) == text
 
 
+def test_the_address_of_a_member_is_refused_with_its_group():
+    MAIN.write_text(
+        "virtual_server_group web {\n192.0.2.9-10 80\n}\n" + TEXT.replace("192.0.2.10 80", "group web")
+    )
+    message = "keepalived.conf:5: .* member of `group web`"
+    refused(message, "remove_service", SHOP)
+    refused(message, "add_service", SHOP, servers=["10.0.0.5"])
+    refused(message, "remove_server", "10.0.0.1", service=SHOP)
+    saved("add_service", f"UDP {SHOP}", servers=["10.0.0.5"])
+
+
+def test_the_removal_of_a_misspelt_service_is_no_success(capsys):
+    SIDE.write_text(SIDE_TEXT.replace("shop", "shop1"))
+    refused("did you mean `shop1`", "remove_service", "shpo1")
+    assert ctl.main(["config", "remove-service", "shop2", "-f", str(MAIN)]) == 0
+    assert "no such virtual server" in capsys.readouterr().out
+
+
 def test_the_forwarding_method_goes_above_the_servers():
     MAIN.write_text("virtual_server 192.0.2.10 80 { real_server 10.0.0.1 80 { }\nprotocol TCP\n}\n")
     saved("set", "lb_kind", "DR", service=SHOP)

@@ -130,7 +130,9 @@ def unset_arguments(parser: argparse.ArgumentParser) -> None:
     common_arguments(parser, "unset persistence_timeout --service shop", "unset TCP_CHECK --server 10.0.0.11")
 
 
-def editing(operation: Callable[[Node, argparse.Namespace], None]) -> Callable[[argparse.Namespace], int]:
+def editing(
+    operation: Callable[[Node, argparse.Namespace], None], unchanged: str = "nothing to change"
+) -> Callable[[argparse.Namespace], int]:
     """Return a command that applies an operation, and saves or previews the result."""
 
     def run(args: argparse.Namespace) -> int:
@@ -149,7 +151,7 @@ def editing(operation: Callable[[Node, argparse.Namespace], None]) -> Callable[[
             write_document(diff)
         else:
             lines = [*map(str, changes), *(f"wrote {file}" for file in written)]
-            print("\n".join(lines) or "nothing to change")
+            print("\n".join(lines) or unchanged)
         return 0
 
     return run
@@ -180,7 +182,10 @@ COMMANDS = (
         "config remove-service",
         "remove a virtual server from the files",
         remove_service_arguments,
-        editing(lambda node, args: remove_service(node, args.service)),
+        editing(
+            lambda node, args: remove_service(node, args.service),
+            "nothing to change: there is no such virtual server",
+        ),
     ),
     Command(
         "config set",
