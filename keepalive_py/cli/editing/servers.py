@@ -95,6 +95,8 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
             within = "" if service is None else f" in `{service}`"
             raise UnknownTarget(f"{layout.main.file} has no real server {like}{within} to copy")
         return [(each.service, each.endpoint, None) for each in present]
+    # The copy of a repeated request can have the address of its original.
+    originals = [each for each in originals if each.endpoint != _endpoint(server, 0)] or originals
     if parse_name(server).port and len({each.endpoint.port for each in originals}) > 1:
         raise EditError(f"{like} has several ports: name one of them, or give the new server without a port")
     return [(each.service, _endpoint(server, each.endpoint.port), each) for each in originals]

@@ -20,7 +20,7 @@ from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_lo
 from keepalive_py.config.tools.render import SourceLines, render_text
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.checkout import require_includes
-from keepalive_py.daemon.reload.loading import mapped, node_of
+from keepalive_py.daemon.reload.loading import SECURITY, mapped, node_of
 from keepalive_py.errors import ConfigError
 from keepalive_py.sources.checkout import CheckoutFiles, is_installed
 from keepalive_py.text import decode_text, encode_text
@@ -64,6 +64,9 @@ class Node:
             if each.code in ("missing-brace", "unfinished-block"):
                 text = render_text(each, SourceLines(self.files))
                 raise EditError(f"correct the braces before an edit:\n{text}")
+            if self._hides_blocks(each):
+                text = render_text(each, SourceLines(self.files))
+                raise EditError(f"a part of the file cannot be read, so correct this before an edit:\n{text}")
         storage = self.files.storage
         contents = {**storage.original, **storage.edited}
         if self._layout is None or contents != self._layout_of:
@@ -71,6 +74,12 @@ class Node:
             self._layout = Layout(self.files, self.before.config, extensions_in_main=self._extensions_in_main)
             self._layout_of = {**storage.original, **storage.edited}
         return self._layout
+
+    def _hides_blocks(self, diagnostic: Diagnostic) -> bool:
+        if diagnostic.code == "byte-order-mark" and diagnostic.subject is not None:
+            first_line = self.files.text(diagnostic.subject.file).partition("\n")[0]
+            return first_line.lstrip("\ufeff \t\r")[:1].isalpha()
+        return diagnostic.code == "carriage-return"
 
     def apply(self, splices: Sequence[Splice]) -> None:
         for file in dict.fromkeys(splice.file for splice in splices):
@@ -230,6 +239,7 @@ def _new_mistakes(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnos
     for each in new_diagnostics(before.diagnostics, after.diagnostics):
         if (
             each.exit_class
+            and each.code != SECURITY  # advice, which any first script causes
             and not each.omitted
             and not each.is_loss
             and (each.code, each.summary) not in known

@@ -328,11 +328,25 @@ def test_a_value_that_the_syntax_cannot_hold_is_refused(text):
         ("another `weight`", "add_server", ("10.0.0.2:8080",), {"service": SHOP, "settings": {"weight": 1}}),
         ("is no new service", "add_service", ("shop {",), {}),
         ("no virtual_server_group", "add_service", ("group web",), {"like": SHOP}),
-        ("script", "set", ("notify_up", "/bin/true"), {"server": "10.0.0.1"}),
     ],
 )
 def test_a_wrong_request_is_refused(message, method, arguments, options):
     refused(message, method, *arguments, **options)
+
+
+def test_the_first_script_of_a_file_can_be_set():
+    assert "notify_up /bin/true" in saved("set", "notify_up", "/bin/true", server="10.0.0.1")
+
+
+def test_a_copy_on_another_port_of_the_same_host_can_be_repeated():
+    assert "real_server 10.0.0.1 8081" in saved("add_server", "10.0.0.1:8081", like="10.0.0.1")
+
+
+@pytest.mark.parametrize("text", [f"\ufeff{HEAD}{SERVER}{SECOND}}}\n", TEXT.replace("\n", "\r")])
+def test_a_file_with_an_unreadable_block_is_not_taken_to_lack_it(text):
+    MAIN.write_bytes(text.encode())
+    refused("save the file", "remove_server", "10.0.0.1")
+    refused("save the file", "remove_service", SHOP)
 
 
 def test_a_refusal_keeps_the_earlier_changes():
