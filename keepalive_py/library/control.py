@@ -285,13 +285,19 @@ class Control:
         return dict(reply)
 
     async def _end(self, target: Row, **query: object) -> None:
-        """A real server that exists and has no such override is as the caller wants it."""
+        """A real server that exists and has no override is as the caller wants it."""
         try:
             await self._connection.delete("/v1/overrides", **target, **query)
         except RequestRejected as error:
             if error.status != NOT_FOUND or not target["server"]:
                 raise
-            await self._server_rows(target["service"], target["server"])
+            rows = await self._server_rows(target["service"], target["server"])
+            others = {repr(row["override"]["reason"]) for row in rows if row["override"]}
+            if query["reason"] is not None and others:
+                raise _not_found(
+                    f"no override of {target['server']} with the reason {query['reason']!r} has ended, "
+                    f"and that with {', '.join(sorted(others))} stays"
+                ) from None
 
     async def _wait_drained(self, target: Row, created: Row, seconds: float) -> str:
         now = asyncio.get_running_loop().time

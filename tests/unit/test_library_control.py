@@ -62,7 +62,6 @@ async def test_overrides(start, daemon, tmp_path):
     await daemon.weight(A, 7)
     await daemon.disable(B, reason="disk")
     assert await weights(daemon) == [7, None]
-    await daemon.undrain(B, reason="deployment")
     for _ in range(2):
         await daemon.enable(A)
     assert await weights(daemon) == [1, None]
@@ -83,6 +82,16 @@ async def test_a_drain_ends_only_itself(start, daemon, reason):
         async with daemon.drained(A, reason="deployment"):
             pass
         assert await weights(daemon) == [0, 1]
+    assert await weights(daemon) == [1, 1]
+
+
+async def test_a_reason_that_ends_none_of_the_overrides_is_an_error(start, daemon):
+    await start()
+    await daemon.drain(A, reason="disk")
+    with pytest.raises(RequestRejected, match="'disk' stays"):
+        await daemon.undrain(A, reason="dsik")
+    for _ in range(2):
+        await daemon.undrain(A, reason="disk")
     assert await weights(daemon) == [1, 1]
 
 
