@@ -39,7 +39,7 @@ def choose_at_start(
     history.read_holds(files.capture)
     recorded = history.holds.on(files.capture)
     is_strict = options.last_good or is_upgrade
-    accepted = history.last_accepted() if recorded or is_strict else None
+    accepted = history.last_accepted(is_held=bool(recorded)) if recorded or is_strict else None
     if accepted is None or accepted.digest == files.capture.digest:
         return files
     good = load_generation(options, history.generations, accepted.number, files, "", load)
@@ -113,12 +113,13 @@ class ConfigHistory:
         if not self.read_holds(files) or self.holds.save(self.holds.all):
             self._directory.remove(PIN.name)
 
-    def last_accepted(self) -> Generation | None:
+    def last_accepted(self, *, is_held: bool) -> Generation | None:
         """Return the newest generation without a held text, which one on trial has. Blocks."""
         saved = self.generations.all()
         for generation in saved:
             originals = [each for each in saved if generation.origin == f"generation {each.number}"]
-            for each in (*originals, generation):  # operators know a repeated one by its first number
+            # Under a hold, it keeps the number to which the operator or the trial has gone back.
+            for each in (*originals, generation) if is_held else (generation,):
                 texts = self.generations.texts(each.number)
                 if texts is not None and not self.holds.on(texts):
                     return each

@@ -25,6 +25,8 @@ UNICAST = replace(V2, group=None, peers=(Peer(SENDER, 250, 254),), ttl=252, chec
 
 def packet(settings, sequence=6, **changes):
     source, start = (SENDER, 20) if settings.family is Family.INET else (IPv6Address("fe80::1"), 0)
+    if settings.peers:  # they are the receiver's, and a node sends nothing to itself
+        settings = replace(settings, peers=(Peer(IPv4Address("192.0.2.99"), 250, 254),))
     writer = AdvertWriter(replace(settings, **changes), source)
     ((data, _),) = writer.packets(100, sequence)
     return Packet(source, writer.destinations[0], settings.ttl or 255, data[:start], data[start:])
