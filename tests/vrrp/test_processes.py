@@ -160,7 +160,7 @@ def test_a_failover_during_an_upgrade_and_an_upgrade_without_vrrp(pair):
         daemon.send(signal.SIGCONT)
     wait(lambda: pair.b.call_lines() == ["INSTANCE V BACKUP 100", "INSTANCE V MASTER 100"])
 
-    pair.b.configure(SERVICE)
+    pair.b.configure(SERVICE.replace("lb_kind DR", "lb_kind NAT"))  # without IPVS, a reload would refuse DR
     pair.b.daemon.send(upgrade.SIGNAL)
     wait(lambda: not has_address(pair.b))
 
