@@ -33,6 +33,8 @@ from keepalive_py.net import Address
 
 TEMPLATES: Final = Path(__file__).parent / "templates"
 HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
+DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
+WITHOUT_KERNEL_ROUTES: Final = ("exabgp", "gobgp")
 
 add_members(BgpAnnouncer, KEYWORDS["bgp_announcer"])
 
@@ -50,12 +52,15 @@ class Node:
 @dataclass(frozen=True, slots=True)
 class Switch:
     """The switch to render for: the name of its `peer` block, the addresses of the other nodes on it, and of
-    other switches that take the traffic when it has lost all nodes."""
+    other switches that take the traffic when it has lost all nodes. `routers` learn the virtual addresses
+    from it, and the real servers in `server_networks` learn the range of the local addresses."""
 
     peer: str
     others: tuple[Address, ...] = ()
     mates: tuple[Address, ...] = ()
     router_id: Address | None = None
+    routers: tuple[Address, ...] = ()
+    server_networks: tuple[Network, ...] = ()
 
 
 def render(
@@ -77,6 +82,10 @@ def render(
         for peer in block.peers:
             if peer.local is None:
                 raise ConfigError(f"peer {peer.name} needs a `local` address, which ExaBGP does not choose")
+    if daemon in WITHOUT_KERNEL_ROUTES and template is None and block.learns_default_route:
+        raise ConfigError(
+            f"{daemon} puts no routes into the kernel: remove `learn_default_route`, or use bird or frr"
+        )
     try:
         return environment.from_string(clean_text(path.read_bytes())).render(values(config, block, switch))
     except (jinja2.TemplateError, ValueError) as error:
@@ -103,6 +112,8 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         "block": block,
         "families": families,
         "host": HOST_PREFIX_LENGTHS,
+        "everything": DEFAULT_ROUTES,
+        "default_families": list(families) if block.learns_default_route else [],
         "bfd_ms": round(block.bfd_interval * 1000),
         "bfd_interfaces": ", ".join(f'"{name}"' for name in interfaces or ["*"]),
         "local_interface": LOCAL_INTERFACE,
@@ -115,6 +126,8 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         return {
             **common,
             "peers": block.peers,
+            "internal_peers": internal_peers(block),
+            "external_peers": [peer for peer in block.peers if peer.remote_as != block.local_as],
             "router_id": router_id(addresses),
             "local_routes": {version: routes for version, routes in by_family(local.all).items() if routes},
             "attribute_groups": {version: attribute_groups(block, version) for version in families},
@@ -127,13 +140,32 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
     if not families:
         raise ConfigError(f"peer {peer.name} gets no route: there is no prefix of IPv{peer.address.version}")
     mates = [mate for mate in switch.mates if mate.version == peer.address.version]
+    check_neighbours(switch, peer, local.ranges)
     switch_values = {
         "nodes": nodes,
         "mates": mates,
+        "routers": switch.routers,
+        "server_networks": switch.server_networks,
+        "has_bfd": peer.bfd,
         "switch_as": peer.remote_as,
         "router_id": router_id([switch.router_id, peer.address, _low(peer.address)]),
     }
     return {**common, **switch_values, "families": families, "peers": nodes}
+
+
+def internal_peers(block: BgpAnnouncer) -> list[BgpPeer]:
+    return [peer for peer in block.peers if peer.remote_as == block.local_as]
+
+
+def check_neighbours(switch: Switch, peer: BgpPeer, ranges: Sequence[Network]) -> None:
+    """Raise ConfigError if the switch would have no route to send to a router or to the real servers."""
+    version = peer.address.version
+    neighbours: list[Address | Network] = [*switch.routers, *switch.server_networks]
+    for neighbour in neighbours:
+        if neighbour.version != version:
+            raise ConfigError(f"{neighbour} is not of IPv{version}, which peer {peer.name} uses")
+    if switch.server_networks and not by_family(ranges)[version]:
+        raise ConfigError(f"--servers needs a `local_range` of IPv{version} in session_replication")
 
 
 def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Address], RouteAttributes]]:
@@ -157,7 +189,8 @@ def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]], local:
     words += [f"--local-route {route}" for route in local]
     words += [] if block.interface == "kavip" else [f"--interface {block.interface}"]
     words += [] if block.drain_interface == "kadrain" else [f"--drain-interface {block.drain_interface}"]
-    words += [f"--prepend {block.local_as}"] * block.prepend
+    if not internal_peers(block):  # they would refuse the path
+        words += [f"--prepend {block.local_as}"] * block.prepend
     if block.origin is not None:
         words.append(f"--origin {block.origin}")
     words += attribute_options(attributes_of(block), "")

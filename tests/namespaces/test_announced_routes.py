@@ -46,7 +46,7 @@ router id 10.1.{n}.1;
 protocol device {{ }}
 protocol static {{ ipv4; route 192.0.2.10/32 blackhole; }}
 protocol bgp node {{
-    local 10.1.{n}.1 as {asn}; neighbor 10.1.{n}.2 as 65101; direct; allow local as;
+    local 10.1.{n}.1 as {asn}; neighbor 10.1.{n}.2 as 65101; direct;
     connect delay time 1; connect retry time 1; error wait time 1, 2;
     ipv4 {{ import all; export {export}; }};
 }}
@@ -126,9 +126,8 @@ def test_the_switches_get_our_addresses_with_their_attributes_and_nothing_else(l
             DRAINING: ("(65000,1) (65000,2) (65535,0)", large, "7", "65101 65101 65101"),
         },
     )
-    # Newer GoBGP sends no path with its own AS to a peer in that AS, which would refuse it.
-    inner = {PLAIN: ("100",), OWN: ("300",), DRAINING: ("0",)}
-    wait(lambda: {DRAINING: ("0",), **lab.routes(1, "local_pref")}, inner)
+    inner = {PLAIN: ("100", ""), OWN: ("300", ""), DRAINING: ("0", "")}
+    wait(lambda: lab.routes(1, "local_pref", "path"), inner)
     wait(lambda: [PLAIN, OWN, DRAINING] in lab.exported(), True)
 
     link(lab.node, "kalocal", lab.node, "kalocal-end")

@@ -168,8 +168,7 @@ class Feed(RouteFeed):
             print(f"withdraw route {prefix_of(address)} next-hop self", file=self._output)
         for address, drained in routes.items():
             if self._announced.get(address) is not drained:
-                attributes = self._attributes(address, drained)
-                print(f"announce route {prefix_of(address)} next-hop self{attributes}", file=self._output)
+                self._announce(address, drained)
         if time.monotonic() >= self._compare_at:
             self._compare_at = time.monotonic() + COMPARE_INTERVAL
             print("show adj-rib out", file=self._output)
@@ -187,8 +186,20 @@ class Feed(RouteFeed):
         self._announced.update(dict.fromkeys(unknown))
         return bool(unknown)
 
+    def _announce(self, address: Route, is_draining: bool) -> None:
+        line = f"announce route {prefix_of(address)} next-hop self{self._attributes(address, is_draining)}"
+        prepend = self.source.prepend if is_draining else ()
+        if not prepend:
+            print(line, file=self._output)
+            return
+        # ExaBGP sends a path as it is, without the AS that others add to it.
+        longer = f"{line} as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
+        print(line if self.source.prepend_to else longer, file=self._output)
+        for peer in self.source.prepend_to:
+            print(f"neighbor {peer} {longer}", file=self._output)
+
     def _attributes(self, address: Route, is_draining: bool) -> str:
-        attributes, prepend = self.source.attributes_of(address, is_draining=is_draining), self.source.prepend
+        attributes = self.source.attributes_of(address, is_draining=is_draining)
         text = f" origin {self.source.origin}" if self.source.origin else ""
         for name, values in (
             ("community", attributes.communities),
@@ -197,6 +208,4 @@ class Feed(RouteFeed):
             text += f" {name} [{' '.join(map(format_community, values))}]" if values else ""
         for name, number in (("local-preference", attributes.local_preference), ("med", attributes.med)):
             text += "" if number is None else f" {name} {number}"
-        if is_draining and prepend:  # ExaBGP sends a path as it is, without the AS that others add to it
-            text += f" as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
         return text

@@ -33,7 +33,8 @@ Routes = Mapping[Route, bool]  # whether the address is draining
 class RouteSource:
     """The interfaces and prefixes that routes are made of. `prepend` is prepended to the AS path of draining
     addresses. `attributes` are by address; None has those of all. The `local` routes have none, but the
-    `origin`, which is None if the routing daemon chooses it."""
+    `origin`, which is None if the routing daemon chooses it. With `prepend_to`, only these peers get the
+    longer path."""
 
     interface: str
     drain_interface: str
@@ -42,6 +43,7 @@ class RouteSource:
     attributes: Mapping[Address | None, RouteAttributes] = field(default_factory=dict)
     local: tuple[Network, ...] = ()
     origin: str | None = None
+    prepend_to: tuple[Address, ...] = ()
 
     def owns(self, route: Route) -> bool:
         """Return whether the feed withdraws this route when it is not wanted."""

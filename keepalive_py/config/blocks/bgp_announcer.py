@@ -433,7 +433,14 @@ class BgpAnnouncer:
         "drain_prepend",
         Integer(0, 10),
         default=2,
-        doc="Times that the local AS is prepended while draining, for switches that ignore the community.",
+        doc="Times that the local AS is prepended while draining, for switches in another AS that ignore the "
+        "community.",
+    )
+    learns_default_route: bool = keyword(
+        "learn_default_route",
+        Flag(),
+        default=False,
+        doc="In rendered configurations, the switches send their default route, and the node uses it.",
     )
     bfd_interval: float = keyword(
         "bfd_interval",

@@ -900,6 +900,7 @@ shared(2, {
     "router_id": V("1.1.1.1", "1.1.1.2", unseen=RENDERED),
     "hold_time": V(12, 15, unseen=RENDERED),
     "drain_prepend": V(1, 3, unseen=RENDERED),
+    "learn_default_route": V(unseen=RENDERED),
     "bfd_interval": V(100, 200, unseen=RENDERED),
     "bfd_multiplier": V(4, 5, unseen=RENDERED),
     "origin": V("igp", "incomplete", unseen=RENDERED),

@@ -15,6 +15,7 @@ from lab.debian import ROOT
 
 NODES, SWITCHES, SERVERS = (1, 2, 3), (1, 2), (1, 2, 3)  # the guide names only two servers
 GUIDE = (ROOT / "docs/first-cluster.md").read_text()
+STEPS = range(1, 8)
 GROUPS = {
     "real servers": [f"server{number}" for number in SERVERS],
     "nodes": [f"node{number}" for number in NODES],
@@ -48,9 +49,10 @@ def wire(machines, bridge):
             machines[name].namespace.ip(f"link set {port} down")
 
 
-def follow(machines, adapt=lambda script: script):
-    """Run all sections. `adapt` may change each script."""
-    for title, text in re.findall(r"(?ms)^##+ (?:\d\. |On the |On )?([^\n]*)\n(.*?)(?=^##|\Z)", GUIDE):
+def follow(machines, adapt=lambda script: script, steps=STEPS):
+    """Run the sections of the steps with these numbers. `adapt` may change each script."""
+    chosen = "".join(step for step in re.split(r"(?m)^(?=## )", GUIDE)[1:] if int(step[3]) in steps)
+    for title, text in re.findall(r"(?ms)^##+ (?:\d\. |On the |On )?([^\n]*)\n(.*?)(?=^##|\Z)", chosen):
         prose_and_commands = re.sub(r"(?ms)^```.*?^```", "", text)
         script = textwrap.dedent("".join(re.findall(r"(?m)^    .*\n", prose_and_commands)))
         if title == "Check it":

@@ -67,7 +67,7 @@ class Site(contextlib.ExitStack):
         self._route_listeners = []
         self._neighbour_text = ""
 
-    def build(self, *, has_neighbour=False):
+    def set_up_machines(self):
         for name in guide.NAMES:
             self.machines[name] = self.enter_context(contextlib.closing(Machine(name, self.directory)))
         self.client = self.machines["client"]
@@ -83,7 +83,10 @@ class Site(contextlib.ExitStack):
         for node in self.node.values():  # the kernel may lack the module dummy
             for name in INTERFACES:
                 node.shell(f"ip link add {name} type dummy || ip link add {name}2 up type veth peer {name}")
-        guide.follow(self.machines, self._adapt)
+
+    def build(self, *, has_neighbour=False):
+        self.set_up_machines()
+        guide.follow(self.machines, self.adapt)
         self._template = self.node[1].path(SHARED).read_text()
         for machine in (self.client, *self.switch.values()):
             machine.shell(HASH_HEADERS)
@@ -141,7 +144,7 @@ class Site(contextlib.ExitStack):
             process = node.namespace.call(subprocess.Popen, command, stdout=log, stderr=log)
         self.callback(self.enter_context(process).kill)
 
-    def _adapt(self, script):
+    def adapt(self, script):
         options = f"s/^DAEMON_ARGS=./&--log-console --dataplane {self.dataplane} /"
         start = "systemctl enable --now keepalive-py\n"
         return (
@@ -200,6 +203,7 @@ class Site(contextlib.ExitStack):
         return {
             route["dst"]: {int(hop["gateway"].split(".")[2]) for hop in route.get("nexthops", [route])}
             for route in listed
+            if route["dst"] != "default"
         }
 
     def attracted(self, n):

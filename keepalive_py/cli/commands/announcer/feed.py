@@ -22,6 +22,7 @@ from keepalive_py.config.blocks.bgp_attributes import (
     parse_large_community,
 )
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
+from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.links import Listener
 from keepalive_py.net import Address
 
@@ -98,6 +99,14 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         metavar="ASN",
         help="prepend ASN to the AS path of drained addresses",
     )
+    parser.add_argument(
+        "--prepend-to",
+        action="append",
+        default=[],
+        type=ip_address,
+        metavar="ADDRESS",
+        help="with ExaBGP: prepend only for this peer",
+    )
     for name, (form, parse) in ATTRIBUTES.items():
         parser.add_argument(
             f"--{name}",
@@ -113,12 +122,21 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(args: argparse.Namespace) -> int:
+    if args.prepend_to and args.daemon != "exabgp":
+        raise KeepaliveError(f"--prepend-to works only with exabgp: give {args.daemon} an export policy")
     attributes: dict[Address | None, RouteAttributes] = {}
     for address, value in args.attributes:
         attributes[address] = attributes.get(address, RouteAttributes()).merged(value)
     prefixes, local = tuple(args.prefix), tuple(args.local_route)
     source = RouteSource(
-        args.interface, args.drain_interface, prefixes, tuple(args.prepend), attributes, local, args.origin
+        args.interface,
+        args.drain_interface,
+        prefixes,
+        tuple(args.prepend),
+        attributes,
+        local,
+        args.origin,
+        tuple(args.prepend_to),
     )
     feed = feed_class(args.daemon)
     assert feed is not None, "the choices of the parser have a feed"

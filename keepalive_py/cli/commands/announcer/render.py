@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import argparse
 import sys
+from ipaddress import ip_network
 
+from keepalive_py.announcer.announcement import expected_local_routes
 from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.render import Switch, render
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.output import print_diagnostics, write_document
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
@@ -19,6 +22,10 @@ from keepalive_py.net import parse_address
 NO_SERVICES = (
     "note: there is no virtual server yet; render again if one gets an address outside the prefixes, "
     "or if a local_address_group stays unused"
+)
+NO_MATE = (
+    "note: with session replication, each switch must also learn the nodes' local routes from the other "
+    "one, or a failed uplink costs connections; add --mate"
 )
 
 
@@ -43,12 +50,26 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help="with --switch: add a neighbouring switch, used when no node is left",
     )  # fmt: skip
     parser.add_argument(
+        "--upstream", action="append", default=[], type=parse_address, metavar="ADDRESS",
+        help="with --switch: add a router in another AS, which learns the VIPs and sends a default route",
+    )  # fmt: skip
+    parser.add_argument(
+        "--servers", action="append", default=[], type=ip_network, metavar="NETWORK",
+        help="with --switch: let the real servers in this network learn the local_range by BGP",
+    )  # fmt: skip
+    parser.add_argument(
         "--router-id", type=parse_address, metavar="ADDRESS", help="with --switch: set its router id"
     )
     parser.add_argument(
         "--template", dest="routing_template", metavar="FILE", help="use this Jinja2 template"
     )
     reading_arguments(parser)
+
+
+def has_two_switches(block: BgpAnnouncer) -> bool:
+    """A switch may have one peer for each address family."""
+    versions = [peer.address.version for peer in block.peers]
+    return len(versions) > len(set(versions))
 
 
 def run(args: argparse.Namespace) -> int:
@@ -61,10 +82,20 @@ def run(args: argparse.Namespace) -> int:
         raise KeepaliveError(f"{args.file} has no bgp_announcer block")
     switch = None
     if args.switch:
-        switch = Switch(args.switch, tuple(args.node), tuple(args.mate), args.router_id)
+        switch = Switch(
+            args.switch,
+            tuple(args.node),
+            tuple(args.mate),
+            args.router_id,
+            tuple(args.upstream),
+            tuple(args.servers),
+        )
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
     if loaded.config.local_address_groups and not loaded.config.virtual_servers:
         print(NO_SERVICES, file=sys.stderr)
+    has_ranges = bool(expected_local_routes(loaded.config).ranges)
+    if switch is not None and not switch.mates and has_ranges and has_two_switches(block):
+        print(NO_MATE, file=sys.stderr)
     return 0
 
 

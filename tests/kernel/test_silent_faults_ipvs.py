@@ -1,0 +1,7 @@
+"""The cluster of docs/first-cluster.md with FULLNAT on IPVS, when a cable or a switch falls silent."""
+
+from lab.soak.silent_faults import check_the_guide
+
+
+def test_a_silent_uplink_and_a_hung_switch_cost_no_new_connection(tmp_path):
+    check_the_guide(tmp_path, "ipvs")
