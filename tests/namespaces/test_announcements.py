@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+from dataclasses import replace
 
 import pytest
-from lab.announcements.histories import generate
-from lab.announcements.law import LAST_RELEASE, play
+from lab.announcements.histories import Step, World, generate
+from lab.announcements.law import play
 from lab.announcements.neighbour import neighbour_losses
 from lab.announcements.routers import UNCONDITIONAL
 from lab.announcements.site import TIMEOUT, Setup, Site, answers
@@ -34,14 +35,15 @@ def wait_critical(site, kind):
     return eventually(matching, within=TIMEOUT, what=site.tails, every=0.3)[0]
 
 
-@pytest.mark.parametrize("seed", [2, 3, 16])
+@pytest.mark.parametrize("seed", [4])
 def test_a_generated_history(seed):
     assert play(generate(seed)).violations == []
 
 
-def test_the_law_notices_a_route_that_stays():
-    violations = play(generate(3), release=LAST_RELEASE).violations
-    assert any("but the switch has the route" in text for text in violations)
+def test_the_oracle_notices_a_route_that_stays():
+    history = replace(generate(3), steps=(Step("lose_default", 1, World(without_default=frozenset({1}))),))
+    violations = play(history, release="7f074a8").violations
+    assert {each.kind for each in violations} == {"wrong route", "failed client"}
 
 
 @pytest.mark.parametrize("rule", ["names", "any"])

@@ -1,12 +1,16 @@
-"""The law that the switch has a node's route exactly while the node can serve.
+"""The switches have a node's route exactly while the node can serve.
 
-The oracles are the routing table of a switch and a real client. `routers` has the files of the nodes' routing
-daemons, `site` builds the machines, `histories` generates what happens to them, and `law` judges it.
+The oracles are the routing tables of the switches and a real client. `routers` has the files of the nodes'
+routing daemons. `site` builds the machines behind one quiet switch, and `fabric` puts them into a network
+with two switches that send routes. `histories` generates what happens there, and `law` judges it.
 
-Two nodes run BIRD or FRR, with a rendered file or one of nine others. Pools die on one node or on both, and
-nodes are drained, stopped, killed and upgraded. After each step, the switch's routing table, a client and the
-words of the commands must be right.
+Two nodes run BIRD or FRR, with a rendered file or one of nine others. The seed chooses the AS numbers, the
+kind of sessions, a required community, a monitoring agent, replication and `check_via_service`. Pools die on
+one node or on both, and a reload adds a port that is not ready. Nodes are drained, stopped, killed, upgraded
+and rebooted. They lose uplinks, their default route or forwarding. After each step, the tables, the client
+and the words of the commands must be right. At the end all faults are repaired. Then each address must
+return, `status` must have no problem, and none of the shipped alerts may fire.
 
-`--compare` repeats with 0.6.0 each history in which a working port went unserved, and fails if that release
-serves it. The output counts the two intended differences.
+`--release` judges an earlier release. `--compare` repeats with the last release each history in which a
+working port went unserved, and fails if that release serves it. The output counts all exemptions.
 """

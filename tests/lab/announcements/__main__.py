@@ -1,4 +1,4 @@
-"""Play generated histories of nodes with BIRD or FRR behind a switch. Run it as root."""
+"""Play generated histories of nodes with BIRD or FRR behind two switches. Run it as root."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from keepalive_py.lab.waiting import LabError
 from lab.announcements.histories import generate
-from lab.announcements.law import LAST_RELEASE, compare, doubtful_part, play
+from lab.announcements.law import LAST_RELEASE, Violation, compare, doubtful_part, play
 
 
 def judge(seed, args):
@@ -17,7 +17,8 @@ def judge(seed, args):
     history = generate(seed)
     counts = Counter()
     try:
-        ours = play(history, dataplane=args.dataplane)
+        ours = play(history, dataplane=args.dataplane, release=args.release)
+        counts.update(ours.counts)
         violations = ours.violations
         doubtful = doubtful_part(history, ours)
         if args.compare and doubtful.steps:
@@ -26,12 +27,11 @@ def judge(seed, args):
             counts["histories in which the release breaks the law"] += bool(released.violations)
             violations += compare(doubtful, ours, released, counts)
     except LabError as error:
-        violations = [str(error)]
+        violations = [Violation("no end", str(error))]
     counts["wrong histories"] += bool(violations)
-    head = (
-        f"{seed:3} {'WRONG' if violations else 'right'} {history.setup}: {', '.join(map(str, history.steps))}"
-    )
-    print("\n    ".join((head, *violations)), flush=True)
+    counts.update({f"wrong histories with: {violation.kind}" for violation in violations})
+    head = f"{seed:3} {'WRONG' if violations else 'right'} {history}"
+    print("\n    ".join((head, *map(str, violations))), flush=True)
     return counts
 
 
@@ -42,6 +42,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="histories at a time")
     parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
     parser.add_argument("--compare", action="store_true", help="try whether the last release serves more")
+    parser.add_argument("--release", metavar="COMMIT", help="judge this release in place of the checkout")
     args = parser.parse_args()
     totals = Counter()
     with ThreadPoolExecutor(args.jobs) as pool:

@@ -1,29 +1,51 @@
-"""Play a history, and compare the switch, the clients and the words of the commands with what is right."""
+"""Play a history, and compare the switches, the clients and the words of the commands with what is right."""
 
 from __future__ import annotations
 
+import contextlib
 import time
 from collections import Counter
 from dataclasses import dataclass, field, replace
 
 from keepalive_py.lab.waiting import LabError, eventually
-from lab.announcements.histories import WITHDRAWN, preference, right_next_hops
-from lab.announcements.site import BYSTANDER_PORT, PORTS, TIMEOUT, Site
+from lab.announcements.alerts import firing_alerts, scrape
+from lab.announcements.fabric import SWITCHES, FabricSite
+from lab.announcements.histories import WITHDRAWN, Step, World, preference, right_links, right_next_hops
+from lab.announcements.site import BYSTANDER_PORT, PORTS, answers
 
-LAST_RELEASE = "6e4e183"
-ALL_PORTS = (*PORTS, BYSTANDER_PORT)
-ROUTE_TIME = 10.0  # s for the switch to follow a verdict
+LAST_RELEASE = "7f074a8"
+VERDICT_TIME = 30.0  # s for the checks to follow their servers
+ROUTE_TIME = 15.0  # s for the switches to follow a verdict
 STEADY_TIME = 2.5  # s for which right routes must stay; longer than `announce_after` and `hold_down`
-UPDATE_TIME = 1.0  # s for a withdrawal that the routing daemon has confirmed to reach the switch's table
+UPDATE_TIME = 2.0  # s for a withdrawal that the routing daemon has confirmed to reach the switches' tables
+HEALTHY_TIME = 8.0  # s for which a healthy cluster is watched; longer than `confirm_time`
+RECOVERY_TIME = 30.0  # s for the problems of a repaired cluster to end
+COPY_TIME = 1.5  # s; the manual promises copies of connections that are older than 0.5 s
+LASTING_CONNECTIONS = 8
+UNSEEN_ACTIONS = ("upgrade", "crash_and_start")  # they change no route
+
+
+@dataclass(frozen=True)
+class Violation:
+    kind: str
+    text: str
+
+    def __str__(self):
+        return f"{self.kind}: {self.text}"
 
 
 @dataclass
 class Record:
-    """What a history has shown. `served` has for each step the ports of which no client has failed."""
+    """What a history has shown. `served` has for each step the ports of which no client has failed. `counts`
+    has the exemptions, and the checks that only some steps get."""
 
     violations: list = field(default_factory=list)
     next_hops: list = field(default_factory=list)
     served: list = field(default_factory=list)
+    counts: Counter = field(default_factory=Counter)
+
+    def add(self, when, violations):
+        self.violations += [replace(each, text=f"{when}: {each.text}") for each in violations]
 
 
 def play(history, *, dataplane="nftables", release=None):
@@ -32,59 +54,98 @@ def play(history, *, dataplane="nftables", release=None):
     is_upgraded = history.begins_with_release and not release
     is_judged = not is_upgraded
     first = LAST_RELEASE if is_upgraded else release
-    with Site(history.setup, dataplane=dataplane, release=first, is_upgraded=is_upgraded) as site:
+    fabric = history.fabric
+    if release and not history.setup.file.text:
+        fabric = replace(fabric, has_static_default=True)  # no release renders a file that imports a route
+    with FabricSite(
+        history.setup, fabric, dataplane=dataplane, release=first, is_upgraded=is_upgraded
+    ) as site:
         site.build()
-        try:
-            site.wait_announced()
-        except LabError as error:
-            if is_judged:
-                record.violations.append(f"the switch has no route after the start: {error}")
+        world = World()
+        violations = list(take(site, world, Step("begin", 0, world), Record()))
+        if is_judged:
+            record.add("after the start", violations)
         for number, step in enumerate(history.steps, 1):
             if step.action == "upgrade" and is_upgraded:
                 site.installation.upgrade()
                 is_judged = True
-            violations = list(take(site, step, record))
+            violations = list(take(site, world, step, record))
             if is_judged:
-                record.violations += [f"step {number}, {step}: {text}" for text in violations]
+                record.add(f"step {number}, {step}", violations)
+            else:
+                record.counts["exempt: steps of the last release before an upgrade"] += 1
+            world = step.world
+        if world == world.repaired:
+            record.add("at the end", false_alarms(site, record))
     return record
 
 
-def take(site, step, record):
-    """Take a step, and yield what is wrong after it."""
+def take(site, earlier, step, record):
+    """Take a step from the world `earlier`, and yield what is wrong after it."""
     world = step.world
-    right = {
-        site.vip: right_next_hops(site.setup, world),
-        site.bystander: right_next_hops(site.setup, world, BYSTANDER_PORT),
+    right = right_tables(site, world)
+    before = tables(site)
+    with contextlib.ExitStack() as stack:
+        lasting = []
+        if before == right_tables(site, earlier):
+            lasting = open_lasting_connections(site, earlier, step, stack)
+        began = time.time()
+        yield from act(site, earlier, step)
+        yield from settle(site, world)
+        if lasting:
+            record.counts["checked: steps that must keep open connections"] += 1
+        if not all(map(answers, lasting)):
+            yield Violation("broken connection", "a connection from before the step is not served")
+    after = tables(site)
+    for address, links in right.items():
+        may_change = (
+            address == site.vip and step.action not in UNSEEN_ACTIONS and not adds_idle_port(site, step)
+        )
+        if after[address] != links:
+            kind = "address does not return" if world == world.repaired else "wrong route"
+            yield Violation(kind, f"the switches send {address} to {after[address]}, and not to {links}")
+        elif before[address] == links and not may_change and (changes := site.route_changes(address, began)):
+            yield Violation("flap", f"the route to {address} has changed: {changes}")
+    next_hops = {address: site.next_hops(address) for address in right}
+    served = set()
+    for port in world.all_ports:
+        nodes = right_next_hops(site.setup, world, port)
+        if next_hops[site.bystander if port == BYSTANDER_PORT else site.vip] and site.serves_all(port):
+            served.add(port)
+        elif nodes and all(world.reaches(node, port) for node in nodes):
+            yield Violation("failed client", f"clients of port {port} fail")
+    yield from false_states(site, world, next_hops[site.vip])
+    record.next_hops.append(next_hops)
+    record.served.append(served)
+
+
+def tables(site):
+    """Return for each address the links over which each switch sends it."""
+    return {
+        address: [sorted(site.links_in_use(switch, address)) for switch in SWITCHES]
+        for address in (site.vip, site.bystander)
     }
 
-    def routes():
-        return {address: site.next_hops(address) for address in right}
 
-    before = routes()
-    began = time.time()
-    yield from act(site, step)
-    wait_for_verdicts(site, world)
-    if becomes_true(lambda: routes() == right, ROUTE_TIME):
+def right_tables(site, world):
+    return {
+        address: [sorted(right_links(site.setup, world, switch, port)) for switch in SWITCHES]
+        for address, port in ((site.vip, PORTS[0]), (site.bystander, BYSTANDER_PORT))
+    }
+
+
+def settle(site, world):
+    """Wait until the tables are right and have stayed so, or the time is over."""
+    try:
+        site.wait_sessions(world.silent)
+    except LabError as error:
+        yield Violation("wrong sessions", str(error))
+    if not becomes_true(lambda: have_verdicts(site, world), VERDICT_TIME):
+        yield Violation("wrong verdict", f"the checks do not follow the servers{site.tails()}")
+    right = right_tables(site, world)
+    if becomes_true(lambda: tables(site) == right, ROUTE_TIME):
         time.sleep(STEADY_TIME)
-        if step.action in ("pools", "start"):  # the nodes reach their verdicts one after the other
-            becomes_true(lambda: routes() == right, ROUTE_TIME)
-    after = routes()
-    for address, hops in right.items():
-        is_concerned = address == site.vip and step.action not in ("upgrade", "crash_and_start")
-        if after[address] != hops:
-            yield f"the switch sends {address} to {sorted(after[address])}, and not to {sorted(hops)}"
-        elif before[address] == hops and not is_concerned and site.watch.changes(address, began):
-            yield f"the route to {address} has flapped"
-    served = set()
-    for port in ALL_PORTS:
-        address = site.bystander if port == BYSTANDER_PORT else site.vip
-        if after[address] and site.serves_all(port):
-            served.add(port)
-        elif right[address] and not any((node, port) in world.dead for node in right[address]):
-            yield f"clients of port {port} fail"
-    yield from false_states(site, world, after[site.vip])
-    record.next_hops.append(after)
-    record.served.append(served)
+        becomes_true(lambda: tables(site) == right, ROUTE_TIME)  # the nodes decide one after the other
 
 
 def becomes_true(condition, seconds):
@@ -94,12 +155,32 @@ def becomes_true(condition, seconds):
         return False
 
 
-def act(site, step):
-    """Yield the untrue claims of the step's command."""
+def adds_idle_port(site, step):
+    return step.action == "add_port" and site.setup.rule != "all"
+
+
+def open_lasting_connections(site, earlier, step, stack):
+    """Return new connections to the first port, if the manual promises that they survive the step."""
+    nodes = right_next_hops(site.setup, earlier)
+    if not nodes or not all(earlier.reaches(node, PORTS[0]) for node in nodes):
+        return []
+    is_copied = site.fabric.replicates and earlier == earlier.repaired and step.action in ("drain", "reboot")
+    if not (is_copied or step.action in UNSEEN_ACTIONS or adds_idle_port(site, step)):
+        return []
+    try:
+        connections = [stack.enter_context(site.connect(PORTS[0])) for _ in range(LASTING_CONNECTIONS)]
+    except OSError:
+        return []  # the last step has reported that clients fail
+    if is_copied:
+        time.sleep(COPY_TIME)
+    return connections
+
+
+def act(site, earlier, step):
+    """Yield what is wrong during the step."""
     daemon = site.daemons.get(step.node)
+    change_surroundings(site, earlier, step.world)
     match step.action:
-        case "pools":
-            site.set_dead_pools(step.world.dead)
         case "drain":
             yield from drain(site, step.node)
         case "undrain":
@@ -114,35 +195,76 @@ def act(site, step):
         case "crash_and_withdraw":
             daemon.kill()
             daemon.withdraw(daemon.directory / "state")
+        case "reboot":
+            yield from reboot(site, step.node, step.world)
+        case "add_port":
+            for number in site.numbers:
+                site.add_port(number)
+        case "repair":
+            for number in earlier.stopped:
+                site.daemons[number].start_and_wait()
+            for number in earlier.drained:
+                site.daemons[number].undrain()
         case "upgrade" if site.is_upgraded:
             for number in site.numbers:
                 site.upgrade(number)
 
 
+def change_surroundings(site, earlier, world):
+    if world.dead != earlier.dead:
+        site.set_dead_pools(world.dead)
+    if world.silent != earlier.silent:
+        site.set_silent_uplinks(world.silent)
+    site.set_nodes_without_default(world.without_default)
+    for number in world.without_forwarding ^ earlier.without_forwarding:
+        site.set_forwarding(number, works=number not in world.without_forwarding)
+    for number in earlier.cut_off - world.cut_off:
+        site.set_rack_link(number, works=True)
+
+
+def reboot(site, node, world):
+    """The node has its sessions before the daemon starts, and reaches no server."""
+    addresses = (site.vip, site.bystander)
+    site.power_off(node)
+    site.wait_sessions(world.silent | {(node, switch) for switch in SWITCHES})
+    site.power_on(node)
+    site.wait_sessions(world.silent)
+    began = time.time()
+    site.daemons[node].start_and_wait()
+    becomes_true(lambda: have_verdicts(site, world), VERDICT_TIME)
+    time.sleep(STEADY_TIME)
+    for address in addresses:
+        if any(f"dev node{node}" in change for change in site.route_changes(address, began)):
+            yield Violation("announced unchecked", f"the node has attracted clients of {address}")
+
+
 def drain(site, node):
-    done = site.drain(node)
+    done = site.drain(node, seconds=20)
     last_line = done.stdout.strip().rpartition("\n")[2]
 
     def has_left():
         return node not in site.next_hops() | site.next_hops(site.bystander)
 
     if done.returncode:
-        yield f"the drain fails: {done.stderr.strip()}"
+        yield Violation("failed drain", done.stderr.strip())
     elif site.setup.is_asked == ("not verified" in last_line):
-        yield f"the drain says `{last_line}`, {'with' if site.setup.is_asked else 'without'} `routing_daemon`"
+        having = "with" if site.setup.is_asked else "without"
+        yield Violation("untrue drain", f"it says `{last_line}`, {having} `routing_daemon`")
     elif site.setup.is_asked and not becomes_true(has_left, UPDATE_TIME):
-        yield f"the drain says `{last_line}`, but the switch has the route"
+        yield Violation("untrue drain", f"it says `{last_line}`, but a switch has the route")
+
+
+def have_verdicts(site, world):
+    """A node that cannot forward must withdraw, whatever its checks say."""
+    for node in set(site.numbers) - world.stopped:
+        right = sum(world.reaches(node, port) for port in world.all_ports)
+        if world.can_forward(node) and site.daemons[node].status()["services"]["with_quorum"] != right:
+            return False
+    return True
 
 
 def wait_for_verdicts(site, world):
-    def have_noticed():
-        return all(
-            site.daemons[node].status()["services"]["with_quorum"]
-            == sum((node, port) not in world.dead for port in ALL_PORTS)
-            for node in set(site.numbers) - world.stopped
-        )
-
-    eventually(have_noticed, within=TIMEOUT, what=site.tails, every=0.5)
+    eventually(lambda: have_verdicts(site, world), within=VERDICT_TIME, what=site.tails, every=0.5)
 
 
 def false_states(site, world, next_hops):
@@ -150,9 +272,30 @@ def false_states(site, world, next_hops):
         states = Counter(site.daemons[node].status()["announcer"]["vips"])
         withdrawn = states["not_announced"] + states["withdrawn"]
         if withdrawn and node in next_hops:
-            yield f"the status of node {node} calls an address withdrawn that the switch sends to it"
+            yield Violation("untrue status", f"node {node} calls an address withdrawn that it gets")
         if states["announced"] == states.total() and node not in next_hops:
-            yield f"the status of node {node} calls an address announced that the switch does not send to it"
+            yield Violation("untrue status", f"node {node} calls an address announced that it does not get")
+
+
+def false_alarms(site, record):
+    """Yield the problems and alerts of a cluster that has no fault."""
+
+    def problems():
+        return [(node, each) for node, daemon in site.daemons.items() for each in daemon.status()["problems"]]
+
+    def alarms():
+        return [(node, each) for node, each in problems() if each["severity"] != "note"]
+
+    becomes_true(lambda: not alarms(), RECOVERY_TIME)
+    earlier = scrape(site.daemons)
+    time.sleep(HEALTHY_TIME)
+    for node, problem in problems():
+        if problem["severity"] == "note":
+            record.counts[f"exempt: notes of the kind {problem['kind']}"] += 1
+        else:
+            yield Violation("false problem", f"node {node} has {problem['kind']}: {problem['what']}")
+    for name in firing_alerts(earlier, scrape(site.daemons), site.directory):
+        yield Violation("false alert", name)
 
 
 def doubtful_part(history, ours):
@@ -160,8 +303,8 @@ def doubtful_part(history, ours):
     its servers. At the later steps no release can do better."""
     length = 0
     for index, step in enumerate(history.steps):
-        for port in set(ALL_PORTS) - ours.served[index]:
-            if any((node, port) not in step.world.dead for node in range(1, history.setup.nodes + 1)):
+        for port in set(step.world.all_ports) - ours.served[index]:
+            if any(step.world.reaches(node, port) for node in range(1, history.setup.nodes + 1)):
                 length = index + 1
     return replace(history, steps=history.steps[:length])
 
@@ -175,8 +318,12 @@ def compare(history, ours, released, intended):
             vip_hops, bystander_hops = released.next_hops[index].values()
             hops = bystander_hops if port == BYSTANDER_PORT else vip_hops
             if any(preference(setup, step.world, node, port) == WITHDRAWN for node in hops):
-                intended["the release kept a route that it had to withdraw"] += 1
+                intended["exempt: the release kept a route that it had to withdraw"] += 1
             elif setup.rule == "names" and any(dead_port == port for _, dead_port in step.world.dead):
-                intended["a node without one owner's servers kept the address for the other owner"] += 1
+                intended[
+                    "exempt: a node without one owner's servers kept the address for the other owner"
+                ] += 1
             else:
-                yield f"step {index + 1}, {step}: the release has served port {port}"
+                yield Violation(
+                    "served less", f"step {index + 1}, {step}: the release has served port {port}"
+                )

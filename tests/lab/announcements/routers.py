@@ -21,37 +21,64 @@ def bird(protocols, export):
 router id $router_id;
 protocol device {{ }}
 {protocols}
-protocol bgp uplink {{
-    local $own as 65101;
-    neighbor $switch as 65000;
+$bird_protocols
+template bgp anycast {{
     connect delay time 1;
     connect retry time 2;
-    $family {{ import none; export {export}; }};
+    $family {{ $bird_import export {export}; }};
 }}
+$bird_sessions
 """
+
+
+def bird_filter(condition, first=""):
+    return f"""filter {{
+    $bird_tag
+    $bird_local_routes
+    {first}
+    if {condition} then accept;
+    reject;
+}}"""
 
 
 def frr(lines, policies="", options=""):
     return f"""
 {policies}
-router bgp 65101
+$frr_policies
+router bgp $own_as
  bgp router-id $router_id
  no bgp ebgp-requires-policy
- no bgp default ipv4-unicast
  {options}
- neighbor $switch remote-as 65000
- neighbor $switch update-source $own
- neighbor $switch timers connect 2
+ $frr_sessions
  address-family $family unicast
-  neighbor $switch activate
+  $frr_family_lines
   {lines}
  exit-address-family
 """
 
 
+# The parts of a file that depend on the network, for one switch that sends nothing.
+IN_ONE_RACK = {
+    "own_as": "65101",
+    "bird_protocols": "",
+    "bird_import": "import none;",
+    "bird_sessions": "protocol bgp uplink from anycast { local $own as 65101; neighbor $switch as 65000; }",
+    "bird_tag": "",
+    "bird_local_routes": "",
+    "bird_lower": "bgp_path.prepend(65101);",
+    "frr_policies": "",
+    "frr_sessions": """no bgp default ipv4-unicast
+ neighbor $switch remote-as 65000
+ neighbor $switch update-source $own
+ neighbor $switch timers connect 2""",
+    "frr_family_lines": "neighbor $switch activate",
+    "frr_lower": "set as-path prepend 65101 65101",
+}
+
 NETWORKS = "network $vip/$bits\n  network $bystander/$bits"
 FROM_LO = 'protocol direct { $family; interface "lo"; }'
-IN_PREFIX = "where net ~ [ $prefix+ ]"
+EVERYTHING = bird_filter("true")
+IN_PREFIX = bird_filter("net ~ [ $prefix+ ]")
 BY_PREFIX = """
 $ip prefix-list VIPS permit $prefix le $bits
 route-map ANYCAST permit 10
@@ -63,19 +90,17 @@ FRR_DRAIN = """
 route-map ANYCAST permit 5
  match interface kadrain
  set community graceful-shutdown
- set as-path prepend 65101 65101
+ $frr_lower
 """
 BIRD_DRAIN = '\nprotocol direct vips_drain { $family; interface "kadrain"; }'
-BIRD_FILTER = """filter {
-    if proto = "vips_drain" then { bgp_community.add((65535, 0)); bgp_path.prepend(65101); }
-    if net ~ [ $prefix+ ] then accept;
-    reject;
-}"""
+BIRD_FILTER = bird_filter(
+    "net ~ [ $prefix+ ]", 'if proto = "vips_drain" then { bgp_community.add((65535, 0)); $bird_lower }'
+)
 
 ROUTERS = {
     "bird-rendered": Router("bird", "kavip", lowers_preference=True),
     "frr-network": Router("frr", "lo", frr(NETWORKS)),
-    "bird-direct-lo": Router("bird", "lo", bird(FROM_LO, "all")),
+    "bird-direct-lo": Router("bird", "lo", bird(FROM_LO, EVERYTHING)),
     "frr-connected": Router("frr", "lo", frr("redistribute connected")),
     "bird-direct-all": Router("bird", "lo", bird("protocol direct { $family; }", IN_PREFIX)),
     "frr-rendered": Router("frr", "kavip", lowers_preference=True),
@@ -83,7 +108,7 @@ ROUTERS = {
     "bird-own-interface": Router(
         "bird",
         "anycast0",
-        bird('protocol direct { $family; interface "anycast*"; }', "where source = RTS_DEVICE"),
+        bird('protocol direct { $family; interface "anycast*"; }', bird_filter("source = RTS_DEVICE")),
     ),
     "frr-match-lo": Router("frr", "lo", frr(REDISTRIBUTE, BY_INTERFACE)),
     "bird-with-drain": Router("bird", "lo", bird(FROM_LO + BIRD_DRAIN, BIRD_FILTER), lowers_preference=True),

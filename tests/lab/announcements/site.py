@@ -22,11 +22,12 @@ from releases.installation import Installation
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.routing import PROCESSES, RouteWatch
 from keepalive_py.lab.waiting import equal, eventually
-from lab.announcements.routers import ROUTERS, SWITCH, UNCONDITIONAL
+from lab.announcements.routers import IN_ONE_RACK, ROUTERS, SWITCH, UNCONDITIONAL
 from lab.daemons import KeepalivePy, PreloadedKeepalivePy
 from lab.preload import Preload
 
 PORTS = (80, 443)  # of the address; each has a pool of its own
+NEW_PORT = 8443  # of the same address; a reload adds it
 BYSTANDER_PORT = 8080  # of another address, whose pool never fails
 TIMEOUT = 60.0  # s
 CLIENT_TIMEOUT = 5.0  # s
@@ -51,7 +52,7 @@ virtual_server {address} {port} {{
 """
 SIDE_FILE = """
 local_address_group local {
-    $local eth0
+    $local $local_interface
 }
 bgp_announcer {
     prefix $prefix
@@ -140,8 +141,16 @@ class Site(contextlib.ExitStack):
             f"address add {self.address(host, network)}{self._by_family('/24', '/64 nodad')} dev {interface}"
         )
 
+    def local_address(self, number):
+        return self.address(200 + number)
+
+    def _parts(self, number):
+        """Return the parts of a node's files that depend on the network. They are templates too."""
+        return {**IN_ONE_RACK, "local_interface": "eth0", "for_rendering": FOR_RENDERING}
+
     def _fill(self, text, number=0, **more):
-        return Template(text).substitute(
+        with_parts = Template(text).safe_substitute(self._parts(number))
+        return Template(with_parts).substitute(
             more,
             family=f"ipv{self.setup.family}",
             ip=self._by_family("ip", "ipv6"),
@@ -151,7 +160,7 @@ class Site(contextlib.ExitStack):
             bystander=self.bystander,
             switch=self.address(254),
             own=self.address(number),
-            local=self.address(200 + number),
+            local=self.local_address(number),
             router_id=f"10.2.0.{number}",
         )
 
@@ -169,7 +178,7 @@ class Site(contextlib.ExitStack):
 
     def _start_router(self, kind, machine, text):
         home = self.directory / f"{machine.name}-router"
-        home.mkdir()
+        home.mkdir(exist_ok=True)
         router = PROCESSES[kind](machine, home, text)
         self.callback(router.kill)
         router.start()
@@ -190,7 +199,7 @@ class Site(contextlib.ExitStack):
         self._start_switch()
         self.servers = self._machine("servers")
         self._plug(self.servers, 100)
-        for port in (*PORTS, BYSTANDER_PORT):
+        for port in (*PORTS, NEW_PORT, BYSTANDER_PORT):
             server = self.servers.run(asyncio.start_server(echo, self.address(100), port))
             self.callback(self.servers.call, server.close)
         for number in self.numbers:
@@ -214,12 +223,17 @@ class Site(contextlib.ExitStack):
         self._start_router("bird", self.switch, text)
         self.watch = self.enter_context(contextlib.closing(RouteWatch(self.switch, self.directory)))
 
-    def _start_node(self, number):
-        file = self.setup.file
+    def _boot(self, number):
         node = self._machine(f"node{number}")
         self._plug(node, number)
-        for name in sorted({file.interface, "kadrain", "kahold"} - {"lo"}):  # not each kernel has dummy links
+        names = {self.setup.file.interface, "kadrain", "kahold"} - {"lo"}
+        for name in sorted(names):  # not each kernel has dummy links
             node.ip(f"link add {name} up type bridge")
+        return node
+
+    def _start_node(self, number):
+        file = self.setup.file
+        node = self._boot(number)
         if self.setup.is_preset:
             node.ip(*(f"address add {each} dev {file.interface}" for each in (self.vip, self.bystander)))
         home = self.directory / node.name
@@ -249,15 +263,18 @@ class Site(contextlib.ExitStack):
         if setup.rule in ("any", "all"):
             lines.append(f"rule {setup.rule}")
         if not setup.file.text:
-            lines.append(self._fill(FOR_RENDERING, number))
+            lines.append(self._fill("$for_rendering", number))
         (home / "keepalive_py.conf").write_text(
             self._fill(SIDE_FILE, number, home=home, lines="\n".join(lines))
         )
         text = SERVICE.format(address=self.bystander, port=BYSTANDER_PORT, server=self.address(100), name="")
         for port in PORTS:
-            name = f"name team{port}" if setup.rule == "names" else ""
-            text += SERVICE.format(address=self.vip, port=port, server=self.address(100), name=name)
+            text += self._service(port)
         (home / "keepalived.conf").write_text(text)
+
+    def _service(self, port):
+        name = f"name team{port}" if self.setup.rule == "names" else ""
+        return SERVICE.format(address=self.vip, port=port, server=self.address(100), name=name)
 
     # What happens to it.
 
@@ -275,10 +292,18 @@ class Site(contextlib.ExitStack):
         ip = self._by_family("ip", "ip6")
         rules = ""
         for number, port in sorted(dead):
-            sources = f"{self.address(number)}, {self.address(200 + number)}"
+            sources = f"{self.address(number)}, {self.local_address(number)}"
             rules += f"{ip} saddr {{ {sources} }} tcp dport {port} reject with tcp reset\n"
         chain = f"chain input {{\ntype filter hook input priority 0\n{rules}}}"
         self.servers.output(["nft", "-f", "-"], stdin=f"flush ruleset\ntable inet dead {{\n{chain}\n}}\n")
+
+    def add_port(self, number):
+        """Add NEW_PORT to a node's file, and reload if its daemon runs."""
+        daemon = self.daemons[number]
+        with daemon.config.open("a") as file:
+            file.write(self._service(NEW_PORT))
+        if daemon.exit_status() is None:
+            daemon.reload_and_wait()
 
     def upgrade(self, number):
         """Have a running daemon continue as the installed version."""

@@ -1,0 +1,476 @@
+"""The site in a network with two switches, which is as noisy as a real one.
+
+The client reaches both switches, which are in AS 65000 and have iBGP between them. Each node has an uplink to
+each switch, with BGP and BFD. The nodes, the switches and the servers also share the network of the rack.
+
+The switches send each node a default route and all routes that they have learned. Each cable is a bridge in a
+namespace of its own, so it can stop passing packets and keep its carrier.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import json
+import re
+import socket
+import subprocess
+import uuid
+from dataclasses import dataclass
+
+from keepalive_py.kernel.address_ownership import BOOT_ID
+from keepalive_py.lab.namespace import link
+from keepalive_py.lab.routing import RouteWatch
+from keepalive_py.lab.waiting import LabError, eventually
+from lab.announcements.site import Site
+from lab.daemons import KeepalivePy
+
+SWITCHES = (1, 2)
+SWITCH_AS = 65000
+COMMUNITY = (65000, 100)
+AGENT_PORT = 10050  # of Zabbix
+SESSION_TIME = 30.0  # s for sessions to follow their cable
+CLONE_NEWNS = 0x20000
+# What the kernel hashes for ECMP. The machines differ, or each switch would use only one node.
+SOURCE_PORT, BOTH_PORTS, ADDRESSES_AND_PORTS = 0x10, 0x30, 0x37
+
+BIRD_BASE = """
+protocol kernel { $family { export where source = RTS_BGP; }; merge paths on; }
+protocol bfd { interface "*" { interval 300 ms; multiplier 5; }; }
+"""
+BIRD_SESSION = "direct; bfd on; graceful restart off; error wait time 1, 2;"
+SWITCH = """
+router id 10.2.0.25$number_of_switch;
+protocol device { }
+protocol static { $family; route $default blackhole; }
+protocol radv {
+    interface "node*" { min ra interval 3; max ra interval 4; min delay 1; default lifetime 0; };
+}
+filter from_node {
+    if (65535, 0) ~ bgp_community then bgp_local_pref = 0;
+    if net ~ [ $local_range+ ] then accept;
+    if net ~ [ $prefix+ ] && $condition then accept;
+    reject;
+}
+filter from_mate {
+    if net.len = 0 then reject;
+    bgp_med = 10;
+    accept;
+}
+"""
+UPLINK = """
+    uplink up{switch} {{
+        interface eth{switch}
+        neighbour {address}
+    }}
+"""
+PEER = """
+    peer switch{switch}-{family} {{
+        address {address}
+        local {own}
+        remote_as 65000
+        uplink up{switch}
+    }}
+"""
+REPLICATION = """
+session_replication {
+    $members
+    local_range $local_range
+    certificate $directory/cluster.pem
+    key $directory/cluster.key
+}
+"""
+
+
+@dataclass(frozen=True)
+class Fabric:
+    """`numbering` is "shared" for one AS of all nodes, "own" for one AS of each, or "internal" for iBGP.
+    `sessions` is "single", "dual" for a further session in the other family, or "unnumbered".
+    `needs_community`: the switches accept a virtual address only with COMMUNITY. `has_static_default`: the
+    nodes' default route does not come by BGP. `has_agent`: each node has a wildcard listener."""
+
+    numbering: str = "shared"
+    sessions: str = "single"
+    needs_community: bool = False
+    has_static_default: bool = False
+    has_agent: bool = False
+    replicates: bool = False
+    checks_via_service: bool = False
+
+
+def end_of_uplink(family, switch, number, end):
+    """The switch has the end 1, and the node the end 2. The number 0 stands for the other switch."""
+    return f"10.1{switch}.{number}.{end}" if family == 4 else f"fd1{switch}:{number}::{end}"
+
+
+def give_boot_id(machine, directory):
+    """The processes that the machine starts from now on see a new boot ID."""
+    if machine.call(ctypes.CDLL(None).unshare, CLONE_NEWNS):
+        raise LabError(f"{machine.name}: cannot make a mount namespace")
+    file = directory / f"boot-{uuid.uuid4()}"
+    file.write_text(f"{uuid.uuid4()}\n")
+    machine.output(["mount", "--make-rprivate", "/"])
+    machine.output(["mount", "--bind", str(file), BOOT_ID])
+
+
+class FabricSite(Site):
+    """`switches` and `watches` are by the number of the switch."""
+
+    def __init__(self, setup, fabric, **options):
+        super().__init__(setup, **options)
+        self.fabric = fabric
+        self.switches = {}
+        self.watches = {}
+        self._switch_routers = {}
+        self._without_default = frozenset()
+        self.local_range = self._by_family("10.200.0.0/16", "fd00:200::/32")
+        self._other_family = self._by_family(6, 4)
+        self._families = (4, 6) if fabric.sessions == "dual" else (setup.family,)
+
+    def local_address(self, number):
+        if self.fabric.replicates:
+            return self._by_family(f"10.200.{number}.1", f"fd00:200:{number}::1")
+        return super().local_address(number)
+
+    def _as_of(self, number):
+        return {"shared": 65101, "own": 65100 + number, "internal": SWITCH_AS}[self.fabric.numbering]
+
+    # Machines and cables.
+
+    def _machine(self, name):
+        machine = super()._machine(name)
+        for scope in ("all", "default"):
+            machine.sysctl(f"net.ipv4.conf.{scope}.rp_filter", 0)
+            machine.sysctl(f"net.ipv6.conf.{scope}.accept_ra", 0)
+        fields = {"client": SOURCE_PORT, "switch": ADDRESSES_AND_PORTS}.get(name.rstrip("12"), BOTH_PORTS)
+        machine.sysctl(f"net.ipv{self.setup.family}.fib_multipath_hash_fields", fields)
+        machine.sysctl(f"net.ipv{self.setup.family}.fib_multipath_hash_policy", 3)
+        return machine
+
+    def _attach(self, machine, interface, bridge, mac):
+        """Link a machine to a bridge. `mac` is the end of its hardware address, which outlasts a reboot."""
+        port = f"{machine.name}-{interface}"
+        link(machine, interface, self._cables, port)
+        self._cables.ip(f"link set {port} master {bridge}")
+        machine.ip(f"link set {interface} address 02:00:00:00:{mac}")
+
+    def _attach_to_uplink(self, machine, interface, switch, number, end):
+        self._attach(machine, interface, f"uplink{switch}{number}", f"{switch}{number}:0{end}")
+        commands = [f"address flush dev {interface}", f"address add fe80::{end}/64 dev {interface}"]
+        if self.fabric.sessions != "unnumbered":
+            for family in self._families:
+                address = end_of_uplink(family, switch, number, end)
+                commands.append(f"address add {address}/{24 if family == 4 else 64} dev {interface}")
+        machine.ip(*commands)
+
+    def _via_switches(self, network):
+        return " ".join(f"nexthop via {self.address(250 + switch, network)}" for switch in SWITCHES)
+
+    def _plug(self, machine, host):
+        self._attach(machine, "eth0", "rack", f"00:{host:02x}")
+        machine.ip(self._assign(host, "eth0"))
+        if machine is self.servers:
+            machine.ip(f"route add {self.local_range} {self._via_switches(2)}")
+
+    def _start_switch(self):
+        self._cables = self._machine("cables")
+        self._cables.sysctl("net.ipv6.conf.default.disable_ipv6", 1)
+        uplinks = [f"uplink{switch}{number}" for switch in SWITCHES for number in self.numbers]
+        for name in ("front", "rack", *uplinks):
+            self._cables.ip(f"link add {name} up type bridge mcast_snooping 0")
+        self.client = self._machine("client")
+        self._attach(self.client, "eth0", "front", "09:01")
+        self.client.ip(self._assign(1, "eth0", 9), self._fill(f"route add $prefix {self._via_switches(9)}"))
+        self.switches = {number: self._machine(f"switch{number}") for number in SWITCHES}
+        link(self.switches[1], "mate", self.switches[2], "mate")
+        for switch, machine in self.switches.items():
+            host = 250 + switch
+            self._attach(machine, "front", "front", f"09:{host:02x}")
+            self._attach(machine, "rack", "rack", f"00:{host:02x}")
+            machine.ip(
+                self._assign(host, "front", 9), self._assign(host, "rack"), self._assign(host, "mate", 8)
+            )
+            for number in self.numbers:
+                self._attach_to_uplink(machine, f"node{number}", switch, number, 1)
+            self._switch_routers[switch] = self._start_router("bird", machine, self._switch_file(switch))
+            self.watches[switch] = self.enter_context(contextlib.closing(RouteWatch(machine, self.directory)))
+        if self.fabric.replicates:
+            request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 3650"
+            files = (
+                f"-subj /CN=cluster -keyout {self.directory}/cluster.key -out {self.directory}/cluster.pem"
+            )
+            subprocess.run([*request.split(), *files.split()], check=True, capture_output=True)
+
+    def _boot(self, number):
+        node = super()._boot(number)
+        for switch in SWITCHES:
+            self._attach_to_uplink(node, f"eth{switch}", switch, number, 2)
+        if self.fabric.has_static_default:
+            self._change_static_default(node, number, "add")
+        if self.fabric.replicates:
+            node.ip("link add kalocal type bridge")
+        if self.fabric.has_agent:
+            options = {"family": socket.AF_INET6, "dualstack_ipv6": True}
+            self.enter_context(node.call(socket.create_server, ("::", AGENT_PORT), **options))
+        return node
+
+    def _change_static_default(self, node, number, verb):
+        hops = [f"nexthop via {end_of_uplink(self.setup.family, switch, number, 1)}" for switch in SWITCHES]
+        node.ip(f"route {verb} {self._by_family('0.0.0.0/0', '::/0')} {' '.join(hops)}")
+
+    # Files.
+
+    def _bird_neighbour(self, family, switch, number, end, interface):
+        if self.fabric.sessions == "unnumbered":
+            return f"fe80::{end} % '{interface}'"
+        return end_of_uplink(family, switch, number, end)
+
+    @property
+    def _bird_next_hop(self):
+        if self.fabric.sessions == "unnumbered" and self.setup.family == 4:
+            return "next hop self; extended next hop on;"
+        return "next hop self;"
+
+    def _switch_file(self, switch):
+        text = SWITCH + BIRD_BASE
+        text += f"""protocol bgp mate {{
+            local as {SWITCH_AS}; neighbor {self.address(253 - switch, 8)} as {SWITCH_AS};
+            direct; med metric on; connect delay time 1; connect retry time 1; error wait time 1, 2;
+            $family {{ import filter from_mate; export all; next hop self; }};
+        }}\n"""
+        for number in self.numbers:
+            sends_default = number not in self._without_default or self.fabric.has_static_default
+            export = "all" if sends_default else "where net.len > 0"
+            for family in self._families:
+                policy = f"import filter from_node; export {export}; {self._bird_next_hop}"
+                if family != self.setup.family:
+                    policy = "import none; export none;"
+                text += f"""protocol bgp node{number}_{family} {{
+                    local as {SWITCH_AS};
+                    neighbor {self._bird_neighbour(family, switch, number, 2, f"node{number}")}
+                        as {self._as_of(number)};
+                    {BIRD_SESSION} passive; med metric on;
+                    {"rr client;" if self.fabric.numbering == "internal" else ""}
+                    ipv{family} {{ {policy} }};
+                }}\n"""
+        return self._fill(
+            text,
+            number_of_switch=switch,
+            default=self._by_family("0.0.0.0/0", "::/0"),
+            local_range=self.local_range,
+            condition=f"{COMMUNITY} ~ bgp_community" if self.fabric.needs_community else "true",
+        )
+
+    def _parts(self, number):
+        is_bound_to_lo = self.fabric.replicates and self.fabric.checks_via_service
+        without_replication = "" if self.fabric.replicates else "eth0"
+        return {
+            "own_as": self._as_of(number),
+            "local_interface": "lo" if is_bound_to_lo else without_replication,
+            "for_rendering": self._lines_for_rendering(number),
+            **self._bird_parts(number),
+            **self._frr_parts(number),
+        }
+
+    def _local_routes(self, number):
+        return (f"{self.local_address(number)}/$bits", self.local_range) if self.fabric.replicates else ()
+
+    def _bird_parts(self, number):
+        fabric = self.fabric
+        protocols = BIRD_BASE
+        if fabric.replicates:
+            routes = "".join(f'route {route} via "kalocal"; ' for route in self._local_routes(number))
+            protocols += f"protocol static local_routes {{ $family; {routes}}}\n"
+        sessions = ""
+        for switch in SWITCHES:
+            for family in self._families:
+                neighbour = self._bird_neighbour(family, switch, number, 1, f"eth{switch}")
+                lines = f"local as {self._as_of(number)}; neighbor {neighbour} as {SWITCH_AS}; {BIRD_SESSION}"
+                if family == self.setup.family:
+                    sessions += f"protocol bgp tor{switch} from anycast {{ {lines} }}\n"
+                else:
+                    lines += " connect delay time 1; connect retry time 2;"
+                    lines += f" ipv{family} {{ import all; export none; }};"
+                    sessions += f"protocol bgp other{switch} {{ {lines} }}\n"
+        imported = "where net.len > 0" if fabric.has_static_default else "all"
+        is_internal = fabric.numbering == "internal"
+        return {
+            "bird_protocols": protocols,
+            "bird_import": f"import {imported}; {self._bird_next_hop}",
+            "bird_sessions": sessions,
+            "bird_tag": f"bgp_community.add({COMMUNITY});" if fabric.needs_community else "",
+            "bird_local_routes": 'if proto = "local_routes" then accept;' if fabric.replicates else "",
+            "bird_lower": "bgp_local_pref = 0;"
+            if is_internal
+            else f"bgp_path.prepend({self._as_of(number)});",
+        }
+
+    def _frr_parts(self, number):
+        """With two families, FRR's default activates IPv4 also on the session of IPv6."""
+        fabric = self.fabric
+        own_as = self._as_of(number)
+        policies = ["bfd", " profile fast", "  detect-multiplier 5", " exit", "exit"]
+        sessions = ["coalesce-time 0"]
+        family_lines = []
+        other_family_lines = []
+        for switch in SWITCHES:
+            for family in self._families:
+                if fabric.sessions == "unnumbered":
+                    peer = f"eth{switch}"
+                    sessions.append(f"neighbor {peer} interface v6only remote-as {SWITCH_AS}")
+                else:
+                    peer = end_of_uplink(family, switch, number, 1)
+                    sessions.append(f"neighbor {peer} remote-as {SWITCH_AS}")
+                for setting in ("timers connect 2", "bfd", "bfd profile fast"):
+                    sessions.append(f"neighbor {peer} {setting}")
+                if family != self.setup.family:
+                    other_family_lines.append(f"neighbor {peer} activate")
+                    continue
+                family_lines.append(f"neighbor {peer} activate")
+                if fabric.needs_community:
+                    family_lines.append(f"neighbor {peer} route-map TAG out")
+        if other_family_lines:
+            sessions += [f"address-family ipv{self._other_family} unicast", *other_family_lines]
+            sessions.append("exit-address-family")
+        if fabric.needs_community:
+            policies += [
+                "route-map TAG permit 10",
+                " set community {}:{} additive".format(*COMMUNITY),
+                "exit",
+            ]
+        if fabric.replicates:
+            policies += [f"$ip route {route} kalocal" for route in self._local_routes(number)]
+            family_lines.append("redistribute static")
+        is_internal = fabric.numbering == "internal"
+        return {
+            "frr_policies": "\n".join(policies),
+            "frr_sessions": "\n ".join(sessions),
+            "frr_family_lines": "\n  ".join(family_lines),
+            "frr_lower": "set local-preference 0"
+            if is_internal
+            else f"set as-path prepend {own_as} {own_as}",
+        }
+
+    def _lines_for_rendering(self, number):
+        fabric = self.fabric
+        lines = [f"local_as {self._as_of(number)}", "router_id $router_id", "bfd_multiplier 5"]
+        if fabric.needs_community:
+            lines.append("community {}:{}".format(*COMMUNITY))
+        if fabric.sessions == "dual":
+            lines.append(f"prefix {self._by_family('2001:db8::/64', '192.0.2.0/24')}")
+        if fabric.numbering == "internal" and self.is_upgraded:
+            lines.append("drain_prepend 0")  # the file is rendered by a release whose manual asks for it
+        if not fabric.has_static_default:
+            lines.append("learn_default_route")
+        for switch in SWITCHES:
+            lines.append(
+                UPLINK.format(switch=switch, address=end_of_uplink(self.setup.family, switch, number, 1))
+            )
+            for family in self._families:
+                address, own = (end_of_uplink(family, switch, number, end) for end in (1, 2))
+                lines.append(PEER.format(switch=switch, family=family, address=address, own=own))
+        return "\n".join(lines)
+
+    def _write_files(self, number, home):
+        super()._write_files(number, home)
+        via_service = "check_via_service" if self.fabric.checks_via_service else ""
+        text = f"global_defs {{\nrequire_default_route\n{via_service}\n}}\n"
+        if self.fabric.replicates:
+            members = "\n".join(f"member {self.address(member)}" for member in self.numbers)
+            text += self._fill(
+                REPLICATION, members=members, local_range=self.local_range, directory=self.directory
+            )
+        with (home / "keepalive_py.conf").open("a") as file:
+            file.write(text)
+
+    # What happens to it.
+
+    def _set_cable(self, port, bridge, *, works):
+        self._cables.ip(f"link set {port} {f'master {bridge}' if works else 'nomaster'}")
+
+    def set_silent_uplinks(self, silent):
+        """Have the uplinks of these pairs of a node and a switch pass nothing."""
+        for number in self.numbers:
+            for switch in SWITCHES:
+                works = (number, switch) not in silent
+                self._set_cable(f"switch{switch}-node{number}", f"uplink{switch}{number}", works=works)
+
+    def set_rack_link(self, number, *, works):
+        self._set_cable(f"node{number}-eth0", "rack", works=works)
+
+    def set_forwarding(self, number, *, works):
+        name = self._by_family("net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding")
+        self.daemons[number].namespace.sysctl(name, int(works))
+
+    def set_nodes_without_default(self, numbers):
+        changed = self._without_default ^ numbers
+        self._without_default = numbers
+        if self.fabric.has_static_default:
+            for number in changed:
+                verb = "delete" if number in numbers else "add"
+                self._change_static_default(self.daemons[number].namespace, number, verb)
+        elif changed:
+            for switch, router in self._switch_routers.items():
+                router.config.write_text(self._switch_file(switch))
+                router.query("configure")
+
+    def power_off(self, number):
+        """The switches keep their carrier, so only BFD tells them."""
+        self.daemons[number].namespace.ip(*(f"link delete eth{index}" for index in (0, *SWITCHES)))
+        self.daemons[number].kill()
+        self.routers[number].kill()
+
+    def power_on(self, number):
+        """Boot a node up to its routing daemon. Only its files are left, and it reaches no server."""
+        old = self.daemons[number]
+        node = self._boot(number)
+        self.set_rack_link(number, works=False)
+        if self.fabric.has_static_default and number in self._without_default:
+            self._change_static_default(node, number, "delete")
+        give_boot_id(node, self.directory)
+        daemon = KeepalivePy(node, old.directory, options=old.options)  # a preloader has the old boot ID
+        daemon.program = old.program
+        self.callback(daemon.kill)
+        self.daemons[number] = daemon
+        self.routers[number] = self._start_router(
+            self.setup.file.kind, node, self.routers[number].config.read_text()
+        )
+
+    # What the switches see.
+
+    def links_in_use(self, switch, address):
+        """Return the interfaces, such as `node1` or `mate`, over which a switch sends an address."""
+        argv = ["ip", f"-{self.setup.family}", "-json", "route", "show", address]
+        routes = json.loads(self.switches[switch].output(argv))
+        return {hop["dev"] for route in routes for hop in route.get("nexthops", [route])}
+
+    def next_hops(self, address=None):
+        links = set().union(*(self.links_in_use(switch, address or self.vip) for switch in SWITCHES))
+        return {number for number in self.numbers if f"node{number}" in links}
+
+    def route_changes(self, address, since):
+        return [text for watch in self.watches.values() for _, text in watch.changes(address, since)]
+
+    def _working_uplinks(self):
+        """Return the pairs of a node and a switch between which all sessions of BGP and BFD are up."""
+        working = set()
+        for switch, router in self._switch_routers.items():
+            established = re.findall(r"^(node\d)_.*Established", router.query("show protocols"), flags=re.M)
+            watched = re.findall(r"(node\d) +Up", router.query("show bfd sessions"))
+            for number in self.numbers:
+                if (
+                    established.count(f"node{number}")
+                    == watched.count(f"node{number}")
+                    == len(self._families)
+                ):
+                    working.add((number, switch))
+        return working
+
+    def wait_sessions(self, silent=frozenset()):
+        right = {(number, switch) for number in self.numbers for switch in SWITCHES} - silent
+        eventually(
+            lambda: self._working_uplinks() == right,
+            within=SESSION_TIME,
+            what=lambda: f"BGP and BFD on {sorted(right)}, and not on {sorted(self._working_uplinks())}",
+            every=0.5,
+        )
