@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.config.model import Config, Forwarding
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.fullnat.sysctl import FORWARDING, dotted
 from keepalive_py.dataplane.interface import StepError
 from keepalive_py.diagnosis.services import TRANSLATED, ManagedAddresses, Server, Service
@@ -64,6 +64,36 @@ def translated_families(config: Config) -> set[Family]:
 def is_shared(service: Service, programs: Iterable[Listener]) -> bool:
     """Return whether a program listens on the address, which may be all that its clients want."""
     return service.address is not None and any(program.takes(service.address) for program in programs)
+
+
+def user_of(address: Address, managed: ManagedAddresses, conditions: Conditions) -> Listener | None:
+    """Return a program for whose clients the node keeps an address that it cannot forward.
+
+    VRRP often moves an address for a program that listens on all addresses. An address that BGP announces
+    exists for its virtual servers, and such a listener is more likely an agent of the host. So there a
+    program must be bound to the address itself, and have the route for its answers."""
+    if conditions.absent:
+        return None
+    programs = [each for each in conditions.programs if each.takes(address)]
+    if managed.is_announced_by_bgp(address):
+        if family_of(address) in conditions.unrouted:
+            return None
+        programs = [each for each in programs if each.endpoint.address == address]
+    return min(programs, key=lambda each: each.endpoint.port, default=None)
+
+
+def kept_addresses(
+    blockers: Iterable[tuple[ServiceKey, str]], managed: ManagedAddresses, conditions: Conditions
+) -> Iterator[Problem]:
+    """Yield the addresses that BGP goes on announcing only because of a program."""
+    blocked = fitness(blockers, managed, replace(conditions, programs=frozenset())).obstacles
+    for address, reason in blocked.items():
+        user = user_of(address, managed, conditions)
+        if user is not None and managed.is_announced_by_bgp(address):
+            what = "stays announced for a local program, although this node cannot forward its services"
+            evidence = f"{reason}; the program listens on {user.protocol.name} {user.endpoint}"
+            remedy = "fix that cause, or drain the address"
+            yield Problem("address_kept", what, f"VIP {address}", evidence, remedy)
 
 
 def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[ServiceKey, dict[type, str]]:
@@ -134,13 +164,13 @@ def blocker(service: Service, conditions: Conditions, cut_off: Sequence[Server])
 def fitness(
     blockers: Iterable[tuple[ServiceKey, str]],
     managed: ManagedAddresses,
-    absent: str,
-    programs: Collection[Listener],
+    conditions: Conditions,
 ) -> Fitness:
-    """Find the addresses of which every service has a blocker, and on which no program listens.
+    """Find the addresses of which every service has a blocker, and that no program uses.
 
     The addresses of a firewall mark are known only if a `vip` block names it. So a mark that works protects
     all addresses of its family, and one that does not costs the others only if there is no dataplane."""
+    absent = conditions.absent
     reasons: dict[Address, list[str]] = {}
     marks: dict[Family, dict[int, str]] = {family: {} for family in Family}
     for key, reason in blockers:
@@ -161,7 +191,7 @@ def fitness(
         for address in {*reasons, *managed.named}
         if not all(reasons.get(address, ()))
         or not all(marks[family_of(address)].values())
-        or (not absent and any(program.takes(address) for program in programs))
+        or user_of(address, managed, conditions) is not None
     )
     obstacles = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
     return Fitness(obstacles, in_use, bool(absent))

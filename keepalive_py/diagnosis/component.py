@@ -22,7 +22,7 @@ from keepalive_py.dataplane.fullnat.sysctl import is_forwarding_off
 from keepalive_py.dataplane.fwmark import estimate_counters
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.diagnosis import blockers
-from keepalive_py.diagnosis.blockers import Conditions, is_shared
+from keepalive_py.diagnosis.blockers import Conditions
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
@@ -371,11 +371,14 @@ def _find_obstacles(
             suspected.append((service, blockers.is_cut_off(service, conditions, cut_off)))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
     ours = own_inodes() if conditions.programs else set()
-    programs = [each for each in conditions.programs if each.inode not in ours]
-    fitness = blockers.fitness(reasons, ManagedAddresses(config), conditions.absent, programs)
-    problems = []
+    programs = frozenset(each for each in conditions.programs if each.inode not in ours)
+    conditions = replace(conditions, programs=programs)
+    managed = ManagedAddresses(config)
+    fitness = blockers.fitness(reasons, managed, conditions)
+    problems = list(blockers.kept_addresses(reasons, managed, conditions))
     for service, is_cut_off in suspected:
-        may_be_unused = service.key in conditions.used_locally or is_shared(service, programs)
+        user = None if service.address is None else blockers.user_of(service.address, managed, conditions)
+        may_be_unused = service.key in conditions.used_locally or user is not None
         is_certain = is_cut_off and not may_be_unused
         if is_certain or service.key.family not in conditions.unharmed:
             problems.append(blockers.forwarding_problem(service, is_certain=is_certain))

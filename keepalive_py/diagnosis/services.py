@@ -81,11 +81,15 @@ class ManagedAddresses:
         ]
         self._prefixes = [prefix for block in blocks for prefix in block.prefixes]
         self.vips = [vip for block in blocks for vip in block.vips]
-        self.named = {vip.address for vip in self.vips} | {
+        self._of_vrrp = {
             line.address
             for instance in config.vrrp_instances.values()
             for line in (*instance.virtual_addresses, *instance.excluded_addresses)
         }
+        self.named = {vip.address for vip in self.vips} | self._of_vrrp
+
+    def is_announced_by_bgp(self, address: Address) -> bool:
+        return address in self and address not in self._of_vrrp
 
     def __contains__(self, address: Address) -> bool:
         return address in self.named or any(address in prefix for prefix in self._prefixes)

@@ -191,3 +191,23 @@ async def test_a_repaired_setting_is_a_problem_until_it_is_corrected(config, kin
         assert kinds(lb) == [kind]
         assert await lb.reload(service(f"{A} 80"))
         assert kinds(lb) == []
+
+
+@pytest.mark.parametrize(
+    ("bound_to", "fault", "is_kept"),
+    [
+        ("0.0.0.0", "forwarding_off", False),
+        ("::", "forwarding_off", False),
+        (A, "forwarding_off", True),
+        ("0.0.0.0", "unrouted", False),
+        (A, "unrouted", False),
+    ],
+)
+def test_only_a_bound_program_with_a_route_keeps_an_address_of_bgp(bound_to, fault, is_kept):
+    listener = Listener(Protocol.TCP, Endpoint(ip_address(bound_to), 10050), 0)
+    conditions = Conditions(programs=frozenset([listener]), **{fault: frozenset(Family)})
+    config = loaded(f"bgp_announcer {{\nprefix {A}/32\n}}\n" + service(f"{A} 80")).config
+    problems, fitness = component._find_obstacles(config, NO_MARKS, conditions, "nftables")
+    assert list(map(str, fitness.obstacles)) == ([] if is_kept else [A])
+    named = [each.evidence for each in problems if each.kind == "address_kept"]
+    assert [f"TCP {A}:10050" in evidence for evidence in named] == [True] * is_kept
