@@ -143,6 +143,10 @@ class _SavedCheck:
     last: Verdict | None
     due: float | None
 
+    @property
+    def is_down(self) -> bool:
+        return self.state in (CheckState.DOWN, CheckState.NEW_DOWN)
+
 
 @dataclass(frozen=True, slots=True)
 class _SavedServer:
@@ -156,6 +160,10 @@ class _SavedServer:
     checks: tuple[_SavedCheck, ...]
     finishing_since: float | None
     last_down_at: float | None
+
+    @property
+    def was_out(self) -> bool:
+        return self.suppressed or any(check.is_down for check in self.checks)
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,15 +179,21 @@ class SavedState:
 
     `servers` and `down` count the restored real servers. `due` maps checks to the time of their next
     run, on the clock of `now`.
+
+    If the host `has_booted` since, its network may not work yet, so no saved result counts as a check that
+    has run. Servers that were out of their pool stay out, and all others start as usual.
     """
 
-    def __init__(self, services: Iterable[Json], now: float, wall: float) -> None:
+    def __init__(
+        self, services: Iterable[Json], now: float, wall: float, *, has_booted: bool = False
+    ) -> None:
         """Raise ValueError if `services` are not values of `remembered`."""
         try:
             parsed = [_read_service(service, wall - now) for service in services]
         except (TypeError, KeyError, AttributeError, OverflowError) as error:
             raise ValueError(f"{type(error).__name__}: {error}") from None
         self._services = _by_name(parsed)
+        self._has_booted = has_booted
         self.servers = 0
         self.down = 0
         self.due: dict[CheckerState, float] = {}
@@ -198,7 +212,7 @@ class SavedState:
         servers, restored = _by_name(saved.servers), self.servers
         for server in service.servers:
             saved_server = _pop(servers, str(server.rs.endpoint))
-            if saved_server is not None:
+            if saved_server is not None and (not self._has_booted or saved_server.was_out):
                 self._restore_server(server, saved_server, now)
         if self.servers - restored == len(service.servers):
             self._quorums.append((service, saved.quorum_up))
@@ -212,8 +226,7 @@ class SavedState:
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
         checks = _by_name(saved.checks)
         pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
-        gone = {each.state for replaced in checks.values() for each in replaced}
-        is_failing_gone = CheckState.DOWN in gone or CheckState.NEW_DOWN in gone
+        is_failing_gone = any(each.is_down for replaced in checks.values() for each in replaced)
         for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
@@ -233,6 +246,10 @@ class SavedState:
         self.down += not server.alive
 
     def _restore_check(self, checker: CheckerState, saved: _SavedCheck) -> None:
+        if self._has_booted:
+            if saved.is_down:
+                checker.replace_failing()
+            return
         if saved.due is not None:
             self.due[checker] = saved.due
         if checker.last is not None:

@@ -171,5 +171,7 @@ def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, 
     monotonic = document.get("written_monotonic")
     if isinstance(monotonic, float) and boot_id() and document.get("boot_id") == boot_id():
         age = time.monotonic() - monotonic  # the time of day may have stepped since then
-    saved = SavedState(services, now, written + age)
+    saved_boot = document.get("boot_id")
+    has_booted = bool(saved_boot and boot_id()) and saved_boot != boot_id()
+    saved = SavedState(services, now, written + age, has_booted=has_booted)
     return age, saved, statistics if isinstance(statistics, dict) else {}
