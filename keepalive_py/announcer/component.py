@@ -22,13 +22,14 @@ from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
 from keepalive_py.announcer.routing_monitor import OpenClient, RoutingMonitor
 from keepalive_py.announcer.service_status import ServiceSource
-from keepalive_py.announcer.status_file import STATUS_FILE
+from keepalive_py.announcer.status_file import STATUS_FILE, parse_history
 from keepalive_py.announcer.uplink_monitor import UplinkMonitor
 from keepalive_py.announcer.vip_addresses import DriftHandler, VipAddresses
 from keepalive_py.announcer.vip_states import VipStates
 from keepalive_py.announcer.vips import vips_of
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, OnStop
+from keepalive_py.config.missing_rule import rule_requests
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.control.event_log import EventLog
@@ -239,6 +240,7 @@ class AnnouncerTask:
         self._clock = source.clock
         self._kernel = kernel
         self._listener = listener
+        self._rule_requests: list[Problem] = []
         self._written_status: dict[str, Any] = {}
         self._status_write: disk.Job[None] | None = None
         self._wake = asyncio.Event()
@@ -246,6 +248,7 @@ class AnnouncerTask:
         self._tasks: list[asyncio.Task[None]] = []
 
     async def start(self) -> None:
+        await self._load_history()
         try:
             self.vips.announcement = await self.addresses.load()
         except (KeepaliveError, OSError) as error:  # each update of the addresses tries again
@@ -259,6 +262,19 @@ class AnnouncerTask:
             start_loop(self._run, "announcer"),
             start_loop(self.routing.run, "routing monitor"),
         ]
+
+    async def _load_history(self) -> None:
+        directory = self.block.state_directory
+        try:
+            history = await disk.run(
+                f"{directory}/{STATUS_FILE.name}",
+                lambda: stored_files.load(directory, STATUS_FILE, parse_history),
+            )
+        except OSError as error:  # writing the status makes that a problem
+            log.info(f"Announcer cannot read its last status: {error}; continuing without it")
+            return
+        if history is not None:
+            self.vips.new_services, self.routing.used_sessions = history
 
     async def close(self, *, remove_addresses: bool, still_served: Collection[Address] = ()) -> None:
         asyncio.get_running_loop().remove_reader(self._listener)
@@ -283,6 +299,7 @@ class AnnouncerTask:
 
     def configure(self, config: Config, block: BgpAnnouncer) -> None:
         self.block = block
+        self._rule_requests = rule_requests(config)
         self.uplinks.configure(block)
         self.routing.configure(block)
         self.vips.configure(config, block, self.addresses.announced_by_host())
@@ -328,6 +345,7 @@ class AnnouncerTask:
             )
             evidence = "; ".join((uplink["detail"], *sessions))
             yield Problem("uplink_not_up", what, f"uplink {name}", evidence, remedy)
+        yield from self._rule_requests
         yield from self.routing.problems()
         yield from merged(self._unverified_withdrawals())
         yield from merged(
@@ -405,6 +423,7 @@ class AnnouncerTask:
         self.status = {
             "running": running,
             "vips": self.vips.status(self.routing.exports),
+            "new_services": self.vips.new_services.as_json(),
             "local_routes": self.vips.local_status(self.routing.exports),
             "uplinks": self.uplinks.status(),
             "drains": {name: asdict(drain) for name, drain in self.drains.active(time.time()).items()},

@@ -182,8 +182,8 @@ class VipPolicy:
     def _step_aside(self, observation: VipObservation, now: float) -> None:
         self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
         self._hold_until = now + self.timing.hold_down
-        # Without a last resort, damping for a cause that all nodes share would leave the address to none.
-        if self._has_last_resort or not observation.lacks_servers:
+        # All nodes share the servers, but count their failures differently. Damping would only move clients.
+        if not observation.lacks_servers:
             self._add_penalty(now)
         is_unusable = now >= self._failure_due(self._usable)
         self._move(VipState.NOT_ANNOUNCED if is_unusable else VipState.LAST_RESORT, now)

@@ -52,6 +52,7 @@ class RoutingMonitor:
         self.client = None if daemon is None else open_client(daemon)
         self.sessions: dict[str, Session] = {}
         self.exports: Exports = {}
+        self.used_sessions: set[str] = set()  # they have carried routes of the announcer
         self._block = block
         self._reporter = reporter
         self._clock = clock

@@ -19,6 +19,7 @@ from keepalive_py.plan.table import Table
 from keepalive_py.system import disk
 
 SYSTEM_MODULES: Final = Path("/sys/module")
+EMPTY_POOL_WAIT: Final = 5.0  # seconds for which a start waits for DNS; the pool may stay empty for days
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -75,6 +76,23 @@ class ServiceStatusReader:
         missing = [ServiceStatus(f"{name} (not configured)", quorum=False) for name in vip.missing]
         return [*map(self._service, vip.targets), *missing]
 
+    def awaited(self, vip: Vip, waited: float) -> list[str]:
+        """Return the services for whose first checks a start goes on waiting after so many seconds."""
+        if waited >= self._initial_check_timeout:
+            return []
+        names = []
+        for target in vip.targets:
+            service = self._services[target.index]
+            stays_empty = service.awaits_first_servers and waited >= EMPTY_POOL_WAIT
+            if not stays_empty and not _has_final_verdicts(service):
+                names.append(str(target.key))
+        return names
+
+    def works(self, target: Target) -> bool:
+        """Return whether the checks have shown that a service works."""
+        is_up = self._service(target).standing()[0] is Tristate.YES
+        return is_up and _has_final_verdicts(self._services[target.index])
+
     def next_deadline(self) -> float:
         """Return when `initial_check_timeout` ends for the next service, or infinity."""
         deadlines = (since + self._initial_check_timeout for since in self._waiting_since.values())
@@ -101,6 +119,12 @@ class ServiceStatusReader:
             return True
         now = self._source.clock()
         return now >= self._waiting_since.setdefault(service, now) + self._initial_check_timeout
+
+
+def _has_final_verdicts(service: ServiceState) -> bool:
+    """A new check counts as up while it retries, although it may never have passed."""
+    is_retrying = any(checker.up and checker.failures for checker in service.checkers())
+    return service.has_first_verdicts and not is_retrying
 
 
 def modules(

@@ -1,9 +1,10 @@
-"""The last status of the announcer, for commands that work without the daemon."""
+"""The last status of the announcer, for commands that work without the daemon, and for the next daemon."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from keepalive_py.announcer.new_services import NewServices
 from keepalive_py.system.stored import Format, Json, renamed
 
 
@@ -17,3 +18,11 @@ def _rename_fields(status: Json) -> Json:
 
 
 STATUS_FILE: Final = Format("status.json", 2, {1: _rename_fields})
+
+
+def parse_history(status: Json) -> tuple[NewServices, set[str]]:
+    """Return what a daemon cannot observe at its start: the services that have not worked yet, and the names
+    of the sessions that have carried the node's routes."""
+    sessions = status.get("sessions", {})
+    used = {name for name, session in sessions.items() if session.get("carries_routes")}
+    return NewServices(status.get("new_services", {})), used

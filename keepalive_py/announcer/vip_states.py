@@ -10,6 +10,7 @@ from typing import Any, Final
 from keepalive_py.announcer.agenda import Agenda
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
+from keepalive_py.announcer.new_services import NewServices
 from keepalive_py.announcer.policy import VISIBLE, Timing, VipObservation, VipPolicy, VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import Exports, route_of
@@ -48,6 +49,7 @@ class VipStates:
     ) -> None:
         self.policies: dict[Address, VipPolicy] = {}
         self.announcement = Announcement()
+        self.new_services = NewServices({})
         self._local = LocalRoutes()
         self._source = source
         self._node = node
@@ -58,7 +60,7 @@ class VipStates:
         self._vips: dict[Address, Vip] = {}
         self._services = self._status_reader()
         self._eligibilities: dict[Address, Eligibility] = {}
-        self._settled: set[Address] = set()  # all their services have been known at one time
+        self._starting_since: dict[Address, float] = {}  # of those that wait for their first checks
         self._leaving: dict[Address, Drain] = {}
         self._held: dict[Address, list[ServiceStatus]] = {}
         self._agenda = Agenda({})
@@ -89,7 +91,14 @@ class VipStates:
         former = self._services
         self._services = self._status_reader()
         self._services.succeed(former)
-        self._vips = vips_of(config, block, self._source.fwmarks())
+        vips = vips_of(config, block, self._source.fwmarks())
+        self.new_services.configure(self._vips, vips)
+        self._starting_since = {
+            address: self._starting_since.get(address, self._source.clock())
+            for address in vips
+            if address in self._starting_since or address not in self._vips
+        }
+        self._vips = vips
         self._agenda = Agenda(self._vips)
         self._outcomes = {}
         self._exports = None
@@ -106,7 +115,6 @@ class VipStates:
             self.policies[address] = policy
         for address in self._eligibilities.keys() - self._vips.keys():
             del self._eligibilities[address]
-        self._settled &= self._vips.keys()
 
     @property
     def configured(self) -> Mapping[Address, Vip]:
@@ -220,8 +228,8 @@ class VipStates:
         vip, policy = self._vips[address], self.policies[address]
         obstacle = self._node.obstacles.get(address, "")
         services = self._held[address] if self._held else self._services.services(vip)
-        is_starting = self._is_starting(address, services)
-        status = VipStatus(services, vip.at_least, uplinks, required, obstacle, is_starting)
+        awaited = self._awaited(vip)
+        status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, obstacle, awaited)
         result = eligibility(status)
         self._eligibilities[address] = result
         usable = result.standing if has_last_resort else None
@@ -241,16 +249,29 @@ class VipStates:
             self._is_decided = False
         if has_moved:
             self._log_change(address, before, result, drain)
-        elif _is_at_rest(policy, services, now):
+        elif not awaited and not self.new_services.of(address) and _is_at_rest(policy, services, now):
             self._agenda.pending.discard(address)
 
-    def _is_starting(self, address: Address, services: Iterable[ServiceStatus]) -> bool:
-        if address in self._settled:
-            return False
-        if any(service.standing()[0] is Tristate.UNKNOWN for service in services):
-            return True
-        self._settled.add(address)
-        return False
+    def _awaited(self, vip: Vip) -> list[str]:
+        """Return the services that keep a starting address waiting. Once there is none, the start is over."""
+        since = self._starting_since.get(vip.address)
+        if since is None:
+            return []
+        awaited = self._services.awaited(vip, self._source.clock() - since)
+        if not awaited:
+            del self._starting_since[vip.address]
+        return awaited
+
+    def _counting(self, vip: Vip, services: list[ServiceStatus]) -> list[ServiceStatus]:
+        """Return the `services` of an address without the new ones that have not worked yet."""
+        new = self.new_services.of(vip.address)
+        if not new:
+            return services
+        for target in () if self._held else vip.targets:
+            if target.name in new and self._services.works(target):
+                self.new_services.note_working(vip.address, target.name)
+        left_out = self.new_services.left_out(vip)
+        return [each for name, each in zip(vip.service_names, services, strict=True) if name not in left_out]
 
     def _drain_of(self, address: Address) -> Drain | None:
         return self._leaving.get(address) or self._node.drains.of(address, time.time())
@@ -323,11 +344,12 @@ class VipStates:
 
     def _vip_status(self, address: Address, exports: Exports) -> dict[str, Any]:
         policy, drain = self.policies[address], self._drain_of(address)
+        reasons = [self._damping(policy), str(self._eligibilities.get(address, ""))]
+        if left_out := self.new_services.left_out(self._vips[address]):
+            reasons.append(f"not counted until it has worked once: {', '.join(sorted(left_out))}")
         return {
             "state": policy.state.value,
-            "why": "; ".join(
-                filter(None, (self._damping(policy), str(self._eligibilities.get(address, ""))))
-            ),
+            "why": "; ".join(filter(None, reasons)),
             "damped": policy.is_damped(self._source.clock()),
             "drained_by": "" if drain is None else drain.by,
             "drain_reason": "" if drain is None else drain.reason,

@@ -22,6 +22,13 @@ class Target:
     key: ServiceKey
     table_key: ServiceKey
 
+    @property
+    def name(self) -> str:
+        """Its name within the address, as in a line `service`."""
+        if self.key.endpoint is None:
+            return str(ServiceName(fwmark=self.key.fwmark))
+        return str(ServiceName(self.key.protocol, self.key.endpoint.port))
+
 
 @dataclass(frozen=True, slots=True)
 class Vip:
@@ -32,6 +39,10 @@ class Vip:
     at_least: int | None
     targets: tuple[Target, ...]
     missing: tuple[str, ...] = ()
+
+    @property
+    def service_names(self) -> list[str]:
+        return [*(target.name for target in self.targets), *self.missing]
 
 
 def vips_of(config: Config, block: BgpAnnouncer, marks: FwmarkAllocation = NO_MARKS) -> dict[Address, Vip]:

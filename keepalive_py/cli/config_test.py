@@ -9,6 +9,7 @@ from keepalive_py.cli.output import print_diagnostics
 from keepalive_py.cli.reading import load_with_tokens
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
+from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, main_directory
@@ -49,6 +50,7 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
         *fullnat_remarks(ready.config, options.dataplane),
         *script_remarks(ready.config),
         *omega_remarks(ready.config, options),
+        *(f"note: {each}" for each in rule_notes(ready.config)),
     ):
         print(remark, file=out)
     refused, unused = misfits(ready.config, options.dataplane)

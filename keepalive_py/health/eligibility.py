@@ -62,15 +62,15 @@ class ServiceStatus:
 class VipStatus:
     """The conditions for one address. `at_least`: how many of its services must be up (0: all; None: all
     of one owner). `uplinks`: whether each is up; empty: not required. `modules`: whether each required one is
-    loaded. `obstacle`: why none of its services can be forwarded. `is_starting`: some service has been
-    unknown ever since the address was configured."""
+    loaded. `obstacle`: why none of its services can be forwarded. `awaited` are the services whose
+    first checks have not ended since the address was configured."""
 
     services: Sequence[ServiceStatus]
     at_least: int | None = 0
     uplinks: Mapping[str, Tristate] = field(default_factory=dict)
     modules: Mapping[str, Tristate] = field(default_factory=dict)
     obstacle: str = ""
-    is_starting: bool = False
+    awaited: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,7 +87,12 @@ def eligibility(status: VipStatus) -> Eligibility:
     """Return the first NO of services, modules and uplinks, then the first UNKNOWN, then YES."""
     if status.obstacle:
         return Eligibility(Tristate.NO, EligibilityReason.FORWARDING, status.obstacle)
-    results = [_services(status), _modules(status.modules), _uplinks(status.uplinks)]
+    results = [
+        _services(status),
+        _awaited(status.awaited),
+        _modules(status.modules),
+        _uplinks(status.uplinks),
+    ]
     for standing in (Tristate.NO, Tristate.UNKNOWN):
         for result in results:
             if result.standing is standing:
@@ -107,8 +112,7 @@ def _services(status: VipStatus) -> Eligibility:
     results = [_at_least(owned, len(owned)) for owned in by_owner.values()]
     is_any_served = any(result.standing is Tristate.YES for result in results)
     unknown = [result for result in results if result.standing is Tristate.UNKNOWN]
-    # A starting node waits for all owners, or it would attract the clients of those that are not ready.
-    if unknown and (status.is_starting or not is_any_served):
+    if unknown and not is_any_served:
         return unknown[0]
     return _at_least(services, 1 if is_any_served else len(services))
 
@@ -126,6 +130,14 @@ def _at_least(services: Sequence[ServiceStatus], needed: int) -> Eligibility:
     return Eligibility(
         Tristate.NO, why, _names(name for name, _ in down) or f"{len(services)} of {needed} exist"
     )
+
+
+def _awaited(names: Sequence[str]) -> Eligibility:
+    """A starting node waits under every rule, or it would attract the clients of services that are not
+    ready."""
+    if names:
+        return Eligibility(Tristate.UNKNOWN, EligibilityReason.INITIAL_CHECKS, _names(names))
+    return Eligibility(Tristate.YES, EligibilityReason.FIT)
 
 
 def _modules(modules: Mapping[str, Tristate]) -> Eligibility:

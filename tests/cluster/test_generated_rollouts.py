@@ -12,7 +12,7 @@ FILE = SharedFile()
 NEW_PORT = Service("192.0.2.10", 443, server_ports=(8443, 8443))
 HARMFUL = {
     "no return route": FILE.with_service(2, method="NAT"),  # a service without clients
-    "`rule any`": SharedFile((*FILE.services, NEW_PORT)),
+    "`rule any`": SharedFile((*FILE.services, NEW_PORT), rule="all"),
     "recent clients": FILE.with_service(0, denied="10.0.0.0/8"),
 }
 

@@ -345,7 +345,8 @@ class BgpAnnouncer:
         default=60.0,
         unit="s",
         doc="Flap damping: after three withdrawals in a short time an address is the last resort until their "
-        "count, which halves in this time, is below 1.5. 0 disables it.",
+        "count, which halves in this time, is below 1.5. Failures of real servers do not count. "
+        "0 disables it.",
     )
     initial_check_timeout: float = keyword(
         "initial_check_timeout",
@@ -479,6 +480,7 @@ class BgpAnnouncer:
         "Switches share traffic only among nodes with the same one.",
     )
     where: Span | None = field(default=None, compare=False)
+    has_rule: bool = field(default=False, compare=False, repr=False)  # `rule` is written, even as `auto`
 
     @property
     def describes_routing_daemon(self) -> bool:
@@ -490,6 +492,7 @@ class BgpAnnouncer:
         if draft.is_second("bgp_announcer"):
             draft.refuse("duplicate", "there is already a bgp_announcer: this one is left out")
         values = draft.values
+        values["has_rule"] = "rule" in draft.written
         defaults = {"interface": "kavip", "drain_interface": "kadrain", "not_announced_interface": "kahold"}
         names = [values.get(name, default) for name, default in defaults.items()]
         if len(set(names)) < len(names):

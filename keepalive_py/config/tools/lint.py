@@ -17,6 +17,7 @@ from keepalive_py.config.blocks.virtual_server_group import LocalSpan
 from keepalive_py.config.keywords.forwarding import Forwarding
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity, Span
 from keepalive_py.config.language.spelling import nearest
+from keepalive_py.config.missing_rule import addresses_of
 from keepalive_py.config.model import Config, RealServer, SchedulerFlag, VirtualServer
 from keepalive_py.config.tools.diff import service_name
 from keepalive_py.net import Address, Protocol
@@ -367,12 +368,7 @@ def _names_by_address(config: Config) -> dict[Address, list[str | None]]:
     """Return for each virtual address the `name` of each of its virtual servers."""
     names = defaultdict(list)
     for vs in config.virtual_servers:
-        addresses = [] if vs.endpoint is None else [vs.endpoint.address]
-        members = () if vs.group is None else config.groups[vs.group].members
-        for member in members:
-            if member.addresses is not None:
-                addresses += member.addresses.addresses()
-        for address in dict.fromkeys(addresses):
+        for address in addresses_of(vs, config):
             names[address].append(vs.name)
     return names
 

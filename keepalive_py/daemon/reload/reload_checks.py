@@ -18,6 +18,7 @@ from keepalive_py.config.damage import has_new_damage, has_new_unreadable_file, 
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.language.new_diagnostics import new_diagnostics, new_losses
 from keepalive_py.config.language.source import SourceProblem
+from keepalive_py.config.missing_rule import rule_notes
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import FINAL_KINDS, Reason, ReasonKind, reasons_of
 from keepalive_py.daemon.options import Options
@@ -182,12 +183,14 @@ def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> 
 
 
 def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
-    """Return a line for each message that the running configuration does not have."""
+    """Return a line for each message that the running configuration does not have, and the request for a
+    `rule`, which is repeated until it is answered."""
     running = running or LoadedConfig(None, ())
     found = new_diagnostics(running.diagnostics, new.diagnostics)
     shown = [each for each in found if each.severity is not Severity.NOTE or each.code == "no-effect"]
     known = set(running.remarks)
-    return [*map(_with_hint, shown), *(each for each in new.remarks if each not in known)]
+    remarks = [each for each in new.remarks if each not in known]
+    return [*map(_with_hint, shown), *remarks, *rule_notes(new.config)]
 
 
 def start_obstacle(options: Options, ready: LoadedConfig) -> str:

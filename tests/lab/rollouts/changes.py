@@ -62,6 +62,7 @@ class SharedFile:
 
     services: tuple[Service, ...] = tuple(map(Service, (*BUSY_ADDRESSES, IDLE_ADDRESS)))
     prefix: str = "192.0.2.0/24"
+    rule: str = "auto"
 
     def with_service(self, index: int, **changes: object) -> SharedFile:
         services = list(self.services)
@@ -69,7 +70,7 @@ class SharedFile:
         return replace(self, services=tuple(services))
 
     def text(self, announcer_lines: str) -> str:
-        announcer = f"bgp_announcer {{\nprefix {self.prefix}\n{announcer_lines}}}\n"
+        announcer = f"bgp_announcer {{\nprefix {self.prefix}\nrule {self.rule}\n{announcer_lines}}}\n"
         return announcer + "".join(service.text() for service in self.services)
 
 
@@ -127,7 +128,8 @@ def wrong_access_list(file: SharedFile, chance: random.Random) -> SharedFile:
 
 def service_not_ready(file: SharedFile, chance: random.Random) -> SharedFile:
     address = file.services[any_service(chance)].address
-    return replace(file, services=(*file.services, Service(address, 443, server_ports=(8443, 8443))))
+    unready = Service(address, 443, server_ports=(8443, 8443))
+    return replace(file, services=(*file.services, unready), rule="all")  # other rules keep the address
 
 
 # ---------------------------------------------------------------- harmless

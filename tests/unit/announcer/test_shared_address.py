@@ -7,7 +7,6 @@ import pytest
 from keepalive_py.announcer.routing import frr
 from keepalive_py.config.tools.lint import lint
 from keepalive_py.daemon.status.team_problems import problems_of
-from keepalive_py.health.eligibility import ServiceStatus, Tristate, VipStatus, eligibility
 
 VIP = "192.0.2.10"
 WEB, API = "10.0.0.1:80", "10.0.0.1:443"
@@ -58,22 +57,15 @@ async def test_one_port_fails_and_then_both(mock_daemon, lines, names, expected,
     assert await state_after(lb) == "announced"
 
 
-@pytest.mark.parametrize(
-    ("lines", "expected"),
-    [(RENDERED, "last_resort"), (RENDERED + "rule any", "last_resort"), ("", "announced")],
-)
-async def test_restarts_of_an_application_never_keep_its_address_away(mock_daemon, lines, expected):
+@pytest.mark.parametrize("lines", [RENDERED, RENDERED + "rule any", ""])
+async def test_restarts_of_an_application_cause_no_damping(mock_daemon, lines):
     lb = await mock_daemon(config(lines))
     await lb.advance(5)
-    states = []
     for _ in range(6):
         lb.fail("10.0.0.1")
         assert await state_after(lb, 5) == "not_announced"
         lb.recover("10.0.0.1")
-        states.append(await state_after(lb, 4))
-    assert "not_announced" not in states
-    assert states[-1] == expected
-    assert await state_after(lb, 120) == "announced"
+        assert await state_after(lb, 4) == "announced"
 
 
 async def test_the_last_resort_outlasts_a_crash_and_a_drain(mock_daemon):
@@ -88,15 +80,6 @@ async def test_the_last_resort_outlasts_a_crash_and_a_drain(mock_daemon):
     await lb.undrain()
     assert await state_after(lb) == "last_resort"
     assert "vip_announced" not in [event.kind for event in lb.history]
-
-
-@pytest.mark.parametrize(("is_starting", "expected"), [(True, Tristate.UNKNOWN), (False, Tristate.YES)])
-def test_only_a_start_waits_for_the_checks_of_all_owners(is_starting, expected):
-    services = [
-        ServiceStatus("a", True, owner="shop"),
-        ServiceStatus("b", False, all_checked=False, owner="blog"),
-    ]
-    assert eligibility(VipStatus(services, None, is_starting=is_starting)).standing is expected
 
 
 async def test_a_team_sees_that_its_address_is_withdrawn_but_not_whose_fault_it_is(mock_daemon):

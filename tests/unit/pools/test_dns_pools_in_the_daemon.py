@@ -471,6 +471,5 @@ async def test_a_new_service_that_waits_for_dns_does_not_withdraw_the_address_of
         if has_answer and second == 5:
             lb.set_dns(NAME, *addresses(1))
         await lb.advance(1)
-        states.update((second >= 55, state) for state in (await lb.announcements()).values())
-    assert {state for is_late, state in states if not is_late} == {"announced"}
-    assert ((True, "not_announced") in states) != has_answer
+        states.update((await lb.announcements()).values())
+    assert states == {"announced"}

@@ -1,0 +1,64 @@
+"""Ask for a `rule` where several services share an announced address. Pure.
+
+One site wants the address to stay while any port works, and several sites want it to move. The daemon cannot
+know which applies, so the request is only a note. Any `rule` ends it, also `rule auto`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Final
+
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.model import Config, VirtualServer
+from keepalive_py.net import Address
+from keepalive_py.problem import Problem, Severity, merged
+
+__all__ = ["addresses_of", "rule_notes", "rule_requests"]
+
+WHAT: Final = "has several services and no `rule`, so the failure of one can move the clients of the others"
+REMEDY: Final = (
+    "in bgp_announcer, set `rule any` for one site, `rule all` if another site can take over, "
+    "or `rule auto` to keep the default"
+)
+
+
+def rule_requests(config: Config) -> list[Problem]:
+    """Return one note for all addresses that lack a rule, or none."""
+    return merged(
+        Problem("rule_not_chosen", WHAT, f"VIP {address}", "", REMEDY, Severity.NOTE)
+        for block in config.extensions.get("bgp_announcer", ())
+        if isinstance(block, BgpAnnouncer) and not block.has_rule
+        for address in _shared_addresses(config, block)
+    )
+
+
+def rule_notes(config: Config | None) -> list[str]:
+    """Return the requests as lines for `-t` and a reload."""
+    return [] if config is None else [f"{each}; {each.remedy}" for each in rule_requests(config)]
+
+
+def addresses_of(vs: VirtualServer, config: Config) -> list[Address]:
+    """Return the address of a virtual server, or those of its group, each once."""
+    addresses = [] if vs.endpoint is None else [vs.endpoint.address]
+    members = () if vs.group is None else config.groups[vs.group].members
+    for member in members:
+        if member.addresses is not None:
+            addresses += member.addresses.addresses()
+    return list(dict.fromkeys(addresses))
+
+
+def _shared_addresses(config: Config, block: BgpAnnouncer) -> list[Address]:
+    """Return the announced addresses that depend on several services, and have no rule of their own."""
+    counts = Counter(address for vs in config.virtual_servers for address in addresses_of(vs, config))
+    announced = {
+        address: count
+        for address, count in counts.items()
+        if any(address in prefix for prefix in block.prefixes)
+    }
+    for vip in block.vips:
+        if vip.rule is None:
+            announced[vip.address] = len(vip.services) or counts[vip.address]
+        else:
+            announced.pop(vip.address, None)
+    return [address for address, count in announced.items() if count > 1]
