@@ -163,6 +163,39 @@ def test_other_pools_are_compared_without_a_new_connection(pair, monkeypatch):
         serving.result(TIMEOUT)
 
 
+def test_services_come_and_go_without_a_new_connection(pair):
+    first, second = pair
+    first.add(records(10))
+    second.start()
+    channel, messages = Mock(), asyncio.Queue()
+    with_service = replace(first.settings, local_addresses=(LOCAL,), proxied=frozenset([VIP]))
+    without = replace(first.settings, services=())
+    messages.put_nowait(without)
+    serving = asyncio.run_coroutine_threadsafe(worker.serve(channel, messages), first.namespace.loop)
+
+    def has_rules():
+        return "192.0.2.10" in first.namespace.output(["nft", f"list set inet {rules.NAME} virtual4"])
+
+    def connections():
+        listed = first.namespace.output(["ss", "-Htn", "state", "established"])
+        return {tuple(line.split()[2:]) for line in listed.splitlines()}
+
+    try:
+        eventually(lambda: second.status().is_copied, within=TIMEOUT, what="copies")
+        equal(lambda: len(connections()), 2, within=TIMEOUT, what="a connection in each direction")
+        before = connections()
+        assert (has_rules(), second.count("received")) == (False, 0)
+        first.namespace.call(messages.put_nowait, with_service)
+        equal(lambda: second.count("received"), 10, within=TIMEOUT, what="the copies of the new service")
+        assert has_rules()
+        first.namespace.call(messages.put_nowait, without)
+        eventually(lambda: not has_rules(), within=TIMEOUT, what="the removal of the service")
+        assert connections() == before
+    finally:
+        first.namespace.call(messages.put_nowait, None)
+        serving.result(TIMEOUT)
+
+
 def test_attempts_to_reach_a_dead_member_copy_nothing(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     attempts: list[str] = []
     attempt = peer.Peer._connect
@@ -660,7 +693,8 @@ def test_an_unknown_packet_passes_only_after_a_replicator_could_ask_for_it(pair,
     def replication():
         channel = Mock()
         task = node.namespace.call(
-            asyncio.create_task, worker.replicate(channel, lambda: node.settings, Journal(), Mock())
+            asyncio.create_task,
+            worker.replicate(channel, lambda: node.settings, Journal(), Mock(), asyncio.Event()),
         )
         eventually(lambda: channel.send.called, within=TIMEOUT, what="a status")
         yield
@@ -686,7 +720,8 @@ def test_a_node_that_is_cut_off_lets_no_packet_of_a_deleted_connection_pass(pair
     node.table.close()
     other.start()
     task = node.namespace.call(
-        asyncio.create_task, worker.replicate(channel, lambda: node.settings, Journal(), Mock())
+        asyncio.create_task,
+        worker.replicate(channel, lambda: node.settings, Journal(), Mock(), asyncio.Event()),
     )
 
     def entry_after_a_packet():

@@ -60,6 +60,9 @@ class Keeper:
         self._counters = counters
         self._vacated: deque[tuple[float, set[Record]]] = deque()  # deleted for a SYN at this time
 
+    def set_local_addresses(self, local: Collection[bytes]) -> None:
+        self._local = local
+
     # ------------------------------------------------------------ connections of members
 
     def add(self, size: int, offered: Stamped, *, is_needed: bool = False) -> tuple[int, list[Record]]:

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import Final
 
-from keepalive_py.dataclasses import dataclass, field
+from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
 from keepalive_py.kernel_resources import MARK_BIT
@@ -158,6 +158,17 @@ class Settings:
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
     certificates: bytes = b""  # digest of the three files: renewed ones are other settings
     mark: int = 1 << MARK_BIT  # of the heartbeat
+
+    def needs_restart(self, new: Settings) -> bool:
+        """Return whether more differs than what follows from the virtual servers."""
+        return new != replace(
+            self,
+            services=new.services,
+            local_addresses=new.local_addresses,
+            local_ranges=new.local_ranges,
+            pools=new.pools,
+            proxied=new.proxied,
+        )
 
 
 @dataclass(frozen=True, slots=True)

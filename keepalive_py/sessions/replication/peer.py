@@ -123,6 +123,15 @@ class Peer:
             self._pools = digest
             self.send([encode(Kind.HELLO, VERSION, digest)])
 
+    def set_services(self, settings: Settings) -> None:
+        """Ask for the connections of new local addresses, which another node may have used before."""
+        added = tuple(sorted(set(settings.local_addresses).difference(self._settings.local_addresses)))
+        self._settings = settings
+        if added and self._writer is not None:
+            requests = list(encode_addresses(added))
+            self._answers_expected += len(requests)
+            self.send(requests)
+
     def ping(self) -> None:
         self.send([encode(Kind.PING, 0, TIME.pack(self._clock()))])
 

@@ -65,8 +65,8 @@ RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its p
 
 
 class Replicator:
-    """Replicates the connections of this network namespace. `settings` cannot change; the next replicator
-    can go on with `journal`."""
+    """Replicates the connections of this network namespace. Other members or certificates need another
+    replicator, which can go on with `journal`."""
 
     def __init__(self, settings: Settings, table: ConnectionTable, journal: Journal | None = None) -> None:
         """Raises KernelError, and OSError, as when the certificate cannot be read."""
@@ -143,6 +143,19 @@ class Replicator:
         self._server.set_pools(digest)
         for peer in self._peers:
             peer.set_pools(digest)
+
+    def set_services(self, settings: Settings) -> None:
+        """Take settings that need no restart, after the kernel has their rules."""
+        virtual = {address for address, _, _ in settings.services}
+        has_new_address = not virtual <= self._virtual
+        self.settings, self._virtual = settings, virtual
+        self._keeper.set_local_addresses(frozenset(settings.local_addresses))
+        self._server.set_services(settings)
+        self._sender.set_services(settings)
+        for peer in self._peers:
+            peer.set_services(settings)
+        if has_new_address:  # its first connections may have come before the rules
+            self.start_over()
 
     def start_over(self) -> None:
         """Compare all connections with the members, since events or members may have been missed."""

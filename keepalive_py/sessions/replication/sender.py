@@ -36,6 +36,9 @@ class Sender:
         self._journal = journal
         self._peers = peers
 
+    def set_services(self, settings: Settings) -> None:
+        self._settings = settings
+
     def broadcast(self, messages: Iterable[bytes]) -> None:
         if listed := list(messages):
             for peer in self._peers:

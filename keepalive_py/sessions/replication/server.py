@@ -131,6 +131,9 @@ class ReplicationServer:
         self._compare_pools(condition)
         return True
 
+    def set_services(self, settings: Settings) -> None:
+        self._settings = settings
+
     def set_pools(self, digest: bytes) -> None:
         if digest != self._pools:
             self._pools = digest

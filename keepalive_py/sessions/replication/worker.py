@@ -40,17 +40,20 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     condition = Condition()
     settings: Settings | None = None
     journal = Journal()
+    changed = asyncio.Event()
 
     def latest() -> Settings:
         assert settings is not None
         return settings
 
     while isinstance(message := await messages.get(), Settings):
-        goes_on = settings is not None and replace(settings, pools=message.pools) == message
+        goes_on = settings is not None and not settings.needs_restart(message)
         settings = message
         if goes_on:  # a restart would leave the connections of all services without copies for a while
+            changed.set()
             continue
-        await condition.keep(partial(replicate, channel, latest, journal, condition.clear), OFF, waits=False)
+        work = partial(replicate, channel, latest, journal, condition.clear, changed)
+        await condition.keep(work, OFF, waits=False)
         gc.collect()  # the last replicator has cycles, and buffers of megabytes
     await condition.end()
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
@@ -62,10 +65,14 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
 
 
 async def replicate(
-    channel: Channel, latest: Callable[[], Settings], journal: Journal, on_started: Callable[[], None]
+    channel: Channel,
+    latest: Callable[[], Settings],
+    journal: Journal,
+    on_started: Callable[[], None],
+    changed: asyncio.Event,
 ) -> None:
-    """Replicate until the task is cancelled. Of the `latest` settings only the pools may change meanwhile.
-    Raises KeepaliveError, OSError."""
+    """Replicate until the task is cancelled. `changed` is set when the `latest` settings have changed in a
+    way that needs no restart. Raises KeepaliveError, OSError."""
     settings = latest()
     try:
         with contextlib.ExitStack() as stack:
@@ -85,6 +92,10 @@ async def replicate(
                 on_started()
                 could_ask = False
                 while True:
+                    changed.clear()
+                    if (wanted := latest()) != replace(replicator.settings, pools=wanted.pools):
+                        kernel.keep(rules.table(wanted))
+                        replicator.set_services(wanted)
                     if can_ask := not replicator.waits_for_members:
                         if not could_ask:  # their packets may have come meanwhile
                             kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
@@ -92,7 +103,9 @@ async def replicate(
                     could_ask = can_ask
                     replicator.set_pools(latest().pools)
                     channel.send(replicator.status())
-                    await asyncio.sleep(STATUS_INTERVAL)
+                    with contextlib.suppress(TimeoutError):
+                        async with asyncio.timeout(STATUS_INTERVAL):
+                            await changed.wait()
                     if kernel.repair():
                         log.event("Session replication: another program has changed its rules; repairing")
                         replicator.start_over()
