@@ -3,7 +3,8 @@
 The list of addresses is the one of the IPVS table and of the checks (`plan.desired.local_addresses`). An
 address is added before the first service or check needs it. One that is not configured any more stays while a
 session uses it, because its real server sends the answers there; when the table is emptied, all are removed
-at once. An address that another program removed is added again.
+at once. One that is still configured, but without an interface, does not wait for its sessions, because new
+ones keep coming. An address that another program removed is added again.
 
 Only addresses that we added are removed: the kernel's mark (IFA_PROTO) and a file in the state directory tell
 them apart. Nothing is added for DPVS, which has local addresses itself.
@@ -48,6 +49,16 @@ def configured_addresses(config: Config) -> dict[Address, str]:
     }
 
 
+def routed_addresses(config: Config) -> set[Address]:
+    """Return the local addresses for which the configuration names no interface."""
+    return {
+        address
+        for vs in config.virtual_servers
+        for address, interface in local_addresses(vs, config).items()
+        if not interface
+    }
+
+
 def addresses_in_use() -> set[Address]:
     """Return the local addresses that have sessions. Blocks. Raises KeepaliveError, OSError."""
     try:
@@ -88,6 +99,7 @@ class LocalAddresses(Component):
 
     async def configure(self, config: Config) -> None:
         if self.task is not None:
+            self.task.routed = routed_addresses(config) if self.task.leaving else set()
             self.task.schedule_removal()
 
     async def prepare_pools(self, change: PoolChange) -> None:
@@ -149,6 +161,7 @@ class LocalAddressTask:
         self.placement = AddressPlacement[str](kernel, owner.ownership, {}, mark=LOCAL)
         self.configured: dict[Address, str] = {}
         self.leaving: dict[Address, str] = {}  # not configured any more, but in use
+        self.routed: set[Address] = set()
         self.loop = asyncio.get_running_loop()
         self.loop.add_reader(listener, self.on_notification)
         self.check_timer: asyncio.TimerHandle | None = None
@@ -225,7 +238,7 @@ class LocalAddressTask:
     async def _remove_unused(self) -> None:
         with self.owner.log_errors():
             used = await asyncio.to_thread(self.owner.in_use)  # there may be 100,000 sessions
-            await self.place(used)
+            await self.place(used - self.routed)
         self.schedule_removal()
 
     def close(self) -> None:

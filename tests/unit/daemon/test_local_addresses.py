@@ -93,6 +93,16 @@ async def test_an_address_stays_while_a_session_has_it(kernel: Kernel, tmp_path:
     assert kernel.bound() == {THREE}
 
 
+async def test_an_address_that_loses_only_its_interface_leaves_although_it_is_busy(kernel, tmp_path):
+    ours = daemon(tmp_path, lambda: {ONE, TWO})
+    await ours.prepare(config("10.200.0.1-2 back"))
+    after = config("10.200.0.1")
+    await ours.prepare(after)
+    await ours.configure(after)
+    await until(lambda: kernel.bound() == {TWO})
+    await ours.close(keep_table=False)
+
+
 async def test_a_restarted_daemon_knows_its_addresses(kernel: Kernel, tmp_path: Path) -> None:
     await daemon(tmp_path).prepare(config("10.200.0.1-2 back"))
     ours = daemon(tmp_path)
