@@ -108,6 +108,7 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
             record.load()
             placement = AddressPlacement(kernel, record, {name: name for name in links}, mark=mark)
             placement.adoptable = record.adopted
+            yield from _return_adopted(placement, record)
             outcome = placement.place({})
             if outcome.refused:
                 raise KeepaliveError("; ".join(outcome.refused))
@@ -119,6 +120,23 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
                 with iproute(f"remove the interface {link.name}") as route:
                     route.link("del", index=link.ifindex)
                 yield f"removed the interface {link.name}"
+
+
+def _return_adopted(placement: AddressPlacement[str], record: address_ownership.Ownership) -> Iterator[str]:
+    """Leave to the host the addresses that it had before the daemon. One that the daemon has withdrawn is
+    not put back, because the routing daemon would announce it for a node without services."""
+    placement.found()
+    in_place = set()
+    for address, origin in sorted(record.adopted, key=str):
+        if origin in placement.reading.interfaces_of(address):
+            in_place.add(address)
+            yield f"left the host's address {address} on {origin}, where it may still attract clients"
+        else:
+            command = f"ip address add {address} dev {origin}"
+            yield f"the host's address {address} stays withdrawn; `{command}` puts it back"
+    if in_place:
+        placement.give_back(in_place)
+    placement.adoptable = record.adopted
 
 
 async def _services(state: StateDirectory) -> AsyncIterator[str]:
