@@ -3,6 +3,7 @@ Pure.
 
 The local routes are announced while the node may open or forward a connection of FULLNAT. They come before
 the first virtual address and go with the last. A drain alone keeps them, because the node still forwards.
+So do health checks whose answers need them, as `network_probe` explains.
 """
 
 from __future__ import annotations
@@ -36,6 +37,19 @@ class LocalRoutes:
     def all(self) -> tuple[Network, ...]:
         return self.own + self.ranges
 
+    def covering(self, prefix: Network, exported: Collection[Route]) -> list[Route]:
+        """Return the routes that together bring the answers to one of `all`, or none if a part is left. A
+        file of the operator may have other routes than a rendered one, such as one for each address."""
+        if route_of(prefix) in exported:
+            return [route_of(prefix)]
+        networks: list[Any] = [each for each in map(ip_network, exported) if each.overlaps(prefix)]
+        networks = [each for each in networks if each.prefixlen]  # a default route has another purpose
+        if prefix in self.own:  # all nodes announce the range, so only a longer prefix wins
+            networks = [each for each in networks if not any(_contains(each, one) for one in self.ranges)]
+        if any(_contains(each, prefix) for each in collapse_addresses(networks)):
+            return [route_of(each) for each in networks]
+        return []
+
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
@@ -45,15 +59,23 @@ class Announcement:
     local: LocalRoutes = field(default_factory=LocalRoutes)
     takes_answers: bool = False
 
+    def missing_ranges(self, exported: Collection[Route]) -> list[Network]:
+        """Return the ranges that the node announces, and that these routes do not cover."""
+        ranges = self.local.ranges if self.takes_answers else ()
+        return [each for each in ranges if not self.local.covering(each, exported)]
+
     def exports(self, exported: Iterable[Route] = ()) -> dict[Route, bool]:
         """Return for each route whether the routing daemon should export it. That includes those of
         `exported` that were local routes of an earlier configuration."""
         wanted: dict[Route, bool] = {address: state in VISIBLE for address, state in self.vips.items()}
-        wanted |= dict.fromkeys(map(route_of, self.local.all), self.takes_answers)
-        others = (route for route in exported if route not in wanted)
-        return wanted | {
-            route: False for route in others if any(map(ip_network(route).overlaps, self.local.ranges))
-        }
+        exported = set(exported)
+        for prefix in self.local.all:
+            in_its_place = self.local.covering(prefix, exported) if self.takes_answers else []
+            wanted |= dict.fromkeys(in_its_place or [route_of(prefix)], self.takes_answers)
+        for route in exported - wanted.keys():
+            if any(_contains(each, ip_network(route)) for each in self.local.ranges):
+                wanted[route] = False
+        return wanted
 
 
 def local_routes_of(config: Config, vips: Mapping[Address, Vip]) -> LocalRoutes:
@@ -82,6 +104,10 @@ def expected_local_routes(config: Config) -> LocalRoutes:
     declared = (address for span in spans for address in span.addresses())
     in_range = {address for address in declared if any(address in each for each in local.ranges)}
     return LocalRoutes(_collapsed(in_range, local.ranges), local.ranges)
+
+
+def _contains(outer: Network, inner: Network) -> bool:
+    return outer.overlaps(inner) and outer.prefixlen <= inner.prefixlen
 
 
 def _collapsed(addresses: Collection[Address], ranges: Iterable[Network]) -> tuple[Network, ...]:

@@ -17,6 +17,7 @@ from typing import Any, Final
 
 from keepalive_py.announcer.adoption import reserved_addresses, served_addresses
 from keepalive_py.announcer.drains import ConnectionMonitor
+from keepalive_py.announcer.network_probe import AskHost, NetworkProbe
 from keepalive_py.announcer.policy import VISIBLE
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import route_of
@@ -81,8 +82,10 @@ class Announcer(Component):
         node: Node,
         open_kernel: Callable[[], Rtnetlink],
         open_client: OpenClient,
+        ask_host: AskHost,
     ) -> None:
         self._node = node
+        self._ask_host = ask_host
         self.task: AnnouncerTask | None = None
         self._open_kernel = open_kernel
         self._open_client = open_client
@@ -140,7 +143,7 @@ class Announcer(Component):
         listener = kernel.listener()
         return AnnouncerTask(
             block, self._source, self._dataplane, self._drift, reporter, kernel, listener, self._node,
-            self._open_client,
+            self._open_client, self._ask_host,
         )  # fmt: skip
 
     def on_events(self, events: Sequence[Event]) -> None:
@@ -176,6 +179,21 @@ class Announcer(Component):
         unmanaged = self.task.addresses.served - self.task.vips.policies.keys()
         exported = frozenset().union(*self.task.routing.exports.values())
         return {address for address in unmanaged if address in exported}
+
+    @property
+    def stop_obstacle(self) -> str:
+        """Why the answers to this node's local addresses would reach no other node after a stop, or "".
+        Only its own routing daemon can be asked, and the others probably have the same file."""
+        if self.task is None or not self.task.routing.exports:
+            return ""
+        exported = frozenset().union(*self.task.routing.exports.values())
+        missing = self.task.vips.announcement.missing_ranges(exported)
+        if not missing:
+            return ""
+        return (
+            f"{self.task.routing.name} does not export the local_range {missing[0]}, so other nodes may not "
+            "get the answers to its connections; add the routes to kalocal to the file of each node"
+        )
 
     def forget_withdrawals(self, since: float) -> None:
         """Drop the hold-down and the damping of withdrawals whose cause, a new configuration, is undone."""
@@ -222,6 +240,7 @@ class AnnouncerTask:
         listener: Listener,
         node: Node,
         open_client: OpenClient,
+        ask_host: AskHost,
     ) -> None:
         self.block = block
         self.status: dict[str, Any] = {}
@@ -237,6 +256,7 @@ class AnnouncerTask:
         client = self.routing.client
         gap = client is not None and client.delete_before_add
         self.addresses = VipAddresses(kernel, block, reporter, drift, delete_before_add=gap)
+        self._probe = NetworkProbe(ask_host, on_change=self.wake)
         self._clock = source.clock
         self._kernel = kernel
         self._listener = listener
@@ -279,6 +299,7 @@ class AnnouncerTask:
     async def close(self, *, remove_addresses: bool, still_served: Collection[Address] = ()) -> None:
         asyncio.get_running_loop().remove_reader(self._listener)
         await cancel_and_wait(self._tasks)
+        await self._probe.follow(None)
         self.uplinks.close()
         if remove_addresses:
             with self.reporter.report_errors("remove the addresses", "they stay"):
@@ -403,6 +424,7 @@ class AnnouncerTask:
         with self.reporter.report_errors("read the uplinks"):
             await self.uplinks.update(self.routing.sessions)
         router = self.routing.settings
+        self.vips.take_probe_result(self._probe.result)
         has_changed = self.vips.evaluate(
             self.uplinks.availability(), has_last_resort=router.lowers_preference
         )
@@ -416,6 +438,7 @@ class AnnouncerTask:
             self._changed.set()
             self._node.on_change()
             self.routing.poll_soon()
+        await self._probe.follow(self.vips.probe_targets)
         await self._write_status(running=True)
 
     async def _write_status(self, *, running: bool) -> None:

@@ -10,10 +10,11 @@ from typing import Any, Final
 from keepalive_py.announcer.agenda import Agenda
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
+from keepalive_py.announcer.network_probe import ProbeTargets, targets_of
 from keepalive_py.announcer.new_services import NewServices
 from keepalive_py.announcer.policy import VISIBLE, Timing, VipObservation, VipPolicy, VipState
 from keepalive_py.announcer.reporter import Reporter
-from keepalive_py.announcer.routing.client import Exports, route_of
+from keepalive_py.announcer.routing.client import Exports
 from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusReader, modules
 from keepalive_py.announcer.vips import Vip, vips_of
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
@@ -51,6 +52,10 @@ class VipStates:
         self.announcement = Announcement()
         self.new_services = NewServices({})
         self._local = LocalRoutes()
+        self.probe_targets: ProbeTargets | None = None  # while only checks need the local routes
+        self._probe_result = Tristate.UNKNOWN
+        self._has_uplink = False
+        self._is_stopping = False
         self._source = source
         self._node = node
         self._connections = connections
@@ -131,6 +136,8 @@ class VipStates:
         if change.alters(lambda config: [local_addresses(vs, config) for vs in config.virtual_servers]):
             self._local = local_routes_of(change.config, self._vips)
             self._is_decided = False
+        if self._local.ranges and (self.probe_targets or not self.announcement.takes_answers):
+            self._is_decided = False  # the probe needs the new servers
 
     def hold(self) -> None:
         """Keep the status of the services until the next configuration. Uplinks and drains still count."""
@@ -153,6 +160,7 @@ class VipStates:
     def stop(self, *, keep_table: bool) -> None:
         """Nobody will fetch unknown connections, so only addresses that stay in service keep the local
         routes."""
+        self._is_stopping = True
         idle = {address for address, policy in self.policies.items() if policy.state not in VISIBLE}
         self._local = replace(self._local, users=self._local.users - idle if keep_table else frozenset())
         self._decide()
@@ -189,6 +197,7 @@ class VipStates:
     def evaluate(self, uplinks: Mapping[str, Tristate], *, has_last_resort: bool = False) -> bool:
         """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
         each is up. `has_last_resort`: whether the routing daemon can lower the preference of a route."""
+        self._has_uplink = not uplinks or any(each is not Tristate.NO for each in uplinks.values())
         required = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
         shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
@@ -208,10 +217,29 @@ class VipStates:
         self.announcement = decide(
             self.states(), fitness, self._node.obstacles, self._local, took_answers=before.takes_answers
         )
+        self.probe_targets = None if self.announcement.takes_answers else self._find_probe_targets()
+        if self.probe_targets is not None:
+            is_kept = before.takes_answers and self._probe_result is Tristate.UNKNOWN
+            takes_answers = is_kept or self._probe_result is Tristate.YES
+            self.announcement = replace(self.announcement, takes_answers=takes_answers)
         if self._local.ranges and self.announcement.takes_answers != before.takes_answers:
             log.info(f"Local routes are {self._local_state.replace('_', ' ')}")
         self._is_decided = True
         return self.announcement != before
+
+    def _find_probe_targets(self) -> ProbeTargets | None:
+        """Return None unless the node could forward, and has checks that need the local routes."""
+        can_forward = self._has_uplink and any(user not in self._node.obstacles for user in self._local.users)
+        if self._is_stopping or not can_forward:
+            return None
+        if self._config is None:
+            return self.probe_targets
+        return targets_of(self._config, self._local.ranges)
+
+    def take_probe_result(self, result: Tristate) -> None:
+        if result is not self._probe_result:
+            self._probe_result = result
+            self._is_decided = False
 
     @property
     def _local_state(self) -> str:
@@ -337,7 +365,9 @@ class VipStates:
             {
                 "prefix": str(prefix),
                 "state": self._local_state,
-                "exported_to": sorted(name for name in exports if route_of(prefix) in exports[name]),
+                "exported_to": sorted(
+                    name for name in exports if self._local.covering(prefix, exports[name])
+                ),
             }
             for prefix in self._local.all
         ]

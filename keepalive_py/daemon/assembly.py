@@ -163,7 +163,7 @@ class Assembly:
         )
         announcer = Announcer(
             source, dataplane, drift, event_log, balancer.statistics.events, node, host.open_rtnetlink,
-            host.open_routing_daemon,
+            host.open_routing_daemon, host.ask_host,
         )  # fmt: skip
         self._announcer = announcer
         bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)

@@ -311,7 +311,8 @@ class ControlBackend:
                 return error.message
             lost = membership.etcd_error and f"etcd is not reachable: {membership.etcd_error}"
         off = next((str(problem) for problem in problems if problem.kind in FEATURE_OFF), "")
-        return off or self._components.get(SessionReplicator).stop_obstacle or lost
+        uncopied = self._components.get(SessionReplicator).stop_obstacle
+        return off or self._components.get(Announcer).stop_obstacle or uncopied or lost
 
     @property
     def _membership(self) -> Membership | None:

@@ -295,6 +295,9 @@ class SimulatedHost(Host):
         finally:
             self.deliveries.discard(delivery)
 
+    async def ask_host(self, target: Endpoint) -> bool:
+        return True
+
     def open_gateway(self, block: Cluster) -> ConfinedGateway:
         return ConfinedGateway(block, self.environment.sandbox)
 

@@ -22,6 +22,10 @@ class Cluster(Site):
             super().adapt(script).replace("bgp_announcer {\n", f"bgp_announcer {{\nhold_time {HOLD_TIME}\n")
         )
 
+    def add_replication(self):
+        guide.follow(self.machines, self.adapt, steps=[6])
+        self.has_replication = True
+
     def wait_for_routes(self, *, dead_switch=0, dead_uplink=(0, 0)):
         """Wait until all machines use exactly the paths that work. `dead_uplink` is a switch and a node."""
         switches = [s for s in SWITCHES if s != dead_switch]
@@ -95,8 +99,9 @@ def static_route(machine, route):
     machine.shell(f"ip route del {route}")
 
 
-def check_the_guide(directory, dataplane):
-    """A silent uplink and a hung switch cost no new connection, before the step of replication and after."""
+@contextlib.contextmanager
+def first_cluster(directory, dataplane):
+    """Yield the cluster of the guide before its step of replication."""
     with Cluster(directory, dataplane) as site:
         try:
             site.set_up_machines()
@@ -105,9 +110,14 @@ def check_the_guide(directory, dataplane):
             for machine in (site.client, *site.switch.values()):
                 machine.shell(HASH_HEADERS)
             site.client.shell("sysctl -q net.ipv4.fib_multipath_hash_seed=1 || true")  # since Linux 6.11
-            check_faults(site)
-            guide.follow(site.machines, site.adapt, steps=[6])
-            site.has_replication = True
-            check_faults(site)
+            yield site
         finally:
             site.save_logs()
+
+
+def check_the_guide(directory, dataplane):
+    """A silent uplink and a hung switch cost no new connection, without replication and with it."""
+    with first_cluster(directory, dataplane) as site:
+        check_faults(site)
+        site.add_replication()
+        check_faults(site)

@@ -9,8 +9,10 @@ from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decid
 from keepalive_py.announcer.component import block_of
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.render import render
+from keepalive_py.announcer.routing.client import RoutingDaemonClient, Session, parse_route
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.node.drains import ALL, Drain
+from keepalive_py.testing.host import SimulatedHost
 
 A, B = ip_address("192.0.2.10"), ip_address("192.0.2.11")
 OWN, RANGE = ip_network("10.200.1.2/31"), ip_network("10.200.0.0/16")
@@ -87,3 +89,95 @@ def test_a_node_without_services_renders_the_file_that_it_will_need(daemon):
     new = full.partition("virtual_server")[0] + "local_address_group outside {\n10.9.0.1\n}\n"
     assert str(OWN) in rendered(new)
     assert rendered(new) == rendered(full) == rendered(full + "local_address_group unused {\n10.200.2.1\n}\n")
+
+
+@pytest.mark.parametrize(
+    ("routes", "wrong"),
+    [
+        ("10.200.1.2/31 10.200.0.0/16", ""),
+        ("10.200.1.2/32 10.200.1.3/32 10.200.0.0/16", ""),
+        ("10.200.1.0/24 10.200.0.0/16", ""),
+        ("10.200.1.0/24 10.0.0.0/8", ""),
+        ("10.200.1.2/32 10.200.1.3/32", "10.200.0.0/16"),
+        ("10.200.1.2/31 0.0.0.0/0", "10.200.0.0/16"),
+        ("10.200.0.0/16", "10.200.1.2/31"),
+        ("10.200.1.2/31 10.200.2.0/24 10.200.0.0/16", "10.200.2.0/24"),
+    ],
+)
+def test_any_routes_that_cover_the_addresses_will_do(routes, wrong):
+    exported = set(map(parse_route, routes.split()))
+    wanted = Announcement({}, LocalRoutes((OWN,), (RANGE,)), takes_answers=True).exports(exported)
+    assert [str(route) for route in wanted if wanted[route] != (route in exported)] == wrong.split()
+
+
+async def test_a_node_may_not_stop_while_the_range_is_not_exported(mock_daemon, tmp_path, monkeypatch):
+    exported = {A, OWN}
+
+    class Client(RoutingDaemonClient):
+        def __init__(self):
+            pass
+
+        async def sessions(self):
+            return [Session("tor", ip_address("10.1.1.1"), established=True)]
+
+        async def exported(self, sessions):
+            return {"tor": frozenset(exported)}
+
+    monkeypatch.setattr(SimulatedHost, "open_routing_daemon", lambda self, daemon: Client())
+    lb = await mock_daemon(CONFIG.format(directory=tmp_path).replace("drain_time 1", "routing_daemon bird"))
+    await lb.advance(10)
+    assert "does not export the local_range 10.200.0.0/16" in lb.runtime.backend._stop_obstacle([])
+    exported.add(RANGE)
+    await lb.advance(10)
+    assert lb.runtime.backend._stop_obstacle([]) == ""
+
+
+@pytest.fixture
+def answering(monkeypatch):
+    """The hosts that answer the node's own address."""
+    hosts = {"10.3.0.2", "10.3.0.11"}
+
+    async def ask_host(self, target):
+        return str(target.address) in hosts
+
+    monkeypatch.setattr(SimulatedHost, "ask_host", ask_host)
+    return hosts
+
+
+def checked_from_local_addresses(directory, line="check_via_service"):
+    text = CONFIG.format(directory=directory).replace("10.200.1.3", "10.200.1.3 lo")
+    return (
+        text.replace("retry 0", f"retry 0\n{line}")
+        if "bindto" in line
+        else text.replace("lvs_sched", f"{line}\nlvs_sched")
+    )
+
+
+async def takes_answers(lb):
+    await lb.advance(10)
+    return lb.network.links()["kalocal"].up
+
+
+@pytest.mark.parametrize("line", ["check_via_service", "check_from_local_address", "bindto 10.200.1.3"])
+@pytest.mark.parametrize("host", ["10.3.0.2", "10.3.0.11"])
+async def test_checks_keep_the_routes_that_they_need_unless_the_node_is_cut_off(
+    mock_daemon, tmp_path, answering, line, host
+):
+    lb = await mock_daemon(checked_from_local_addresses(tmp_path, line))
+    assert await takes_answers(lb)
+    lb.fail("10.3.0.11")
+    assert await takes_answers(lb)
+    assert lb.announcer.status()["vips"][str(A)]["state"] == "not_announced"
+    answering.clear()
+    assert not await takes_answers(lb)
+    answering.add(host)
+    assert await takes_answers(lb)
+    await lb.announcer.release(keep_table=True)
+    assert not lb.network.links()["kalocal"].up
+
+
+async def test_checks_from_the_own_address_keep_no_routes(mock_daemon, tmp_path, answering):
+    lb = await mock_daemon(CONFIG.format(directory=tmp_path))
+    assert await takes_answers(lb)
+    lb.fail("10.3.0.11")
+    assert not await takes_answers(lb)

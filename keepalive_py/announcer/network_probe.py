@@ -1,0 +1,114 @@
+"""Tell a node whose real servers have failed from one that is cut off from them.
+
+Checks that come from a local address get their answers only while the local routes are announced. If these
+routes went with the last virtual address, no check could pass again. So such a node keeps them, unless it is
+cut off: then it could not fetch the connections whose answers it attracts.
+
+The probe needs no local route, because it connects from the node's own address. It asks real servers and
+the members of replication, since either may ignore that address or be down. A refusal is an answer, too. The
+result decides only on the local routes, so a virtual address still waits for the configured checks.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+from keepalive_py.config.blocks.bgp_announcer import Network
+from keepalive_py.config.blocks.check import NetworkCheckConfig
+from keepalive_py.config.blocks.session_replication import session_replication_of
+from keepalive_py.config.model import Config
+from keepalive_py.dataclasses import dataclass
+from keepalive_py.health.eligibility import Tristate
+from keepalive_py.net import Endpoint, family_of
+from keepalive_py.system.tasks import cancel_and_wait, start_loop
+
+INTERVAL: Final = 1.0  # s between two rounds
+TIMEOUT: Final = 2.0  # s for an answer, which allows one lost packet
+MAX_SERVERS: Final = 16  # that are asked in one round
+DISCARD_PORT: Final = 9  # for a check that has no port
+
+AskHost = Callable[[Endpoint], Awaitable[bool]]
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeTargets:
+    servers: tuple[Endpoint, ...]
+    members: tuple[Endpoint, ...]
+
+
+def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None:
+    """Return None if no check comes from an address in these ranges."""
+    block = session_replication_of(config.extensions)
+    servers: dict[Endpoint, None] = {}
+    for vs in config.virtual_servers:
+        for rs in vs.real_servers:
+            for check in rs.checks:
+                if not isinstance(check, NetworkCheckConfig) or check.bindto is None:
+                    continue
+                if any(check.bindto in each for each in ranges):
+                    servers[Endpoint(check.target.address, check.target.port or DISCARD_PORT)] = None
+    if block is None or not servers:
+        return None
+    return ProbeTargets(tuple(servers), tuple(Endpoint(member, block.port) for member in block.members))
+
+
+async def host_answers(target: Endpoint) -> bool:
+    """Return whether another host accepts or refuses a connection."""
+    family, address = family_of(target.address), (str(target.address), target.port)
+    try:
+        with socket.socket(family, socket.SOCK_DGRAM) as unused:
+            unused.connect(address)  # this sends nothing, and chooses the source
+            if unused.getsockname()[0] == unused.getpeername()[0]:
+                return False
+        with socket.socket(family, socket.SOCK_STREAM) as connection:
+            connection.setblocking(False)
+            async with asyncio.timeout(TIMEOUT):
+                await asyncio.get_running_loop().sock_connect(connection, address)
+    except ConnectionRefusedError:
+        return True
+    except OSError:  # also TimeoutError
+        return False
+    return True
+
+
+class NetworkProbe:
+    """Asks again and again while it has targets. `result` is whether any has answered in the last round."""
+
+    def __init__(self, ask: AskHost, on_change: Callable[[], None]) -> None:
+        self.result = Tristate.UNKNOWN
+        self._ask = ask
+        self._on_change = on_change
+        self._targets: ProbeTargets | None = None
+        self._task: asyncio.Task[None] | None = None
+
+    async def follow(self, targets: ProbeTargets | None) -> None:
+        """Take other targets. None ends the probe."""
+        self._targets = targets
+        if targets is not None and self._task is None:
+            self._task = start_loop(self._run, "network probe")
+        elif targets is None and self._task is not None:
+            task, self._task = self._task, None
+            await cancel_and_wait([task])
+            self.result = Tristate.UNKNOWN
+
+    async def _run(self) -> None:
+        answered: list[Endpoint] = []
+        while (targets := self._targets) is not None:
+            # A host that has answered is asked alone, so that the result does not depend on the sample.
+            answered = await self._answering(answered[:1])
+            if not answered:
+                sample = random.sample(targets.servers, min(len(targets.servers), MAX_SERVERS))
+                answered = await self._answering([*targets.members, *sample])
+            result = Tristate.YES if answered else Tristate.NO
+            if result is not self.result:
+                self.result = result
+                self._on_change()
+            await asyncio.sleep(INTERVAL)
+
+    async def _answering(self, targets: Sequence[Endpoint]) -> list[Endpoint]:
+        results = await asyncio.gather(*map(self._ask, targets))
+        return [target for target, has_answered in zip(targets, results, strict=True) if has_answered]
