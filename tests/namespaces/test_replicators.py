@@ -166,6 +166,7 @@ def test_other_pools_are_compared_without_a_new_connection(pair, monkeypatch):
 def test_services_come_and_go_without_a_new_connection(pair):
     first, second = pair
     first.add(records(10))
+    first.table.close()
     second.start()
     channel, messages = Mock(), asyncio.Queue()
     with_service = replace(first.settings, local_addresses=(LOCAL,), proxied=frozenset([VIP]))
