@@ -72,6 +72,13 @@ PEER = """
         uplink up{switch}
     }}
 """
+FRR_LOCAL_ROUTES = """
+$ip prefix-list LOCAL permit {local_range} le $bits
+$ip prefix-list NO-LOCAL-ADDRESS seq 5 deny {local_range} ge $bits
+$ip prefix-list NO-LOCAL-ADDRESS seq 10 permit any
+route-map LOCAL permit 10
+ match $ip address prefix-list LOCAL
+exit"""
 REPLICATION = """
 session_replication {
     $members
@@ -273,14 +280,17 @@ class FabricSite(Site):
         }
 
     def _local_routes(self, number):
-        return (f"{self.local_address(number)}/$bits", self.local_range) if self.fabric.replicates else ()
+        return (self._by_family(f"10.200.{number}.0/24", f"fd00:200:{number}::/48"), self.local_range)
 
     def _bird_parts(self, number):
         fabric = self.fabric
         protocols = BIRD_BASE
+        local_routes = ""
         if fabric.replicates:
             routes = "".join(f'route {route} via "kalocal"; ' for route in self._local_routes(number))
             protocols += f"protocol static local_routes {{ $family; {routes}}}\n"
+            local_routes = 'if proto = "local_routes" then accept;'
+            local_routes += f" if net ~ [ {self.local_range}+ ] then reject;"
         sessions = ""
         for switch in SWITCHES:
             for family in self._families:
@@ -299,16 +309,16 @@ class FabricSite(Site):
             "bird_import": f"import {imported}; {self._bird_next_hop}",
             "bird_sessions": sessions,
             "bird_tag": f"bgp_community.add({COMMUNITY});" if fabric.needs_community else "",
-            "bird_local_routes": 'if proto = "local_routes" then accept;' if fabric.replicates else "",
-            "bird_lower": "bgp_local_pref = 0;"
-            if is_internal
-            else f"bgp_path.prepend({self._as_of(number)});",
+            "bird_local_routes": local_routes,
+            "bird_prepend": "" if is_internal else f"bgp_path.prepend({self._as_of(number)});",
         }
 
     def _frr_parts(self, number):
         """With two families, FRR's default activates IPv4 also on the session of IPv6."""
         fabric = self.fabric
         own_as = self._as_of(number)
+        community = "{}:{}".format(*COMMUNITY) if fabric.needs_community else ""
+        tags_by_neighbour = fabric.needs_community and "$frr_tag" not in self.setup.file.text
         policies = ["bfd", " profile fast", "  detect-multiplier 5", " exit", "exit"]
         sessions = ["coalesce-time 0"]
         family_lines = []
@@ -327,28 +337,31 @@ class FabricSite(Site):
                     other_family_lines.append(f"neighbor {peer} activate")
                     continue
                 family_lines.append(f"neighbor {peer} activate")
-                if fabric.needs_community:
+                if tags_by_neighbour:
                     family_lines.append(f"neighbor {peer} route-map TAG out")
+                if fabric.replicates:
+                    family_lines.append(f"neighbor {peer} prefix-list NO-LOCAL-ADDRESS out")
         if other_family_lines:
             sessions += [f"address-family ipv{self._other_family} unicast", *other_family_lines]
             sessions.append("exit-address-family")
-        if fabric.needs_community:
+        if tags_by_neighbour:
             policies += [
                 "route-map TAG permit 10",
-                " set community {}:{} additive".format(*COMMUNITY),
+                f" set community {community} additive",
                 "exit",
             ]
         if fabric.replicates:
             policies += [f"$ip route {route} kalocal" for route in self._local_routes(number)]
-            family_lines.append("redistribute static")
+            policies.append(FRR_LOCAL_ROUTES.format(local_range=self.local_range))
+            family_lines.append("redistribute static route-map LOCAL")
         is_internal = fabric.numbering == "internal"
         return {
             "frr_policies": "\n".join(policies),
             "frr_sessions": "\n ".join(sessions),
             "frr_family_lines": "\n  ".join(family_lines),
-            "frr_lower": "set local-preference 0"
-            if is_internal
-            else f"set as-path prepend {own_as} {own_as}",
+            "community": community,
+            "frr_tag": f"set community {community}" if community else "",
+            "frr_prepend": "" if is_internal else f"set as-path prepend {own_as} {own_as}",
         }
 
     def _lines_for_rendering(self, number):

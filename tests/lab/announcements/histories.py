@@ -137,7 +137,7 @@ def next_step(chance, setup, world):
 
 def change_pools(chance, setup, world, node):
     nodes = chance.choice(([node], range(1, setup.nodes + 1)))
-    ports = chance.choice((world.ports, world.ports[:1], world.ports[1:]))
+    ports = chance.choice((world.all_ports, world.ports, world.ports[:1], world.ports[1:]))
     dead = world.dead | {(number, port) for number in nodes for port in ports}
     return Step("pools", 0, replace(world, dead=frozenset() if dead == world.dead else dead))
 
@@ -209,8 +209,18 @@ def right_next_hops(setup, world, port=PORTS[0]):
     return {node for node, own in preferences.items() if own == best}
 
 
-def right_links(setup, world, switch, port):
-    """A switch that has no working uplink to one of the best nodes sends to the other switch."""
-    nodes = right_next_hops(setup, world, port)
+def right_takers_of_answers(setup, fabric, world):
+    """Return the nodes that should announce the range of the local addresses. A drain does not end that, and
+    neither do failed servers whose checks need it."""
+    nodes = set()
+    for node in set(range(1, setup.nodes + 1)) - world.stopped - world.cut_off:
+        has_server = any(world.reaches(node, port) for port in world.all_ports)
+        if world.can_forward(node) and (has_server or fabric.checks_via_service):
+            nodes.add(node)
+    return nodes
+
+
+def right_links(nodes, world, switch):
+    """A switch that has no working uplink to one of these nodes sends to the other switch."""
     direct = {f"node{node}" for node in nodes if (node, switch) not in world.silent}
     return {"mate"} if nodes and not direct else direct

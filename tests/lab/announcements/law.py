@@ -10,7 +10,15 @@ from dataclasses import dataclass, field, replace
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.announcements.alerts import firing_alerts, scrape
 from lab.announcements.fabric import SWITCHES, FabricSite
-from lab.announcements.histories import WITHDRAWN, Step, World, preference, right_links, right_next_hops
+from lab.announcements.histories import (
+    WITHDRAWN,
+    Step,
+    World,
+    preference,
+    right_links,
+    right_next_hops,
+    right_takers_of_answers,
+)
 from lab.announcements.site import BYSTANDER_PORT, PORTS, answers
 
 LAST_RELEASE = "7f074a8"
@@ -97,16 +105,18 @@ def take(site, earlier, step, record):
         if not all(map(answers, lasting)):
             yield Violation("broken connection", "a connection from before the step is not served")
     after = tables(site)
+    steady = {site.bystander}
+    if step.action in UNSEEN_ACTIONS or adds_idle_port(site, step):
+        steady = set(right)
     for address, links in right.items():
-        may_change = (
-            address == site.vip and step.action not in UNSEEN_ACTIONS and not adds_idle_port(site, step)
-        )
         if after[address] != links:
             kind = "address does not return" if world == world.repaired else "wrong route"
             yield Violation(kind, f"the switches send {address} to {after[address]}, and not to {links}")
-        elif before[address] == links and not may_change and (changes := site.route_changes(address, began)):
+        elif (
+            before[address] == links and address in steady and (changes := site.route_changes(address, began))
+        ):
             yield Violation("flap", f"the route to {address} has changed: {changes}")
-    next_hops = {address: site.next_hops(address) for address in right}
+    next_hops = {address: site.next_hops(address) for address in (site.vip, site.bystander)}
     served = set()
     for port in world.all_ports:
         nodes = right_next_hops(site.setup, world, port)
@@ -120,18 +130,21 @@ def take(site, earlier, step, record):
 
 
 def tables(site):
-    """Return for each address the links over which each switch sends it."""
-    return {
-        address: [sorted(site.links_in_use(switch, address)) for switch in SWITCHES]
-        for address in (site.vip, site.bystander)
-    }
+    """Return for each destination the links over which each switch sends it."""
+    destinations = [site.vip, site.bystander]
+    if site.fabric.replicates:
+        destinations.append(site.local_range)
+    return {each: [sorted(site.links_in_use(switch, each)) for switch in SWITCHES] for each in destinations}
 
 
 def right_tables(site, world):
-    return {
-        address: [sorted(right_links(site.setup, world, switch, port)) for switch in SWITCHES]
-        for address, port in ((site.vip, PORTS[0]), (site.bystander, BYSTANDER_PORT))
+    nodes = {
+        site.vip: right_next_hops(site.setup, world),
+        site.bystander: right_next_hops(site.setup, world, BYSTANDER_PORT),
     }
+    if site.fabric.replicates:
+        nodes[site.local_range] = right_takers_of_answers(site.setup, site.fabric, world)
+    return {each: [sorted(right_links(nodes[each], world, switch)) for switch in SWITCHES] for each in nodes}
 
 
 def settle(site, world):
@@ -283,15 +296,16 @@ def false_alarms(site, record):
     def problems():
         return [(node, each) for node, daemon in site.daemons.items() for each in daemon.status()["problems"]]
 
-    def alarms():
-        return [(node, each) for node, each in problems() if each["severity"] != "note"]
+    def asks_for_rule(problem):
+        is_due = site.setup.rule not in ("any", "all")
+        return is_due and (problem["kind"], problem["severity"]) == ("rule_not_chosen", "note")
 
-    becomes_true(lambda: not alarms(), RECOVERY_TIME)
+    becomes_true(lambda: all(asks_for_rule(problem) for _, problem in problems()), RECOVERY_TIME)
     earlier = scrape(site.daemons)
     time.sleep(HEALTHY_TIME)
     for node, problem in problems():
-        if problem["severity"] == "note":
-            record.counts[f"exempt: notes of the kind {problem['kind']}"] += 1
+        if asks_for_rule(problem):
+            record.counts["exempt: notes that ask for a `rule` where the file has none"] += 1
         else:
             yield Violation("false problem", f"node {node} has {problem['kind']}: {problem['what']}")
     for name in firing_alerts(earlier, scrape(site.daemons), site.directory):

@@ -65,14 +65,16 @@ IN_ONE_RACK = {
     "bird_sessions": "protocol bgp uplink from anycast { local $own as 65101; neighbor $switch as 65000; }",
     "bird_tag": "",
     "bird_local_routes": "",
-    "bird_lower": "bgp_path.prepend(65101);",
+    "bird_prepend": "bgp_path.prepend(65101);",
     "frr_policies": "",
     "frr_sessions": """no bgp default ipv4-unicast
  neighbor $switch remote-as 65000
  neighbor $switch update-source $own
  neighbor $switch timers connect 2""",
     "frr_family_lines": "neighbor $switch activate",
-    "frr_lower": "set as-path prepend 65101 65101",
+    "frr_prepend": "set as-path prepend 65101 65101",
+    "frr_tag": "",
+    "community": "",
 }
 
 NETWORKS = "network $vip/$bits\n  network $bystander/$bits"
@@ -83,19 +85,24 @@ BY_PREFIX = """
 $ip prefix-list VIPS permit $prefix le $bits
 route-map ANYCAST permit 10
  match $ip address prefix-list VIPS
+ $frr_tag
 """
-BY_INTERFACE = "route-map ANYCAST permit 10\n match interface lo\n"
+BY_INTERFACE = "route-map ANYCAST permit 10\n match interface lo\n $frr_tag\n"
 REDISTRIBUTE = "redistribute connected route-map ANYCAST"
 FRR_DRAIN = """
 route-map ANYCAST permit 5
  match interface kadrain
- set community graceful-shutdown
- $frr_lower
+ set community $community graceful-shutdown
+ set local-preference 0
+ $frr_prepend
 """
 BIRD_DRAIN = '\nprotocol direct vips_drain { $family; interface "kadrain"; }'
-BIRD_FILTER = bird_filter(
-    "net ~ [ $prefix+ ]", 'if proto = "vips_drain" then { bgp_community.add((65535, 0)); $bird_lower }'
-)
+BIRD_LOWER = """if proto = "vips_drain" then {
+        bgp_community.add((65535, 0));
+        bgp_local_pref = 0;
+        $bird_prepend
+    }"""
+BIRD_FILTER = bird_filter("net ~ [ $prefix+ ]", BIRD_LOWER)
 
 ROUTERS = {
     "bird-rendered": Router("bird", "kavip", lowers_preference=True),

@@ -28,7 +28,7 @@ from lab.preload import Preload
 
 PORTS = (80, 443)  # of the address; each has a pool of its own
 NEW_PORT = 8443  # of the same address; a reload adds it
-BYSTANDER_PORT = 8080  # of another address, whose pool never fails
+BYSTANDER_PORT = 8080  # of another address
 TIMEOUT = 60.0  # s
 CLIENT_TIMEOUT = 5.0  # s
 CLIENTS = 24  # so many that each next hop gets one
