@@ -255,7 +255,7 @@ class AnnouncerTask:
         )
         client = self.routing.client
         gap = client is not None and client.delete_before_add
-        self.addresses = VipAddresses(kernel, block, reporter, drift, delete_before_add=gap)
+        self.addresses = VipAddresses(kernel, block, reporter, drift, source.clock, delete_before_add=gap)
         self._probe = NetworkProbe(ask_host, on_change=self.wake)
         self._clock = source.clock
         self._kernel = kernel

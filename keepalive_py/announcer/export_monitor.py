@@ -3,15 +3,30 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from typing import Final
 
 from keepalive_py.announcer.routing.client import Exports, Route, Session
+from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.dataclasses import dataclass
+from keepalive_py.net import Address
 
 
 class MismatchKind(enum.Enum):
     NOT_EXPORTED = "not_exported"
     STILL_EXPORTED = "still_exported"
+    NOT_LOWERED = "not_lowered"
+    OWN_AS_IN_PATH = "own_as_in_path"
+    COMMUNITIES_LOST = "communities_lost"
+
+
+TEXTS: Final = {
+    MismatchKind.NOT_EXPORTED: "is announced and not exported to",
+    MismatchKind.STILL_EXPORTED: "is withdrawn and still exported to",
+    MismatchKind.NOT_LOWERED: "is exported without a lower preference to",
+    MismatchKind.OWN_AS_IN_PATH: "is exported with the node's AS in its path to",
+    MismatchKind.COMMUNITIES_LOST: "is exported without its usual communities to",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,26 +36,55 @@ class ExportMismatch:
     kind: MismatchKind
 
     def __str__(self) -> str:
-        if self.kind is MismatchKind.NOT_EXPORTED:
-            return f"{self.address} is announced and not exported to {self.session}"
-        return f"{self.address} is withdrawn and still exported to {self.session}"
+        return f"{self.address} {TEXTS[self.kind]} {self.session}"
 
 
 def export_mismatches(
-    announced: Mapping[Route, bool], sessions: Iterable[Session], exports: Exports
+    announced: Mapping[Route, bool],
+    sessions: Iterable[Session],
+    exports: Exports,
+    peers: Collection[Address] = (),
+    prefixes: Sequence[Network] = (),
 ) -> frozenset[ExportMismatch]:
-    """Return the routes whose export differs from `announced`, for each established session that carries
-    their address family."""
+    """Return the routes whose export over an established session differs from `announced`.
+
+    `peers` and `prefixes` are those of the block. A peer should get all routes of its address family. Any
+    other session may have another job, so it should get only the routes that are like one that it has. A
+    route that no session exports is missing on all that could carry it."""
+    established = [session for session in sessions if session.established and session.name in exports]
     mismatches = set()
-    for session in sessions:
-        if not session.established or session.name not in exports:
-            continue
-        exported = exports[session.name]
-        for address, is_announced in announced.items():
-            if address.version in session.families and is_announced is not (address in exported):
-                kind = MismatchKind.NOT_EXPORTED if is_announced else MismatchKind.STILL_EXPORTED
-                mismatches.add(ExportMismatch(address, session.name, kind))
+    for session in established:
+        for route in exports[session.name]:
+            if announced.get(route) is False:
+                mismatches.add(ExportMismatch(route, session.name, MismatchKind.STILL_EXPORTED))
+    for routes in _alike((route for route, is_wanted in announced.items() if is_wanted), prefixes):
+        family = routes[0].version
+        able = [session for session in established if family in session.families]
+        expected = [
+            session
+            for session in able
+            if _is_peer_for(family, session, peers) or any(route in exports[session.name] for route in routes)
+        ]
+        for session in expected or able:
+            for route in routes:
+                if route not in exports[session.name]:
+                    mismatches.add(ExportMismatch(route, session.name, MismatchKind.NOT_EXPORTED))
     return frozenset(mismatches)
+
+
+def _alike(routes: Iterable[Route], prefixes: Sequence[Network]) -> Iterator[list[Route]]:
+    """Yield the addresses of each prefix, and the other routes of each family."""
+    groups: dict[Network | int, list[Route]] = {}
+    for route in routes:
+        covering = (prefix for prefix in prefixes if not isinstance(route, Network) and route in prefix)
+        groups.setdefault(next(covering, route.version), []).append(route)
+    yield from groups.values()
+
+
+def _is_peer_for(family: int, session: Session, peers: Collection[Address]) -> bool:
+    return (
+        session.neighbour is not None and session.neighbour in peers and session.neighbour.version == family
+    )
 
 
 class ExportMonitor:

@@ -5,11 +5,17 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.announcer.announcement import Announcement
-from keepalive_py.announcer.export_monitor import ExportMonitor, MismatchKind, export_mismatches
+from keepalive_py.announcer.export_monitor import (
+    ExportMismatch,
+    ExportMonitor,
+    MismatchKind,
+    export_mismatches,
+)
+from keepalive_py.announcer.lowering import LoweringJudge
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import (
@@ -21,12 +27,28 @@ from keepalive_py.announcer.routing.client import (
     Session,
 )
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, Network, RoutingDaemon
+from keepalive_py.dataclasses import replace
 from keepalive_py.net import Address
 from keepalive_py.node.addresses import Export, ExportState
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.system import log
 
 FAST_POLL_INTERVAL: Final = 0.1  # seconds, while a change of the exports is expected
+# The effect of each fault of a lowered route, and the change of the routing daemon's file that ends it.
+LOWERING_FAULTS: Final = {
+    MismatchKind.NOT_LOWERED: (
+        "lowering a route had no effect, so the node keeps its share of the clients",
+        "let the rule for the drain interface come first, and set the community graceful-shutdown",
+    ),
+    MismatchKind.OWN_AS_IN_PATH: (
+        "a peer in the node's own AS discards a lowered route, so the node is no last resort",
+        "do not prepend the AS for that peer",
+    ),
+    MismatchKind.COMMUNITIES_LOST: (
+        "a lowered route has lost its communities, so a switch may refuse it or pass it on",
+        "set them for the drain interface too",
+    ),
+}
 
 OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 
@@ -59,6 +81,8 @@ class RoutingMonitor:
         self._announced = announced
         self._on_session_change = on_session_change
         self._monitor = ExportMonitor(block.confirm_time)
+        self._lowering = LoweringJudge()
+        self._lowering_monitor = ExportMonitor(block.confirm_time)
         self._poll_now = asyncio.Event()
         self._is_readable = False
         self._asked_at = -math.inf  # when the last finished reading began
@@ -112,7 +136,7 @@ class RoutingMonitor:
 
     def configure(self, block: BgpAnnouncer) -> None:
         self._block = block
-        self._monitor.timeout = block.confirm_time
+        self._monitor.timeout = self._lowering_monitor.timeout = block.confirm_time
 
     def poll_soon(self) -> None:
         """Read the exports after they had a moment to change."""
@@ -142,7 +166,8 @@ class RoutingMonitor:
                 self._reporter.condition.report(problem, text)
             except Exception as error:  # a bug must not end the polling
                 log.hold_failure("the routing monitor", error)
-            interval = FAST_POLL_INTERVAL if self._monitor.has_pending else self._block.poll
+            is_changing = self._monitor.has_pending or self._lowering_monitor.has_pending
+            interval = FAST_POLL_INTERVAL if is_changing else self._block.poll
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._poll_now.wait(), interval)
                 await asyncio.sleep(FAST_POLL_INTERVAL)
@@ -176,11 +201,13 @@ class RoutingMonitor:
         self._exported_networks = [route for route in routes if isinstance(route, Network)]
         for session in sessions:
             if session.name not in before or before[session.name].established != session.established:
-                text = f"BGP session {session.name} to {session.neighbour} is {session.state.lower()}"
+                target = "" if session.neighbour is None else f" to {session.neighbour}"
+                text = f"BGP session {session.name}{target} is {session.state.lower()}"
                 kind = "session_up" if session.established else "session_down"
                 problem = "" if session.established else "bgp_session_down"
-                self._reporter.log_event(kind, text, problem=problem, peer=session.neighbour)
+                self._reporter.log_event(kind, text, problem=problem, peer=session.peer)
         self._report_mismatches()
+        self._report_lowering()
         if before != self.sessions:
             self._on_session_change()
 
@@ -190,7 +217,11 @@ class RoutingMonitor:
             for address, state in self._announced().vips.items():
                 if state is VipState.DRAINING:
                     del wanted[address]
-        mismatches = export_mismatches(wanted, self.sessions.values(), self.exports)
+        self._note_used_sessions(wanted)
+        peers = {peer.address for peer in self._block.peers}
+        mismatches = export_mismatches(
+            wanted, self.sessions.values(), self.exports, peers, self._block.prefixes
+        )
         new, ended = self._monitor.compare(mismatches, self._clock())
         for mismatch in new:
             text = f"{self._title(mismatch.address)} {mismatch}"
@@ -202,6 +233,23 @@ class RoutingMonitor:
             text = f"{route}: export to {mismatch.session} is correct again"
             self._reporter.log_event("export_restored", text, vip=mismatch.address)
 
+    def _note_used_sessions(self, ours: Mapping[Route, bool]) -> None:
+        """A session that is down shows no routes, so remember whether it had ours. It is forgotten when it
+        has none of them while another session has."""
+        carrying = {name for name, routes in self.exports.items() if any(route in ours for route in routes)}
+        if carrying:
+            self.used_sessions = (self.used_sessions - self.exports.keys()) | carrying
+
+    def _report_lowering(self) -> None:
+        states = self._announced().vips
+        self._lowering.note(states, self.exports)
+        faults = frozenset[ExportMismatch]()
+        if self.settings.lowers_preference:
+            faults = frozenset(self._lowering.faults(states, self.sessions, self.exports))
+        new, _ = self._lowering_monitor.compare(faults, self._clock())
+        for fault in new:
+            log.condition("lowering_failed", f"VIP {fault}", address=str(fault.address))
+
     def _title(self, route: Route) -> str:
         return "VIP" if route in self._announced().vips else "Route"
 
@@ -211,6 +259,7 @@ class RoutingMonitor:
         if self._block.describes_routing_daemon and self.settings.lowers_preference:
             remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
         yield from merged(self._mismatch_problems(remedy))
+        yield from merged(self._lowering_problems())
         neighbours = {session.neighbour for session in self.sessions.values()}
         for peer in self._block.peers if self._is_readable else ():
             if peer.address not in neighbours:
@@ -231,23 +280,38 @@ class RoutingMonitor:
                 what = "the routing daemon does not export what the node announces"
                 yield Problem("export_mismatch", what, str(mismatch), remedy=file_remedy)
 
+    def _lowering_problems(self) -> Iterator[Problem]:
+        for fault in sorted(self._lowering_monitor.reported, key=str):
+            what, change = LOWERING_FAULTS[fault.kind]
+            remedy = f"in the file of {self.name}, {change}"
+            if self._block.describes_routing_daemon:
+                remedy += f"; or write it again with `keepalive-ctl render {self.name}`"
+            yield Problem("lowering_failed", what, f"VIP {fault.address}", str(fault), remedy)
+
     def lost_sessions(self, lost_uplinks: Collection[str]) -> Iterator[Problem]:
-        """Yield those that no other problem explains. Without `peer` blocks the routing daemon may have
-        sessions that do not concern us, so one that works is enough."""
-        peers = self._block.peers
-        if not self._is_readable or (not peers and any(each.established for each in self.sessions.values())):
+        """Yield those that no other problem explains. The routing daemon may have sessions with other jobs.
+        Ours are those of the `peer` blocks, and those that have carried our routes. Without `peer` blocks,
+        all count while none works."""
+        if not self._is_readable:
             return
-        needed = {peer.address for peer in peers if peer.uplink not in lost_uplinks}
+        peers = {peer.address: peer for peer in self._block.peers}
+        lost_interfaces = {uplink.interface for uplink in self._block.uplinks if uplink.name in lost_uplinks}
+        is_cut_off = not peers and not any(session.established for session in self.sessions.values())
         for session in self.sessions.values():
-            if not session.established and (not peers or session.neighbour in needed):
+            if session.established or session.interface in lost_interfaces:
+                continue
+            if session.neighbour in peers:
+                is_missed = peers[session.neighbour].uplink not in lost_uplinks
+            else:
+                is_missed = is_cut_off or session.name in self.used_sessions
+            if is_missed:
                 what, remedy = "the BGP session is not established", "check the peer, and the way to it"
-                yield Problem("bgp_session_down", what, f"peer {session.neighbour}", session.state, remedy)
+                yield Problem("bgp_session_down", what, f"peer {session.peer}", session.state, remedy)
 
     def _forget_sessions(self) -> None:
         """Treat all sessions as not established while the routing daemon does not answer."""
         sessions = [
-            Session(session.name, session.neighbour, False, "unknown", session.families)
-            for session in self.sessions.values()
+            replace(session, established=False, state="unknown", bfd="") for session in self.sessions.values()
         ]
         if sessions != list(self.sessions.values()):
             self._update(sessions, {})
@@ -255,10 +319,16 @@ class RoutingMonitor:
     def status(self) -> dict[str, Any]:
         return {
             "sessions": {
-                name: {"neighbour": str(session.neighbour), "state": session.state, "bfd": session.bfd}
+                name: {
+                    "neighbour": session.peer,
+                    "state": session.state,
+                    "bfd": session.bfd,
+                    "carries_routes": name in self.used_sessions,
+                }
                 for name, session in self.sessions.items()
             },
             "knows_exports": self._is_readable,
             "has_last_resort": self.settings.lowers_preference,
             "export_mismatches": sorted(map(str, self._monitor.reported)),
+            "lowering_faults": sorted(map(str, self._lowering_monitor.reported)),
         }

@@ -16,7 +16,7 @@ from keepalive_py.announcer.uplink import (
     best_state,
     uplink_status,
 )
-from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
+from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, UplinkConfig
 from keepalive_py.dataclasses import asdict
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
@@ -82,7 +82,7 @@ class UplinkMonitor:
                 uplink,
                 self._links,
                 neighbours,
-                self._sessions_of(uplink.name, sessions),
+                self._sessions_of(uplink, sessions),
                 before.get(uplink.name),
             )
             for uplink in self._block.uplinks
@@ -110,13 +110,13 @@ class UplinkMonitor:
                 neighbours += [] if entry is None else [entry]
         return neighbours
 
-    def _sessions_of(self, uplink: str, sessions: Mapping[str, Session]) -> dict[str, SessionStatus]:
-        """Return the sessions with the peers that are reached over an uplink."""
-        addresses = {peer.address for peer in self._block.peers if peer.uplink == uplink}
+    def _sessions_of(self, uplink: UplinkConfig, sessions: Mapping[str, Session]) -> dict[str, SessionStatus]:
+        """Return the sessions with the peers of an uplink, and the unnumbered ones on its interface."""
+        addresses = {peer.address for peer in self._block.peers if peer.uplink == uplink.name}
         return {
             name: SessionStatus(session.established, session.state, session.bfd)
             for name, session in sessions.items()
-            if session.neighbour in addresses
+            if session.neighbour in addresses or session.interface == uplink.interface
         }
 
     def _log_uplink(self, name: str, uplink: UplinkStatus) -> None:

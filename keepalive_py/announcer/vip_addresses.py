@@ -29,6 +29,7 @@ POSITIONS: Final = {
     VipState.DRAINING: Position.DRAIN,
     VipState.WITHDRAWN: Position.HOLD,
 }
+REPAIR_MEMORY: Final = 300.0  # seconds within which two repairs show a program that keeps moving an address
 VISIBLE_STATES: Final = {Position.ANNOUNCE: VipState.ANNOUNCED, Position.DRAIN: VipState.DRAINING}
 
 
@@ -50,6 +51,7 @@ class VipAddresses:
         block: BgpAnnouncer,
         reporter: Reporter,
         drift: DriftHandler,
+        clock: Callable[[], float],
         *,
         delete_before_add: bool,
     ) -> None:
@@ -59,6 +61,8 @@ class VipAddresses:
         self._kernel = kernel
         self._reporter = reporter
         self._drift = drift
+        self._clock = clock
+        self._repaired_at: dict[Address, list[float]] = {}  # the last two times, while it is not announced
         self._ownership = Ownership(block.state_directory)
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
@@ -114,7 +118,23 @@ class VipAddresses:
         for address in sorted(self._drifted, key=str):
             what, remedy = "another program has moved it", "move it back, or set `drift repair`"
             yield Problem("address_misplaced", what, f"VIP {address}", remedy=remedy)
+        yield from self._contested_addresses()
         yield from self._immovable_addresses()
+
+    def _contested_addresses(self) -> Iterator[Problem]:
+        for address, times in self._repaired_at.items():
+            if len(times) > 1 and self._clock() - times[0] < REPAIR_MEMORY:
+                what = "another program keeps putting it back, and each time the node can attract clients"
+                remedy = "take the address out of that script, or out of the host's network configuration"
+                yield Problem("address_misplaced", what, f"VIP {address}", "", remedy)
+
+    def _note_repairs(self, repaired: Iterable[Address], positions: Mapping[Address, Position]) -> None:
+        for address in repaired:
+            earlier = self._repaired_at.get(address, [])
+            self._repaired_at[address] = [*earlier[-1:], self._clock()]
+        for address in list(self._repaired_at):
+            if positions.get(address) in (None, Position.ANNOUNCE):
+                del self._repaired_at[address]
 
     def _immovable_addresses(self) -> Iterator[Problem]:
         reserved = self._reserved | router_addresses(self._of_router)
@@ -181,7 +201,9 @@ class VipAddresses:
         movable = positions.keys() - self._reserved.keys() - self._of_router
         await self._give_back(self.served - movable)
         placement.adoptable = self._ownership.adopted | {place for place in candidates if place[0] in movable}
-        self._log_outcome(await self._kernel.run(placement.place, positions, repair=repair))
+        outcome = await self._kernel.run(placement.place, positions, repair=repair)
+        self._log_outcome(outcome)
+        self._note_repairs(outcome.repaired, positions)
         self._reading = placement.reading
         self._positions = positions
         if self._adoption_candidates(positions) - candidates:  # another program has just added one

@@ -9,19 +9,22 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.announcer.bird_names import symbol
 from keepalive_py.announcer.routing.client import (
+    DEFAULT_LOCAL_PREFERENCE,
     REPLY_TIMEOUT,
     Exports,
+    Preference,
     Route,
     RouterSettings,
     RoutingDaemonClient,
     RoutingDaemonError,
     Session,
     address_or_none,
+    numbers_in,
     parse_in_thread,
     parse_route,
     read_until,
@@ -35,6 +38,8 @@ END: Final = re.compile(rb"^[0-9]{4} .*\n", re.MULTILINE)
 PROTOCOL, ROUTE, RESTRICTED, FIRST_ERROR = 1002, 1007, 16, 8000  # codes
 DRAIN_PROTOCOL: Final = "vips_drain"  # BIRD does not show its filters, so this name stands for their rule
 OWN_ADDRESS: Final = re.compile(r"\s*(?:Router ID is|Source address:)\s+([^\s%]+)")
+OWN_EXPORTS: Final = "show route where source != RTS_BGP all export"
+ATTRIBUTE: Final = re.compile(r"\s+(?:BGP\.|bgp_)(?:as_)?(\w+):(.*)")  # BIRD 2 or 3
 
 Line = tuple[int, str]  # code and text
 
@@ -50,7 +55,7 @@ class Client(RoutingDaemonClient):
         return await parse_in_thread("BIRD", lambda: list(parse_sessions(protocols, dict(parse_bfd(bfd)))))
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
-        replies = await self.query(*(f"show route export {symbol(session.name)}" for session in sessions))
+        replies = await self.query(*(f"{OWN_EXPORTS} {symbol(session.name)}" for session in sessions))
         return await parse_in_thread("BIRD", parse_exports, sessions, replies)
 
     async def settings(self, drain_interface: str) -> RouterSettings:
@@ -133,10 +138,14 @@ def parse_sessions(lines: Sequence[Line], bfd: dict[Address, str]) -> Iterator[S
 
 
 def _session(name: str, fields: dict[str, str], families: set[int], bfd: dict[Address, str]) -> Session:
-    neighbour = address_or_none(fields.get("Neighbor address", "").split("%")[0])
+    address, _, interface = fields.get("Neighbor address", "").partition("%")
+    neighbour = address_or_none(address)
+    local_as = fields.get("Local AS", "")
+    internal_as = int(local_as) if local_as and local_as == fields.get("Neighbor AS") else None
     state = fields.get("BGP state", "")
     bfd_state = bfd.get(neighbour, "") if neighbour is not None else ""
-    return Session(name, neighbour, state == "Established", state, frozenset(families), bfd_state)
+    is_up = state == "Established"
+    return Session(name, neighbour, is_up, state, frozenset(families), bfd_state, interface, internal_as)
 
 
 def parse_bfd(lines: Sequence[Line]) -> Iterator[tuple[Address, str]]:
@@ -151,15 +160,36 @@ def parse_bfd(lines: Sequence[Line]) -> Iterator[tuple[Address, str]]:
 def parse_exports(sessions: Sequence[Session], replies: Sequence[Sequence[Line]]) -> Exports:
     """Leave out sessions that ended since they were listed: BIRD answers with an error."""
     return {
-        session.name: frozenset(parse_routes(reply))
+        session.name: parse_routes(reply)
         for session, reply in zip(sessions, replies, strict=True)
         if not any(code >= FIRST_ERROR for code, _ in reply)
     }
 
 
-def parse_routes(lines: Sequence[Line]) -> Iterator[Route]:
+def parse_routes(lines: Sequence[Line]) -> dict[Route, Preference]:
+    """Parse `show route all`. A long list of communities goes on in lines without a name."""
+    routes: dict[Route, dict[str, str]] = {}
+    attributes: dict[str, str] = {}
+    name = ""
     for code, text in lines:
         words = text.split()
-        address = parse_route(words[0]) if code == ROUTE and words and "/" in words[0] else None
-        if address is not None:
-            yield address
+        if code == ROUTE and words and "/" in words[0]:
+            attributes, name = {}, ""
+            if (route := parse_route(words[0])) is not None:
+                routes[route] = attributes
+        elif match := ATTRIBUTE.match(text):
+            name = match[1]
+            attributes[name] = match[2]
+        elif name and text.lstrip().startswith("("):
+            attributes[name] += text
+    return {route: _preference(each) for route, each in routes.items()}
+
+
+def _preference(attributes: Mapping[str, str]) -> Preference:
+    communities = attributes.get("community", "") + attributes.get("large_community", "")
+    return Preference(
+        numbers_in(attributes.get("path", "")),
+        int(attributes.get("local_pref", DEFAULT_LOCAL_PREFERENCE)),
+        int(attributes.get("med", 0)),
+        frozenset(map(numbers_in, re.findall(r"\(.*?\)", communities))),
+    )

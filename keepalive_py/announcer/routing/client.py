@@ -21,11 +21,12 @@ REPLY_TIMEOUT: Final = 3.0  # seconds
 MAX_REPLY_BYTES: Final = 1 << 24
 MAX_LINE_BYTES: Final = 1 << 16
 READ_SIZE: Final = 1 << 16  # bytes
+GRACEFUL_SHUTDOWN: Final = (65535, 0)  # RFC 8326
+DEFAULT_LOCAL_PREFERENCE: Final = 100
 MAX_ERROR_LENGTH: Final = 200  # characters of a routing daemon's own error message
 
 T = TypeVar("T")
 Route = Address | Network  # an address stands for its host route
-Exports = Mapping[str, frozenset[Route]]  # by the name of the session
 
 
 class RoutingDaemonError(KeepaliveError):
@@ -35,7 +36,8 @@ class RoutingDaemonError(KeepaliveError):
 @dataclass(frozen=True, slots=True)
 class Session:
     """A BGP session. `name` and `state` are the routing daemon's own words; `families` (4, 6) are those whose
-    routes it carries; `bfd` is the state of BFD, if it is used."""
+    routes it carries; `bfd` is the state of BFD, if it is used. `interface` is set if the neighbour is known
+    by its link, as with BGP unnumbered. `internal_as` is the node's AS if the neighbour is in it too."""
 
     name: str
     neighbour: Address | None
@@ -43,12 +45,35 @@ class Session:
     state: str = ""
     families: frozenset[int] = frozenset((4, 6))
     bfd: str = ""
+    interface: str = ""
+    internal_as: int | None = None
+
+    @property
+    def peer(self) -> str:
+        """The neighbour as people know it."""
+        return str(self.neighbour or self.interface or self.name)
+
+
+@dataclass(frozen=True, slots=True)
+class Preference:
+    """The attributes of an exported route by which a switch ranks it. `communities` are standard and large
+    ones, as far as the routing daemon shows them."""
+
+    as_path: tuple[int, ...] = ()
+    local_preference: int = DEFAULT_LOCAL_PREFERENCE
+    med: int = 0
+    communities: frozenset[tuple[int, ...]] = frozenset()
+
+
+# The routes by the name of the session. The preference is None if the routing daemon does not show it.
+Exports = Mapping[str, Mapping[Route, Preference | None]]
 
 
 @dataclass(frozen=True, slots=True)
 class RouterSettings:
-    """What the announcer needs to know of a routing daemon's configuration. `lowers_preference`: it has a
-    rule for the drain interface. `own_addresses` are its router ID and the sources of its sessions."""
+    """What the announcer needs to know of a routing daemon's configuration. `lowers_preference`: it is
+    meant to lower the routes of the drain interface. `own_addresses` are its router ID and the sources of its
+    sessions."""
 
     lowers_preference: bool
     own_addresses: frozenset[Address] = frozenset()
@@ -73,7 +98,8 @@ class RoutingDaemonClient(abc.ABC):
 
     @abc.abstractmethod
     async def exported(self, sessions: Sequence[Session]) -> Exports:
-        """Return the routes that are sent over these sessions, which are established."""
+        """Return the routes that the node originates and sends over these sessions, which are established.
+        A route that it has learned by BGP and passes on is no announcement of this node."""
 
     async def settings(self, drain_interface: str) -> RouterSettings:
         """Return its settings. By default our feed gives it the routes, and sets their preference."""
@@ -139,6 +165,10 @@ def parse_route(text: str) -> Route | None:
         return route_of(ip_network(text))
     except ValueError:
         return None
+
+
+def numbers_in(text: str) -> tuple[int, ...]:
+    return tuple(map(int, re.findall(r"[0-9]+", text)))
 
 
 def address_or_none(text: object) -> Address | None:

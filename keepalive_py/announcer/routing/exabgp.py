@@ -1,8 +1,10 @@
 """ExaBGP 4 and 5, read over its named pipes as exabgpcli(1) does.
 
 ExaBGP does not read addresses from interfaces: it announces what its child, the feed, prints. `show adj-rib
-out` lists that for each neighbour. A command is written to NAME.in; the reply is read from NAME.out, up to a
-line `done` (exabgp.api.ack, on by default).
+out` lists that for each neighbour, and no route that it has learned.
+
+A command is written to NAME.in; the reply is read from NAME.out, up to a line `done` (exabgp.api.ack, on by
+default).
 """
 
 from __future__ import annotations
@@ -70,7 +72,7 @@ class Client(RoutingDaemonClient):
     async def exported(self, sessions: Sequence[Session]) -> Exports:
         reply = await self.query("show adj-rib out") if sessions else ""
         routes = await parse_in_thread("ExaBGP", parse_routes, reply)
-        return {session.name: frozenset(routes.get(session.name, ())) for session in sessions}
+        return {session.name: dict.fromkeys(routes.get(session.name, ())) for session in sessions}
 
     async def query(self, command: str) -> str:
         """Return the reply to a command. Raise RoutingDaemonError."""

@@ -10,7 +10,9 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from keepalive_py.announcer.routing.client import (
+    DEFAULT_LOCAL_PREFERENCE,
     Exports,
+    Preference,
     Route,
     RoutingDaemonClient,
     Session,
@@ -49,14 +51,14 @@ class Client(RoutingDaemonClient):
         return await parse_in_thread("GoBGP", parse_sessions, reply)
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
-        exports: dict[str, frozenset[Route]] = {}
+        exports: dict[str, dict[Route, Preference]] = {}
         for session in sessions:
-            routes: set[Route] = set()
+            routes: dict[Route, Preference] = {}
             for family in session.families:
                 words = ["neighbor", session.name, "adj-out", "-a", f"ipv{family}"]
                 reply = await run_json([*self.command, *words])
                 routes |= await parse_in_thread("GoBGP", parse_routes, reply)
-            exports[session.name] = frozenset(routes)
+            exports[session.name] = routes
         return exports
 
 
@@ -108,7 +110,17 @@ def _session(peer: dict[str, Any]) -> Session:
     number = state.get("session_state", 0)
     is_known = isinstance(number, int) and 0 <= number < len(STATES)
     word = STATES[number] if is_known else str(number).lower()
-    return Session(name, address_or_none(name), word == STATES[ESTABLISHED], word, _families(peer))
+    settings = peer.get("conf") or {}
+    peer_as = state.get("peer_asn") or settings.get("peer_asn")
+    return Session(
+        name,
+        address_or_none(name),
+        word == STATES[ESTABLISHED],
+        word,
+        _families(peer),
+        interface=str(settings.get("neighbor_interface", "")),
+        internal_as=peer_as if peer_as == settings.get("local_asn") else None,
+    )
 
 
 def _families(peer: dict[str, Any]) -> frozenset[int]:
@@ -117,11 +129,26 @@ def _families(peer: dict[str, Any]) -> frozenset[int]:
     return versions or frozenset((4,))
 
 
-def parse_routes(reply: Any) -> set[Route]:
-    """Return the routes of a table, which is `{"PREFIX": [...]}`."""
-    prefixes = reply if isinstance(reply, dict) else {}
-    addresses = {parse_route(prefix) for prefix in prefixes}
-    return {address for address in addresses if address is not None}
+def parse_routes(reply: Any) -> dict[Route, Preference]:
+    """Return the routes that the node originates, of a table `{"PREFIX": [PATH, ...]}`."""
+    routes = {}
+    for prefix, paths in reply.items() if isinstance(reply, dict) else ():
+        route = parse_route(prefix)
+        for path in paths:
+            if route is not None and not _is_learned(path):
+                routes[route] = _preference(path)
+    return routes
+
+
+def _preference(path: dict[str, Any]) -> Preference:
+    attributes, as_path = _route(path)
+    local_preference = attributes.local_preference
+    return Preference(
+        as_path,
+        DEFAULT_LOCAL_PREFERENCE if local_preference is None else local_preference,
+        attributes.med or 0,
+        frozenset((*attributes.communities, *attributes.large_communities)),
+    )
 
 
 def parse_table(reply: Any, source: RouteSource) -> dict[Route, Path]:

@@ -142,7 +142,7 @@ async def test_an_internal_error_does_not_end_the_polling(
             return [Session("up1", None, True, "Established")]
 
         async def exported(self, sessions: Sequence[Session]) -> Exports:
-            return {session.name: frozenset() for session in sessions}
+            return {session.name: {} for session in sessions}
 
     monkeypatch.setattr(bird, "Client", Odd)
     before = log.internal_errors["the routing monitor"]
@@ -216,7 +216,7 @@ async def test_any_exported_route_to_an_address_confirms_it(
             return [Session(name, None, True) for name in exports]
 
         async def exported(self, sessions):
-            return {name: frozenset(routes) for name, routes in exports.items()}
+            return {name: dict.fromkeys(routes) for name, routes in exports.items()}
 
     monkeypatch.setattr(bird, "Client", Exporting)
     config = CONFIG.format(directory=tmp_path).replace(

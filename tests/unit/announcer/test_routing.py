@@ -15,7 +15,7 @@ import pytest
 
 from keepalive_py.announcer.export_monitor import ExportMonitor, MismatchKind, export_mismatches
 from keepalive_py.announcer.routing import bird, client, exabgp, frr, gobgp
-from keepalive_py.announcer.routing.client import RoutingDaemonError, Session, parse_route
+from keepalive_py.announcer.routing.client import Preference, RoutingDaemonError, Session, parse_route
 
 GREETING = b"0001 BIRD 2.0.12 ready.\n"
 ANSWERS = {
@@ -49,10 +49,16 @@ ANSWERS = {
  IP address                Interface  State      Since         Interval  Timeout
  10.0.0.2                  eth0       Up         09:26:16.000    0.300    0.900
 0000 \n""",
-    "show route export up1": b"""1007-Table master4:
+    "show route where source != RTS_BGP all export up1": b"""1007-Table master4:
  192.0.2.10/32        unicast [vips 09:26:15.495] * (240)
  \tdev kavip
- 10.0.0.0/24          unicast [vips 09:26:15.495] * (240)
+1008-\tType: device univ
+1012-\tBGP.as_path: 65101
+ \tBGP.med: 4
+ \tBGP.local_pref: 0
+ \tBGP.community: (1,2)
+ \t\t(65535,0)
+1007-10.0.0.0/24          unicast [vips 09:26:15.495] * (240)
  \tdev kavip
 0000 \n""",
 }
@@ -77,10 +83,11 @@ async def test_bird_tells_its_sessions_and_what_it_exports(tmp_path: Path) -> No
     sessions = await asked.sessions()
     assert sessions == [
         Session("up1", ip_address("10.0.0.2"), True, "Established", frozenset((4,)), "Up"),
-        Session("up2", ip_address("fe80::1"), False, "Active", frozenset((6,)), ""),
+        Session("up2", ip_address("fe80::1"), False, "Active", frozenset((6,)), "", "eth0"),
     ]
     exports = await asked.exported(sessions)
-    assert exports == {"up1": {ip_address("192.0.2.10"), ip_network("10.0.0.0/24")}}
+    lowered = Preference((65101,), 0, 4, frozenset([(1, 2), (65535, 0)]))
+    assert exports == {"up1": {ip_address("192.0.2.10"): lowered, ip_network("10.0.0.0/24"): Preference()}}
     server.close()
 
 
@@ -153,7 +160,7 @@ def test_frr_tells_its_sessions() -> None:
         Session("10.0.0.5", ip_address("10.0.0.5"), False, "Active", frozenset((4,)), ""),
     ]
     routes = {"advertisedRoutes": {"192.0.2.10/32": {}, "10.0.0.0/8": {}}}
-    assert frr.parse_routes(routes) == {ip_address("192.0.2.10"), ip_network("10.0.0.0/8")}
+    assert frr.parse_routes(routes).keys() == {ip_address("192.0.2.10"), ip_network("10.0.0.0/8")}
 
 
 async def vty(path: Path, answers: dict[str, bytes]) -> asyncio.Server:
@@ -173,7 +180,11 @@ async def test_frr_is_asked_over_its_sockets(tmp_path: Path) -> None:
     question = "show bgp ipv4 unicast neighbors 10.0.0.1 advertised-routes json"
     bgpd = {
         "show bgp summary json": b'{"ipv4Unicast":{"peers":{"10.0.0.1":{"state":"Established"}}}}\0\0\0\0',
-        question: b'{"advertisedRoutes": {"192.0.2.10/32": {}}}\0\0\0\0',
+        question: b'{"advertisedRoutes": {"192.0.2.10/32": {}, "192.0.2.11/32": {}}}\0\0\0\0',
+        # It does not know `longer-prefixes json`.
+        "show bgp ipv4 unicast json": b'{"routes": {"192.0.2.10/32": [{"bestpath":true,"peerId":"(unspec)"}],'
+        b'"192.0.2.11/32": [{"bestpath":true,"peerId":"10.0.0.1"}, {"peerId":"(unspec)"}]}}\0\0\0\0',
+        "show bgp ipv4 unicast community graceful-shutdown json": b"{}\0\0\0\0",
     }
     bfdd = {"enable": b"\0\0\0\0", "show bfd peers json": b'[{"peer": "10.0.0.1", "status": "up"}]\0\0\0\0'}
     servers = [await vty(tmp_path / "bgpd.vty", bgpd), await vty(tmp_path / "bfdd.vty", bfdd)]
@@ -181,9 +192,9 @@ async def test_frr_is_asked_over_its_sockets(tmp_path: Path) -> None:
     sessions = await asked.sessions()
     expected = Session("10.0.0.1", ip_address("10.0.0.1"), True, "Established", frozenset((4,)), "up")
     assert sessions == [expected]
-    assert await asked.exported(sessions) == {"10.0.0.1": frozenset((ip_address("192.0.2.10"),))}
+    assert await asked.exported(sessions) == {"10.0.0.1": {ip_address("192.0.2.10"): Preference()}}
     bgpd[question] = b'{"warning": "no such neighbor"}\0\0\0\1'  # it went away meanwhile
-    assert await asked.exported(sessions) == {"10.0.0.1": frozenset()}
+    assert await asked.exported(sessions) == {"10.0.0.1": {}}
     for server in servers:
         server.close()
 
@@ -232,15 +243,15 @@ def test_gobgp_tells_its_sessions() -> None:
     assert gobgp.parse_sessions([peer]) == [
         Session("10.0.0.1", ip_address("10.0.0.1"), True, "established", frozenset((4,)))
     ]
-    routes = gobgp.parse_routes({"192.0.2.10/32": [], "10.0.0.0/8": []})
-    assert routes == {ip_address("192.0.2.10"), ip_network("10.0.0.0/8")}
+    routes = gobgp.parse_routes({"192.0.2.10/32": [{}], "0.0.0.0/0": [{"neighbor-ip": "10.0.0.1"}]})
+    assert routes == {ip_address("192.0.2.10"): Preference()}
 
 
 @pytest.mark.parametrize("nonsense", [None, 7, [], {}, "x", [None], {"ipv4Unicast": 3}, {"ipv4Unicast": {}}])
 def test_nonsense_is_no_session(nonsense: object) -> None:
     assert frr.parse_sessions(nonsense, {}) == []
     assert frr.parse_bfd(nonsense) == {}
-    assert frr.parse_routes(nonsense) == set()
+    assert frr.parse_routes(nonsense) == {}
     assert gobgp.parse_sessions(nonsense) == []
 
 
@@ -293,7 +304,7 @@ async def test_exabgp_is_asked_over_its_pipes(tmp_path: Path) -> None:
     asked = exabgp.Client(str(place))
     sessions = await asked.sessions()
     assert [each.name for each in sessions] == ["10.0.0.2"]
-    assert await asked.exported(sessions) == {"10.0.0.2": frozenset((ip_address("192.0.2.10"),))}
+    assert await asked.exported(sessions) == {"10.0.0.2": {ip_address("192.0.2.10"): None}}
     answers.clear()
     with pytest.raises(RoutingDaemonError, match="the reply is `error`"):
         await asked.sessions()
@@ -364,6 +375,27 @@ PEER = Session("peer", None, True, "", frozenset((4,)))
 def test_export_mismatches(announced: dict, sent: set, wrong: set) -> None:
     found = export_mismatches(announced, [PEER], {"peer": frozenset(sent)})
     assert {each.kind for each in found} == wrong
+
+
+OTHER = Session("other", ip_address("10.0.0.9"), True)
+INTERNAL = ip_address("10.1.0.1")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "peers", "missing"),
+    [
+        ({A, B, INTERNAL}, set(), (), set()),
+        ({A, B}, {INTERNAL}, (), set()),
+        ({A, B, INTERNAL}, {A}, (), {(B, "other")}),
+        ({A, B}, set(), (), {(INTERNAL, "peer"), (INTERNAL, "other")}),
+        ({A, B, INTERNAL}, {A, B}, (OTHER.neighbour,), {(INTERNAL, "other")}),
+    ],
+)
+def test_a_session_with_another_job_need_not_export(first, second, peers, missing) -> None:
+    announced = dict.fromkeys((A, B, INTERNAL), True)
+    exports = {"peer": dict.fromkeys(first), "other": dict.fromkeys(second)}
+    found = export_mismatches(announced, [PEER, OTHER], exports, peers, [ip_network("192.0.2.0/24")])
+    assert {(each.address, each.session) for each in found} == missing
 
 
 def test_a_session_that_is_down_has_no_mismatch() -> None:

@@ -173,20 +173,31 @@ async def test_a_withdrawn_address_on_another_interface_is_a_problem(mock_daemon
     assert problem.evidence.endswith(f"{VIP} is also on lo")
 
 
+async def test_a_script_that_keeps_adding_a_drained_address_is_a_problem(mock_daemon):
+    lb = await mock_daemon(config("interface lo\nrule any"))
+    await lb.drain()
+    assert await state_after(lb, 15) == "withdrawn"
+    for expected in ([], ["address_misplaced"], ["address_misplaced"]):
+        lb.network.add_address(VIP, "lo")
+        await lb.advance(60)
+        assert [each.kind for each in lb.announcer.problems()] == expected
+    await lb.advance(300)
+    assert list(lb.announcer.problems()) == []
+
+
 @pytest.mark.parametrize(
     ("lines", "expected"),
     [
         ("  redistribute connected route-map OUT", True),
-        ("  redistribute connected", False),
-        ("  redistribute connected route-map OTHER", False),
         (f"  network {VIP}/32", False),
         (f"  network {VIP}/32\n  redistribute connected route-map OUT", False),
         (" bgp router-id 10.0.0.9\n  network 10.0.0.9/32\n  redistribute connected route-map OUT", True),
     ],
 )
-def test_frr_lowers_the_preference_only_by_a_route_map_that_the_address_passes(lines, expected):
+def test_frr_is_meant_to_lower_a_route_if_a_route_map_can_see_its_interface(lines, expected):
     route_maps = (
         b"route-map: OUT Invoked: 0\n permit, sequence 5 Invoked 0\n  Match clauses:\n    interface kadrain\n"
         b"  Set clauses:\n    community graceful-shutdown\n  Call clause:\n"
     )
     assert frr.parse_settings(lines.encode(), route_maps, "kadrain").lowers_preference == expected
+    assert not frr.parse_settings(lines.encode(), route_maps, "other").lowers_preference

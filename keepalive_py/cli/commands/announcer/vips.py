@@ -124,7 +124,7 @@ def lines(state: dict[str, Any]) -> Iterator[str]:
         yield f"session {name} to {session['neighbour']}: {session['state']}{bfd}"
     if not state.get("has_last_resort", True):
         yield "no last resort: the routing daemon is not known to lower the preference of the drain interface"
-    for text in state.get("export_mismatches", ()):
+    for text in (*state.get("export_mismatches", ()), *state.get("lowering_faults", ())):
         yield f"wrong export: {text}"
 
 

@@ -1,0 +1,67 @@
+"""Judge whether the routing daemon has lowered the route of an address on the drain interface. Pure.
+
+The judgement is only reported. All nodes have the same file, so a withdrawal could leave the address to none.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from keepalive_py.announcer.export_monitor import ExportMismatch, MismatchKind
+from keepalive_py.announcer.policy import VipState
+from keepalive_py.announcer.routing.client import GRACEFUL_SHUTDOWN, Exports, Preference, Route, Session
+from keepalive_py.net import Address
+
+LOWERED_STATES: Final = (VipState.LAST_RESORT, VipState.DRAINING)
+
+
+class LoweringJudge:
+    """Compares a lowered route with what the same session exported while the address was announced. If that
+    was never seen, it compares with the defaults of BGP."""
+
+    def __init__(self) -> None:
+        self._usual: dict[tuple[str, Route], Preference] = {}
+        self._announced: set[Address] = set()  # at the last reading
+
+    def note(self, states: Mapping[Address, VipState], exports: Exports) -> None:
+        """Remember the routes of the announced addresses. At the first reading after a drain, a route may
+        still be lowered, so that reading replaces no earlier one."""
+        announced = {address for address, state in states.items() if state is VipState.ANNOUNCED}
+        self._usual = {key: usual for key, usual in self._usual.items() if key[1] in states}
+        for name, routes in exports.items():
+            for address in announced:
+                preference = routes.get(address)
+                may_be_lowered = address not in self._announced and (name, address) in self._usual
+                if preference is not None and not may_be_lowered:
+                    self._usual[name, address] = preference
+        self._announced = announced
+
+    def faults(
+        self, states: Mapping[Address, VipState], sessions: Mapping[str, Session], exports: Exports
+    ) -> Iterator[ExportMismatch]:
+        lowered = [address for address, state in states.items() if state in LOWERED_STATES]
+        for name, routes in exports.items():
+            for address in lowered:
+                if (preference := routes.get(address)) is None:
+                    continue
+                usual = self._usual.get((name, address), Preference())
+                if kind := fault_of(preference, usual, sessions[name]):
+                    yield ExportMismatch(address, name, kind)
+
+
+def fault_of(lowered: Preference, usual: Preference, session: Session) -> MismatchKind | None:
+    """A community that the usual route lacks may be the operator's own signal to the switches."""
+    if session.internal_as in lowered.as_path and session.internal_as not in usual.as_path:
+        return MismatchKind.OWN_AS_IN_PATH
+    added = lowered.communities - usual.communities
+    if usual.communities - lowered.communities and added <= {GRACEFUL_SHUTDOWN}:
+        return MismatchKind.COMMUNITIES_LOST
+    has_effect = (
+        bool(added)
+        or GRACEFUL_SHUTDOWN in lowered.communities
+        or len(lowered.as_path) > len(usual.as_path)
+        or lowered.med > usual.med
+        or (session.internal_as is not None and lowered.local_preference < usual.local_preference)
+    )
+    return None if has_effect else MismatchKind.NOT_LOWERED
