@@ -37,6 +37,7 @@ OTHER_SWITCH: Final = 0  # among the numbers of nodes that are next hops of a sw
 CONFIG: Final = """
 bgp_announcer {{
     prefix 192.0.2.0/24
+    rule any
     routing_daemon {kind} {control}
     state_directory {directory}/state
     local_as 65101

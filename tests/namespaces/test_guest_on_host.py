@@ -1,6 +1,7 @@
 """The daemon among others on a host: its sysctls, its neighbours, and what stays after it."""
 
 import contextlib
+from pathlib import Path
 
 import pytest
 from lab.chain import Chain, both, service
@@ -117,4 +118,36 @@ def test_clean_up_leaves_the_host_as_it_was(chain):
         "clean-up", "--state-directory", state
     )
     assert host() == before
+    assert chain.ctl("clean-up", "--state-directory", state) == ""
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_clean_up_leaves_an_adopted_address_and_announces_none_again(chain, is_drained):
+    state, vip = str(chain.daemon.directory / "state"), "192.0.2.77"
+
+    def interfaces():
+        listed = chain.node.output(["ip", "-br", "address", "show", "to", vip])
+        return [line.split()[0].partition("@")[0] for line in listed.splitlines()]
+
+    for name in ("kadrain", "kahold"):  # the kernel may lack the module dummy
+        chain.node.ip(f"link add {name} type bridge")
+    chain.node.ip(f"address add {vip}/32 dev lo")
+    lines = (f"prefix {vip}", "interface lo", "drain_time 0", f"state_directory {state}")
+    service = block(
+        f"virtual_server {vip} 80", "lvs_sched rr", "lvs_method NAT", block("real_server 10.3.0.2 80")
+    )
+    chain.run(block("bgp_announcer", *lines), service)
+    record = Path(state, "announcer.json")
+    equal(
+        lambda: record.exists() and "adopted" in record.read_text(), True, within=20, what=chain.daemon.tail
+    )
+    if is_drained:
+        chain.ctl("drain", "--node", "--force")
+    equal(interfaces, ["kahold" if is_drained else "lo"], within=20, what=chain.daemon.tail)
+    chain.daemon.kill()
+    told = chain.ctl("clean-up", "--state-directory", state)
+    assert (
+        f"`ip address add {vip} dev lo`" if is_drained else f"left the host's address {vip} on lo"
+    ) in told
+    assert interfaces() == ([] if is_drained else ["lo"])
     assert chain.ctl("clean-up", "--state-directory", state) == ""

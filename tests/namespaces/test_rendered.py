@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 import subprocess
 import tempfile
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
@@ -142,6 +142,13 @@ def test_an_interface_that_would_be_syntax_is_refused(name):
 
 
 def test_what_would_not_load_is_refused():
+    for kind in ("gobgp", "exabgp"):
+        with pytest.raises(ConfigError, match="remove `learn_default_route`"):
+            rendered(f"{HEAD}{FOUR}learn_default_route\n}}\n", kind)
+    with pytest.raises(ConfigError, match="--servers needs a `local_range`"):
+        rendered(f"{HEAD}{FOUR}}}\n", "bird", Switch("tor1", server_networks=(ip_network("10.3.0.0/24"),)))
+    with pytest.raises(ConfigError, match="2001:db8::9 is not of IPv4"):
+        rendered(f"{HEAD}{FOUR}}}\n", "frr", Switch("tor1", routers=(ip_address("2001:db8::9"),)))
     with pytest.raises(ConfigError, match="peer tor1 needs a `local` address"):
         rendered(f"{HEAD}{FOUR}}}\n".replace("local 10.0.1.2", ""), "exabgp")
     with pytest.raises(ConfigError, match="no prefix of IPv6"):

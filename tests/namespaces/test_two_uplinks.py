@@ -192,6 +192,15 @@ def test_only_a_node_with_the_keyword_takes_the_static_default_route_of_a_switch
         assert net.routes(net.host[1]) == {}
 
 
+@pytest.mark.parametrize("kind", PROCESSES)
+def test_a_local_address_is_exported_although_it_is_on_an_interface(kind):
+    with Network(4) as net:
+        net.host[1].ip("addr add 10.200.1.1 dev lo", "addr add 10.7.7.7 dev lo")
+        net.start("bird", net.switch[1], rendered(net.config(1, ""), "bird", Switch("switch1")))
+        net.start(kind, net.host[1], rendered(net.config(1, ""), kind))
+        net.expect(net.switch[1], {prefix: {"eth1"} for prefix in (net.vip, net.range, "10.200.1.1")})
+
+
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("kind", PROCESSES)
 def test_the_local_routes_of_the_manual_follow_their_interface(kind, version):

@@ -16,6 +16,7 @@ from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.routing_daemons import ROUTING_DAEMONS
 from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.loading import read
+from keepalive_py.dataplane.fullnat.local_addresses import configured_addresses
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.net import parse_address
 
@@ -26,6 +27,10 @@ NO_SERVICES = (
 NO_MATE = (
     "note: with session replication, each switch must also learn the nodes' local routes from the other "
     "one, or a failed uplink costs connections; add --mate"
+)
+HOST_ROUTE = (
+    "note: FRR cannot withdraw the local address {address} while it is on an interface; "
+    "choose local addresses in whole pairs that begin with an even number"
 )
 
 
@@ -93,9 +98,13 @@ def run(args: argparse.Namespace) -> int:
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
     if loaded.config.local_address_groups and not loaded.config.virtual_servers:
         print(NO_SERVICES, file=sys.stderr)
-    has_ranges = bool(expected_local_routes(loaded.config).ranges)
-    if switch is not None and not switch.mates and has_ranges and has_two_switches(block):
+    local = expected_local_routes(loaded.config)
+    if switch is not None and not switch.mates and local.ranges and has_two_switches(block):
         print(NO_MATE, file=sys.stderr)
+    if switch is None and args.daemon == "frr":
+        for address in configured_addresses(loaded.config):
+            if ip_network(address) in local.own:
+                print(HOST_ROUTE.format(address=address), file=sys.stderr)
     return 0
 
 
