@@ -49,6 +49,11 @@ LOWERING_FAULTS: Final = {
         "set them for the drain interface too",
     ),
 }
+OWN_FILE_REMEDY: Final = "correct its file, and have it load that"
+LOCAL_ROUTES_REMEDY: Final = (
+    "let its file export the local addresses and the local_range as static routes to kalocal, "
+    "as docs/bgp.md shows under `Local routes`"
+)
 
 OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 
@@ -255,7 +260,7 @@ class RoutingMonitor:
 
     def problems(self) -> Iterator[Problem]:
         """Yield the signs of a file of the routing daemon that does not fit the configuration."""
-        remedy = "correct its file, and have it load that"
+        remedy = OWN_FILE_REMEDY
         if self._block.describes_routing_daemon and self.settings.lowers_preference:
             remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
         yield from merged(self._mismatch_problems(remedy))
@@ -278,7 +283,9 @@ class RoutingMonitor:
                 yield Problem("export_mismatch", what, str(mismatch), "", remedy, Severity.CRITICAL)
             else:
                 what = "the routing daemon does not export what the node announces"
-                yield Problem("export_mismatch", what, str(mismatch), remedy=file_remedy)
+                lacks_lines = file_remedy == OWN_FILE_REMEDY and mismatch.address not in vips
+                remedy = LOCAL_ROUTES_REMEDY if lacks_lines else file_remedy
+                yield Problem("export_mismatch", what, str(mismatch), remedy=remedy)
 
     def _lowering_problems(self) -> Iterator[Problem]:
         for fault in sorted(self._lowering_monitor.reported, key=str):

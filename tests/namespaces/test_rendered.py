@@ -153,3 +153,11 @@ def test_what_would_not_load_is_refused():
         rendered(f"{HEAD}{FOUR}}}\n".replace("local 10.0.1.2", ""), "exabgp")
     with pytest.raises(ConfigError, match="no prefix of IPv6"):
         rendered(f"{HEAD}{TEXTS['a peer without a prefix']}}}\n", "bird", SWITCHES["tor2"])
+
+
+@pytest.mark.parametrize(("neighbour", "is_direct"), [("10.0.1.1", True), ("10.0.1.9", False)])
+def test_bird_may_reach_a_peer_in_its_own_as_over_several_hops(neighbour, is_direct):
+    uplink = f"uplink left {{\ninterface eth1\nneighbour {neighbour}\n}}\n"
+    text = rendered(f"{HEAD}{FOUR}{uplink}}}\n".replace("65000", "65101"), "bird")
+    assert ("    direct;\n" in text) is is_direct
+    assert "prepend" not in text
