@@ -2,7 +2,8 @@
 
 The oracles are the routing tables of the switches and a real client. `routers` has the files of the nodes'
 routing daemons. `site` builds the machines behind one quiet switch, and `fabric` puts them into a network
-with two switches that send routes. `histories` generates what happens there, and `law` judges it.
+with two switches that send routes, whose files are in `fabric_files`. `histories` generates what happens
+there, and `law` judges it.
 
 Two nodes run BIRD or FRR, with a rendered file or one of nine others. The seed chooses the AS numbers, the
 kind of sessions, a required community, a monitoring agent, replication and `check_via_service`. Pools die on

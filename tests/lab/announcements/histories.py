@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import dataclass, replace
 
-from lab.announcements.fabric import SWITCHES, Fabric
+from lab.announcements.fabric_files import SWITCHES, Fabric
 from lab.announcements.routers import ROUTERS
 from lab.announcements.site import BYSTANDER_PORT, NEW_PORT, PORTS, Setup
 
@@ -108,10 +108,11 @@ def generate(seed):
 
 
 def choose_fabric(chance, setup, begins_with_release):
-    """A rendered file needs the addresses of its peers, and one of the last release imports no route."""
+    """A rendered file needs the addresses of its peers, and one of the last release imports no route. With
+    replication, that release never gets an answer to `check_via_service`."""
     is_rendered = not setup.file.text
     sessions = chance.choice(("single", "dual") if is_rendered else ("single", "dual", "unnumbered"))
-    return Fabric(
+    fabric = Fabric(
         numbering=chance.choice(("shared", "own", "internal")),
         sessions=sessions,
         needs_community=chance.random() < 0.5,
@@ -120,6 +121,7 @@ def choose_fabric(chance, setup, begins_with_release):
         replicates=chance.random() < 0.5,
         checks_via_service=chance.random() < 0.5,
     )
+    return replace(fabric, checks_via_service=False) if begins_with_release and fabric.replicates else fabric
 
 
 def next_step(chance, setup, world):

@@ -9,7 +9,8 @@ from dataclasses import dataclass, field, replace
 
 from keepalive_py.lab.waiting import LabError, eventually
 from lab.announcements.alerts import firing_alerts, scrape
-from lab.announcements.fabric import SWITCHES, FabricSite
+from lab.announcements.fabric import FabricSite
+from lab.announcements.fabric_files import SWITCHES
 from lab.announcements.histories import (
     WITHDRAWN,
     Step,
@@ -105,9 +106,7 @@ def take(site, earlier, step, record):
         if not all(map(answers, lasting)):
             yield Violation("broken connection", "a connection from before the step is not served")
     after = tables(site)
-    steady = {site.bystander}
-    if step.action in UNSEEN_ACTIONS or adds_idle_port(site, step):
-        steady = set(right)
+    steady = steady_destinations(site, step)
     for address, links in right.items():
         if after[address] != links:
             kind = "address does not return" if world == world.repaired else "wrong route"
@@ -170,6 +169,15 @@ def becomes_true(condition, seconds):
 
 def adds_idle_port(site, step):
     return step.action == "add_port" and site.setup.rule != "all"
+
+
+def steady_destinations(site, step):
+    """Return those whose routes may not change meanwhile, if they are the same before and after the step."""
+    if step.action not in UNSEEN_ACTIONS and not adds_idle_port(site, step):
+        return {site.bystander}
+    if right_next_hops(site.setup, step.world, BYSTANDER_PORT) == set(site.numbers):
+        return {site.vip, site.bystander, site.local_range}
+    return {site.vip, site.bystander}  # a daemon that announces no address takes its local routes along
 
 
 def open_lasting_connections(site, earlier, step, stack):

@@ -52,7 +52,7 @@ virtual_server {address} {port} {{
 """
 SIDE_FILE = """
 local_address_group local {
-    $local $local_interface
+    $local_lines
 }
 bgp_announcer {
     prefix $prefix
@@ -141,8 +141,8 @@ class Site(contextlib.ExitStack):
             f"address add {self.address(host, network)}{self._by_family('/24', '/64 nodad')} dev {interface}"
         )
 
-    def local_address(self, number):
-        return self.address(200 + number)
+    def local_addresses(self, number):
+        return [self.address(200 + number)]
 
     def _parts(self, number):
         """Return the parts of a node's files that depend on the network. They are templates too."""
@@ -160,7 +160,6 @@ class Site(contextlib.ExitStack):
             bystander=self.bystander,
             switch=self.address(254),
             own=self.address(number),
-            local=self.local_address(number),
             router_id=f"10.2.0.{number}",
         )
 
@@ -264,8 +263,10 @@ class Site(contextlib.ExitStack):
             lines.append(f"rule {setup.rule}")
         if not setup.file.text:
             lines.append(self._fill("$for_rendering", number))
+        interface = self._parts(number)["local_interface"]
+        local_lines = "\n".join(f"{address} {interface}" for address in self.local_addresses(number))
         (home / "keepalive_py.conf").write_text(
-            self._fill(SIDE_FILE, number, home=home, lines="\n".join(lines))
+            self._fill(SIDE_FILE, number, home=home, lines="\n".join(lines), local_lines=local_lines)
         )
         text = SERVICE.format(address=self.bystander, port=BYSTANDER_PORT, server=self.address(100), name="")
         for port in PORTS:
@@ -292,7 +293,7 @@ class Site(contextlib.ExitStack):
         ip = self._by_family("ip", "ip6")
         rules = ""
         for number, port in sorted(dead):
-            sources = f"{self.address(number)}, {self.local_address(number)}"
+            sources = ", ".join((self.address(number), *self.local_addresses(number)))
             rules += f"{ip} saddr {{ {sources} }} tcp dport {port} reject with tcp reset\n"
         chain = f"chain input {{\ntype filter hook input priority 0\n{rules}}}"
         self.servers.output(["nft", "-f", "-"], stdin=f"flush ruleset\ntable inet dead {{\n{chain}\n}}\n")
