@@ -2,6 +2,7 @@
 community."""
 
 import contextlib
+import json
 import re
 import tempfile
 import textwrap
@@ -84,7 +85,8 @@ class TaggedSite(Site):
         return super()._fill(text, number, **more)
 
     def exported_to(self):
-        return self.daemons[1].status()["announcer"]["vips"][self.vip]["exported_to"]
+        status = json.loads((self.directory / "node1/state/status.json").read_text())
+        return status["vips"][self.vip]["exported_to"]
 
     def problems(self, kind):
         return [each for each in self.daemons[1].status()["problems"] if each["kind"] == kind]
