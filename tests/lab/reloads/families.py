@@ -90,7 +90,8 @@ def traits_of(rng: random.Random) -> list[Case]:
         ),
         trait("", "toa { insert { } }", "toa { insert { option_kind 200 } }"),
         trait("", "local_address_group near { 10.200.0.2 lo }"),
-        trait("", "bgp_announcer { rule any }"),
+        # Under `rule auto` a reload differs from a start on purpose: it does not count a new, dead service.
+        trait("bgp_announcer { rule all }", "bgp_announcer { rule any }"),
         trait("", "static_ipaddress { 10.6.1.1 dev eth2 }", "static_routes { 10.6.2.0/24 via 172.16.2.2 }"),
         trait("", defs(f"checker_cpu_affinity {cases.CPUS[0]}"), defs(f"vrrp_cpu_affinity {cases.CPUS[-1]}")),
         trait(
