@@ -12,6 +12,7 @@ result decides only on the local routes, so a virtual address still waits for th
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
 import socket
 from collections.abc import Awaitable, Callable, Sequence
@@ -23,7 +24,7 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.health.eligibility import Tristate
-from keepalive_py.net import Endpoint, family_of
+from keepalive_py.net import Address, Endpoint, family_of
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 INTERVAL: Final = 1.0  # s between two rounds
@@ -31,13 +32,18 @@ TIMEOUT: Final = 2.0  # s for an answer, which allows one lost packet
 MAX_SERVERS: Final = 16  # that are asked in one round
 DISCARD_PORT: Final = 9  # for a check that has no port
 
-AskHost = Callable[[Endpoint], Awaitable[bool]]
+AskHost = Callable[[Endpoint, Sequence[Address]], Awaitable[bool]]
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeTargets:
     servers: tuple[Endpoint, ...]
     members: tuple[Endpoint, ...]
+
+    def sources_for(self, target: Endpoint) -> list[Address]:
+        """Ask a member as replication does. It could answer another address over the uplinks, although
+        replication is cut off."""
+        return [member.address for member in self.members] if target in self.members else []
 
 
 def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None:
@@ -56,16 +62,16 @@ def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None
     return ProbeTargets(tuple(servers), tuple(Endpoint(member, block.port) for member in block.members))
 
 
-async def host_answers(target: Endpoint) -> bool:
-    """Return whether another host accepts or refuses a connection."""
+async def host_answers(target: Endpoint, sources: Sequence[Address]) -> bool:
+    """Return whether another host accepts or refuses a connection. It comes from the first of `sources` that
+    this node has, and otherwise from the address that the kernel chooses."""
+    if _is_own(target.address):
+        return False
     family, address = family_of(target.address), (str(target.address), target.port)
     try:
-        with socket.socket(family, socket.SOCK_DGRAM) as unused:
-            unused.connect(address)  # this sends nothing, and chooses the source
-            if unused.getsockname()[0] == unused.getpeername()[0]:
-                return False
         with socket.socket(family, socket.SOCK_STREAM) as connection:
             connection.setblocking(False)
+            _bind_first(connection, sources)
             async with asyncio.timeout(TIMEOUT):
                 await asyncio.get_running_loop().sock_connect(connection, address)
     except ConnectionRefusedError:
@@ -73,6 +79,21 @@ async def host_answers(target: Endpoint) -> bool:
     except OSError:  # also TimeoutError
         return False
     return True
+
+
+def _bind_first(connection: socket.socket, sources: Sequence[Address]) -> None:
+    for source in sources:
+        if _is_own(source):
+            connection.bind((str(source), 0))
+            return
+
+
+def _is_own(address: Address) -> bool:
+    """Ask the routes, because with ip_nonlocal_bind any address can be bound. This sends nothing."""
+    with contextlib.suppress(OSError), socket.socket(family_of(address), socket.SOCK_DGRAM) as unused:
+        unused.connect((str(address), DISCARD_PORT))
+        return bool(unused.getsockname()[0] == unused.getpeername()[0])
+    return False
 
 
 class NetworkProbe:
@@ -99,16 +120,16 @@ class NetworkProbe:
         answered: list[Endpoint] = []
         while (targets := self._targets) is not None:
             # A host that has answered is asked alone, so that the result does not depend on the sample.
-            answered = await self._answering(answered[:1])
+            answered = await self._answering(answered[:1], targets)
             if not answered:
                 sample = random.sample(targets.servers, min(len(targets.servers), MAX_SERVERS))
-                answered = await self._answering([*targets.members, *sample])
+                answered = await self._answering([*targets.members, *sample], targets)
             result = Tristate.YES if answered else Tristate.NO
             if result is not self.result:
                 self.result = result
                 self._on_change()
             await asyncio.sleep(INTERVAL)
 
-    async def _answering(self, targets: Sequence[Endpoint]) -> list[Endpoint]:
-        results = await asyncio.gather(*map(self._ask, targets))
-        return [target for target, has_answered in zip(targets, results, strict=True) if has_answered]
+    async def _answering(self, hosts: Sequence[Endpoint], targets: ProbeTargets) -> list[Endpoint]:
+        results = await asyncio.gather(*(self._ask(host, targets.sources_for(host)) for host in hosts))
+        return [host for host, has_answered in zip(hosts, results, strict=True) if has_answered]

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from keepalive_py.announcer.network_probe import host_answers
@@ -35,7 +35,7 @@ from keepalive_py.dataplane.ipvs import IpvsDataplane
 from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
-from keepalive_py.net import AUTO, IPVS, MEMORY, Endpoint
+from keepalive_py.net import AUTO, IPVS, MEMORY, Address, Endpoint
 from keepalive_py.observer.counter_source import CounterSource
 from keepalive_py.observer.kernel_source import KernelSource
 from keepalive_py.observer.relay import Relay
@@ -110,8 +110,8 @@ class Host(BasicHost):
     def open_routing_daemon(self, daemon: RoutingDaemon) -> RoutingDaemonClient | None:
         return open_client(daemon)
 
-    async def ask_host(self, target: Endpoint) -> bool:
-        return await host_answers(target)
+    async def ask_host(self, target: Endpoint, sources: Sequence[Address]) -> bool:
+        return await host_answers(target, sources)
 
     def open_gateway(self, block: Cluster) -> Gateway:
         return Gateway(block)

@@ -32,7 +32,7 @@ from keepalive_py.dataplane.memory import MemoryDataplane
 from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
-from keepalive_py.net import Endpoint
+from keepalive_py.net import Address, Endpoint
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.launcher import ScriptCredentials
 from keepalive_py.notify.mail import MailMessage, SmtpFailed, server_address
@@ -295,7 +295,7 @@ class SimulatedHost(Host):
         finally:
             self.deliveries.discard(delivery)
 
-    async def ask_host(self, target: Endpoint) -> bool:
+    async def ask_host(self, target: Endpoint, sources: Sequence[Address]) -> bool:
         return True
 
     def open_gateway(self, block: Cluster) -> ConfinedGateway:

@@ -137,7 +137,7 @@ def answering(monkeypatch):
     """The hosts that answer the node's own address."""
     hosts = {"10.3.0.2", "10.3.0.11"}
 
-    async def ask_host(self, target):
+    async def ask_host(self, target, sources):
         return str(target.address) in hosts
 
     monkeypatch.setattr(SimulatedHost, "ask_host", ask_host)
