@@ -22,6 +22,9 @@ from keepalive_py.wire import dpvs
 
 # RFC 2544 reserves 198.18.0.0/15 for tests.
 CLIENT, FRONT, BACK, VIP = "198.18.0.7", "198.18.0.1", "198.18.1.1", "198.18.2.1"
+# By default, the FULLNAT kernel drops UDP to an address that has a TCP service.
+UDP_VIP: Final = "198.18.2.2"
+VIP_PREFIX: Final = "198.18.2.0/30"
 CHECKER: Final = "198.18.1.2"  # of Linux, beside DPVS
 SERVERS: Final = ("198.18.1.11", "198.18.1.12", "198.18.1.13")
 LOCAL: Final = ("198.18.1.201", "198.18.1.202", "198.18.1.203")
@@ -119,7 +122,7 @@ class Network:
             self.client.add_addresses("eth0", f"{FAR_CLIENT}/32", f"{CLIENT6}/64")
             self.client.route(f"{VIP6}/128", FRONT6)
         self.client.add_addresses("eth0", f"{CLIENT}/24")
-        self.client.route(f"{VIP}/32", FRONT)
+        self.client.route(VIP_PREFIX, FRONT)
         self.servers.add_addresses("eth0", *(f"{address}/24" for address in SERVERS))
         self.start_servers(SERVERS)
         for address in SERVERS:
@@ -183,10 +186,10 @@ class Network:
         return self.client.call(socket.create_connection, (address, port), TIMEOUT, bound)
 
     def open_flow(self, port: int) -> socket.socket:
-        """Return a socket for UDP to the virtual address."""
+        """Return a socket to the virtual address for UDP."""
         flow: socket.socket = self.client.call(socket.socket, socket.AF_INET, socket.SOCK_DGRAM)
         flow.settimeout(UDP_TIMEOUT)
-        flow.connect((VIP, port))
+        flow.connect((UDP_VIP, port))
         return flow
 
     def request(self, port: int = PORT, address: str = VIP, source: str = "") -> tuple[str, str, int]:

@@ -27,6 +27,7 @@ from keepalive_py.lab.acceptance_network import (
     PORT,
     SERVERS,
     VIP,
+    VIP_PREFIX,
     Network,
 )
 from keepalive_py.lab.daemons import KeepalivePy
@@ -94,7 +95,7 @@ class Node:
             virtual_server(PORT, weights, "FNAT", QUICK_CHECKS),
             more,
             *(virtual_server(port, weights, "FNAT", check="") for port in extra_ports(services)),
-            f"bgp_announcer {{\nprefix {VIP}/32\nannounce_after 0\nhold_down 0",
+            f"bgp_announcer {{\nprefix {VIP_PREFIX}\nannounce_after 0\nhold_down 0",
             f'drain_quiet 0.1\nstate_directory "{self.home}"',
             f"interface {ANNOUNCED}\ndrain_interface {DRAINING}\nnot_announced_interface {HELD}\n}}",
         ]
@@ -118,7 +119,17 @@ class Node:
     def shell(self, command: str) -> None:
         """Run a command of the operator. It may leave a daemon behind, so its output is not a pipe."""
         with (self.home / "command.log").open("w+") as log:
-            status = subprocess.call(command, shell=True, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            try:
+                status = subprocess.call(
+                    command,
+                    shell=True,
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    timeout=COMMAND_LIMIT,
+                )
+            except subprocess.TimeoutExpired:
+                raise LabError(f"`{command}` did not end within {COMMAND_LIMIT:g} s") from None
             log.seek(0)
             if status:
                 raise LabError(f"`{command}` ended with status {status}\n{log.read()}")

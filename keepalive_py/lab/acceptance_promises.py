@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from keepalive_py.lab.acceptance_network import LOCAL, PORT, SERVERS, VIP, VIP6, ask
+from keepalive_py.lab.acceptance_network import LOCAL, PORT, SERVERS, UDP_VIP, VIP, VIP6, ask
 from keepalive_py.lab.acceptance_node import PATIENCE, QUICK_CHECKS, Node, Weights, virtual_server
 from keepalive_py.lab.waiting import LabError, equal, eventually
 from keepalive_py.net import DPVS, IPVS, NFTABLES
@@ -134,10 +134,10 @@ class Promises:
 
     @contextlib.contextmanager
     def override(
-        self, action: str, server: str, weight: int | None = None, refusal: str = ""
+        self, action: str, server: str, weight: int | None = None, refusal: str = "", address: str = VIP
     ) -> Iterator[None]:
         """With `refusal`, DPVS must refuse it for that reason, and gets it by force."""
-        service = f"{VIP}:{OWN_PORT}"
+        service = f"{address}:{OWN_PORT}"
         if refusal and self._is_dpvs:
             words = [action, server, *([] if weight is None else [str(weight)]), f"--service={service}"]
             self.require_refusal(words, refusal)
@@ -173,10 +173,10 @@ class Promises:
         return "no new connections; an open one is reset, and that of another server goes on"
 
     def drain_udp(self) -> str:
-        self.reload(virtual_server(OWN_PORT, EVEN, "FNAT", check="", protocol="UDP"))
+        self.reload(virtual_server(OWN_PORT, EVEN, "FNAT", check="", protocol="UDP", address=UDP_VIP))
         flow = self._sockets.enter_context(self.network.open_flow(OWN_PORT))
         server = eventually(lambda: _udp_answerer(flow), within=PATIENCE, what="an answer by UDP")
-        with self.override("drain", server, refusal="leaves flows of UDP"):
+        with self.override("drain", server, refusal="leaves flows of UDP", address=UDP_VIP):
             if self._is_dpvs:
                 time.sleep(UDP_WATCH)
                 self.require_answer(flow, server)

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import TypeVar
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.lab.live_time import MAX_TICK
+from keepalive_py.lab.live_time import LiveClock
 
 T = TypeVar("T")
 
@@ -20,22 +20,19 @@ def eventually(
     probe: Callable[[], T], *, within: float, what: str | Callable[[], str], every: float = 0.05
 ) -> T:
     """Return the first true value of `probe`. Raises LabError after `within` seconds in which this machine
-    ran.
+    ran, the time of the probes included.
 
     `what` describes the condition; a callable is evaluated after the time limit.
     """
-    seconds = 0.0
-    last = time.monotonic()
-    while True:
-        value = probe()
-        if value:
-            return value
-        if seconds >= within:
-            raise LabError(f"not within {within:g} s: {what if isinstance(what, str) else what()}")
-        time.sleep(every)
-        now = time.monotonic()
-        seconds += min(now - last, max(MAX_TICK, every))
-        last = now
+    with LiveClock() as clock:
+        while True:
+            is_last_try = clock.seconds >= within
+            value = probe()
+            if value:
+                return value
+            if is_last_try:
+                raise LabError(f"not within {within:g} s: {what if isinstance(what, str) else what()}")
+            time.sleep(every)
 
 
 def equal(probe: Callable[[], T], expected: T, *, within: float, what: str | Callable[[], str]) -> None:

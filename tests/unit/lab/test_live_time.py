@@ -8,6 +8,7 @@ import time
 import pytest
 
 from keepalive_py.lab.live_time import LiveClock, within
+from keepalive_py.lab.waiting import LabError, eventually
 
 
 async def test_work_that_ends_gives_its_result() -> None:
@@ -53,3 +54,17 @@ def test_the_live_clock_runs() -> None:
             assert time.monotonic() - began < 30
             time.sleep(0.01)
         assert clock.seconds <= time.monotonic() - began
+
+
+def test_the_time_of_a_slow_probe_counts_towards_the_limit() -> None:
+    probes = []
+
+    def slow_probe() -> bool:
+        probes.append(time.monotonic())
+        with LiveClock() as clock:
+            eventually(lambda: clock.seconds >= 0.6, within=30, what="the end of the probe")
+        return False
+
+    with pytest.raises(LabError, match=r"not within 0\.4 s: an answer"):
+        eventually(slow_probe, within=0.4, what="an answer")
+    assert len(probes) == 2
