@@ -24,7 +24,7 @@ from keepalive_py.config.blocks.vrrp.script import NO_TRACKERS, TrackScript
 from keepalive_py.config.extensions import EXTRA_BLOCKS
 from keepalive_py.config.keywords import clients
 from keepalive_py.config.keywords.forwarding import Forwarding
-from keepalive_py.config.known_blocks import BlockFinder, BlockText, KnownBlock, KnownBlocks
+from keepalive_py.config.known_blocks import BlockFinder, BlockText, ExtendedText, KnownBlock, KnownBlocks
 from keepalive_py.config.language.diagnostics import Diagnostic, Diagnostics, ExitClass, Severity, exit_status
 from keepalive_py.config.language.parser import Parser
 from keepalive_py.config.language.source import Source, SourceProblem, directory_of, join
@@ -107,15 +107,20 @@ def load(
     those whose text did not change are the same objects again.
     """
     try:
-        return _load(path, source, options, registry, extra_file, written, known)
-    except ContextChanged:
-        return _load(path, source, options, registry, extra_file, written, KnownBlocks())
+        while True:  # each further reading knows fewer blocks
+            try:
+                return _load(path, source, options, registry, extra_file, written, known)
+            except ContextChanged as change:
+                known = change.still_known
     finally:
         parse_address.cache_clear()  # it would keep 2 MB for 10,000 real servers
 
 
 class ContextChanged(Exception):
     """A virtual server that was found again would have another meaning now."""
+
+    def __init__(self, still_known: KnownBlocks) -> None:
+        self.still_known = still_known
 
 
 def _load(
@@ -130,13 +135,14 @@ def _load(
     diagnostics = Diagnostics()
     top = Draft(Config, "", None, diagnostics)
     reading = _Reading(source, options, language(registry), top, known, repeats=written is None)
-    files = reading.read(path)
+    files = reading.read_main(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
     content = source.read(side) if files else None
     if isinstance(content, bytes) or (extra_file and content not in (None, SourceProblem.NULL)):
         files += reading.read_side(side)
     elif content and content not in (SourceProblem.MISSING, SourceProblem.NULL):
         diagnostics.add(include_unreadable(side, content, None, False))
+    reading.join_files()
     if written is not None:
         for draft in top.values.get("virtual_servers", ()):
             written.note(draft)
@@ -210,42 +216,81 @@ class _Reading:
         self.copies = ServerCopies()
         self.known = known
         self.known_next = None if known is None else KnownBlocks()
-        self.finder: BlockFinder | None = None
+        self.texts: dict[int, BlockText] = {}  # of the drafts that can be known next time, by id
+        self.extended: dict[Service, ExtendedText] = {}  # likewise, of the services in both files
+        self.main: list[Draft | KnownBlock] = []
+        self.side: list[Draft | KnownBlock] = []
 
-    def read(self, path: str, own_file: bool = False) -> list[str]:
+    def read_main(self, path: str) -> list[str]:
+        files = self.read(path, self.known, own_file=False)
+        self.main = self.top.values.pop("virtual_servers", [])
+        return files
+
+    def read_side(self, path: str) -> list[str]:
+        known = None if self.known is None else _known_in_side_file(self.main)
+        files = self.read(path, known, own_file=True)
+        self.side = self.top.values.pop("virtual_servers", [])
+        return files
+
+    def read(self, path: str, known: KnownBlocks | None, *, own_file: bool) -> list[str]:
         """Read a file with its includes; return the paths of all."""
         reader = LineReader(path, self.source, self.options, self.top.diagnostics)
         self.top.context = reader.include_level
-        finder = None if own_file or self.known is None else BlockFinder(self.known, reader)
-        self.finder = self.finder or finder
+        finder = None if known is None else BlockFinder(known, reader)
         servers = RepeatedServers(reader) if self.repeats else None
         Parser(self.words, reader, self.top.diagnostics, own_file, finder, servers).run(self.top)
+        if finder is not None:
+            self.texts.update(finder.texts)
         self.watched += reader.files.watched
         self.named_ids |= reader.named_ids
         return reader.files.paths
 
-    def read_side(self, path: str) -> list[str]:
-        main = self.top.values.pop("virtual_servers", [])
-        files = self.read(path, own_file=True)
-        for draft in self.top.values.pop("virtual_servers", []):
-            extended = [server for server in main if _is_same_service(server, draft)]
+    def join_files(self) -> None:
+        """Extend the virtual servers of the main file by those of the side file. Raises ContextChanged."""
+        main, side = _by_head(self.main), _by_head(self.side)
+        changed = {head for head, blocks in main.items() if _is_extended_anew(blocks, side.get(head, []))}
+        if changed:
+            assert self.known is not None
+            raise ContextChanged(self.known.without(changed))
+        services = self.main
+        unrepeatable = set()  # the heads of which the next reading needs the drafts
+        for draft in self.side:
+            if isinstance(draft, KnownBlock):
+                continue
+            same_head = main.setdefault(draft.head, [])
+            extended = _extended_by(draft, same_head)
+            problems = self.top.diagnostics.count
             if extended:
-                _add_own_keywords(draft, self.only_drafts(extended))
+                _add_own_keywords(draft, extended)
             else:
-                main.append(draft)
-        self.top.values["virtual_servers"] = main
-        return files
+                same_head.append(draft)
+                services.append(draft)
+            if not extended or self.top.diagnostics.count != problems:
+                unrepeatable.add(draft.head)
+        for head, blocks in side.items():
+            self._note_extended(head, main[head], blocks, is_repeatable=head not in unrepeatable)
+        self.top.values["virtual_servers"] = services
+        self.main, self.side = [], []  # each draft is freed when its server is built
 
-    def only_drafts(self, servers: list[Draft | KnownBlock]) -> list[Draft]:
-        """Return servers that the side file can extend. Their own text does not have all of them, so the next
-        reading must not find them by it. Raises ContextChanged."""
-        drafts = [server for server in servers if isinstance(server, Draft)]
-        if len(drafts) < len(servers):
-            raise ContextChanged
-        if self.finder is not None:
-            for draft in drafts:
-                self.finder.texts.pop(id(draft), None)
-        return drafts
+    def _note_extended(
+        self,
+        head: Service,
+        main: list[Draft | KnownBlock],
+        side: list[Draft | KnownBlock],
+        *,
+        is_repeatable: bool,
+    ) -> None:
+        """Let the next reading find a service of both files by all of its texts, or else not at all."""
+        texts = ExtendedText(self._texts_of(main), self._texts_of(side))
+        if is_repeatable and len(texts.main) == len(main) and len(texts.side) == len(side):
+            self.extended[head] = texts
+        else:
+            for block in main:
+                self.texts.pop(id(block), None)
+
+    def _texts_of(self, blocks: list[Draft | KnownBlock]) -> tuple[BlockText, ...]:
+        texts = [each.text if isinstance(each, KnownBlock) else self.texts.get(id(each)) for each in blocks]
+        return tuple(text for text in texts if text is not None)
 
     def build(self, draft: Draft | KnownBlock, context: BuildContext) -> VirtualServer | None:
         """Build a virtual server, or use the known one, and remember it for the next reading."""
@@ -256,21 +301,50 @@ class _Reading:
         else:
             problems, key = self.top.diagnostics.count, id(draft)
             server = build_virtual_server(draft, context, self.copies)
-            text = self.finder.texts.pop(key, None) if self.finder is not None else None
+            text = self.texts.pop(key, None)
             if server is None or self.top.diagnostics.count != problems or not depends_on_text_only(server):
                 return server
         if text is not None and self.known_next is not None:
-            self.known_next.add(KnownBlock(text, server))
+            self.known_next.add(KnownBlock(text, server, self.extended.get(draft.head)))
         return server
 
 
-def _is_same_service(main: Draft | KnownBlock, side: Draft) -> bool:
-    """Tell whether head and protocol are the same. The side file may omit the protocol."""
+def _by_head(blocks: list[Draft | KnownBlock]) -> dict[Service, list[Draft | KnownBlock]]:
+    by_head: dict[Service, list[Draft | KnownBlock]] = {}
+    for block in blocks:
+        by_head.setdefault(block.head, []).append(block)
+    return by_head
+
+
+def _known_in_side_file(main: list[Draft | KnownBlock]) -> KnownBlocks:
+    """Return the blocks that have extended the unchanged virtual servers of the main file."""
+    known = KnownBlocks()
+    for block in main:
+        if isinstance(block, KnownBlock) and block.extended is not None:
+            for text in block.extended.side:
+                known.add(KnownBlock(text, block.value))
+    return known
+
+
+def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBlock]) -> bool:
+    """Tell whether one of these blocks with one head was found again, although the others have changed."""
+    known = [block for block in main if isinstance(block, KnownBlock)]
+    if not side:
+        return any(block.extended is not None for block in known)
+    if not known:
+        return False
+    known_side = [block for block in side if isinstance(block, KnownBlock)]
+    if len(known) < len(main) or len(known_side) < len(side):
+        return True
+    texts = ExtendedText(tuple(block.text for block in known), tuple(block.text for block in known_side))
+    return any(block.extended != texts for block in known)
+
+
+def _extended_by(side: Draft, same_head: list[Draft | KnownBlock]) -> list[Draft]:
+    """Return the virtual servers with the protocol of a block of the side file, which may omit it."""
     protocol = side.values.get("protocol")
-    if not isinstance(main, Draft):
-        vs = main.value
-        return side.head == Service(vs.endpoint, vs.fwmark, vs.group) and protocol in (None, vs.protocol)
-    return main.head == side.head and protocol in (None, main.values.get("protocol"))
+    drafts = [block for block in same_head if isinstance(block, Draft)]
+    return [draft for draft in drafts if protocol in (None, draft.values.get("protocol"))]
 
 
 def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
@@ -364,7 +438,7 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     if reading.known is not None and reading.known_next is not None:
         reading.known_next.context = context
         if reading.known.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
-            raise ContextChanged
+            raise ContextChanged(KnownBlocks())
     servers = []
     while drafts:  # frees each draft when its server is built, to save memory
         server = reading.build(drafts.pop(), context)

@@ -3,7 +3,8 @@
 Reading a virtual server takes a hundred times longer than comparing its text. A block is known by its text
 and the definitions above it. It is read anew if anything else can change its meaning: an include, a random
 number, a script, a file or a BFD session that it refers to. So is a block that makes definitions, or that has
-diagnostics, which are reported again.
+diagnostics, which are reported again. The blocks of a service that the side file extends are known only
+together.
 
 The position (`where`) of a block that was found again is that of the first reading.
 """
@@ -11,16 +12,16 @@ The position (`where`) of a block that was found again is that of the first read
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, Final, NamedTuple
 
-from keepalive_py.config.blocks.virtual_server import VirtualServer
+from keepalive_py.config.blocks.virtual_server import Service, VirtualServer
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.preprocess.definitions import Definition
 from keepalive_py.config.preprocess.line_reader import LineReader
 from keepalive_py.config.schema.declarations import Draft
 
-__all__ = ["BlockFinder", "BlockText", "KnownBlock", "KnownBlocks"]
+__all__ = ["BlockFinder", "BlockText", "ExtendedText", "KnownBlock", "KnownBlocks"]
 
 # Words by which the meaning of a block depends on more than its text and the definitions.
 _VARIABLE: Final = re.compile(r"include|~SEQ|_RANDOM|_PWD|\$[A-Za-z_][A-Za-z0-9_]*=")
@@ -40,11 +41,23 @@ class BlockText(NamedTuple):
     definitions: Definitions | None
 
 
+class ExtendedText(NamedTuple):
+    """The texts of all blocks with one head, in the main file and in the side file."""
+
+    main: tuple[BlockText, ...]
+    side: tuple[BlockText, ...]
+
+
 class KnownBlock(NamedTuple):
     """A virtual server and the text that it was made of."""
 
     text: BlockText
     value: VirtualServer
+    extended: ExtendedText | None = None
+
+    @property
+    def head(self) -> Service:
+        return Service(self.value.endpoint, self.value.fwmark, self.value.group)
 
 
 class KnownBlocks:
@@ -59,6 +72,15 @@ class KnownBlocks:
     def add(self, block: KnownBlock) -> None:
         self.by_head.setdefault(block.text.head, []).append(block)
         self.ids.add(id(block.value))
+
+    def without(self, heads: Collection[Service]) -> KnownBlocks:
+        others = KnownBlocks()
+        others.context = self.context
+        for blocks in self.by_head.values():
+            for block in blocks:
+                if block.head not in heads:
+                    others.add(block)
+        return others
 
 
 class BlockFinder:

@@ -118,3 +118,55 @@ def test_an_unchanged_virtual_server_is_the_same_object() -> None:
     assert after.config is not None
     pairs = zip(before.config.virtual_servers, after.config.virtual_servers, strict=True)
     assert [old is new for old, new in pairs] == [True, False, True]
+
+
+SIDE_LINES = (
+    "slow_start 10",
+    "slow_start 20",
+    "protocol UDP\n slow_start 30",
+    "protocol TCP\n lb_kind FNAT",
+    "lb_algo lc",
+    "real_server 192.0.2.2 80 {\n TCP_CHECK {\n }\n }",
+    "backup_real_server 192.0.2.9 80 {\n }",
+)
+
+
+def main_block(dice: random.Random) -> str:
+    number, weight = dice.randint(1, 5), dice.randint(1, 3)
+    text = SERVICE.format(number=number, algorithm="rr", weight=weight, line="weight 2")
+    return text.replace("protocol TCP", dice.choice(["protocol TCP", "protocol TCP", "protocol UDP"]))
+
+
+def side_block(dice: random.Random) -> str:
+    return f"virtual_server 10.0.0.{dice.randint(1, 5)} 80 {{\n {dice.choice(SIDE_LINES)}\n}}\n"
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_the_model_after_edits_of_both_files_is_that_of_a_new_reading(seed: int) -> None:
+    dice = random.Random(seed)
+    main, side = [main_block(dice) for _ in range(6)], [side_block(dice) for _ in range(4)]
+    known = KnownBlocks()
+    for _ in range(40):
+        loaded, fresh = (read("".join(main), "".join(side), "", each) for each in (known, None))
+        assert loaded.config == fresh.config
+        assert [each.summary for each in loaded.diagnostics if each.exit_class] == [
+            each.summary for each in fresh.diagnostics if each.exit_class
+        ]
+        assert loaded.known is not None
+        known = loaded.known
+        blocks, new_block = dice.choice([(main, main_block), (side, side_block)])
+        at = dice.randrange(len(blocks) + 1)
+        blocks[at : at + dice.randint(0, 1)] = [new_block(dice)] * dice.randint(0, 1)
+
+
+@pytest.mark.parametrize(("weight", "seconds"), [(9, 10), (1, 20)])
+def test_only_the_edited_one_of_the_extended_servers_is_read_again(weight: int, seconds: int) -> None:
+    def files(weights, times):
+        main = [SERVICE.format(number=n + 1, algorithm="rr", weight=weights[n], line="") for n in range(3)]
+        side = [f"virtual_server 10.0.0.{n + 1} 80 {{\n slow_start {times[n]}\n}}\n" for n in range(3)]
+        return "".join(main), "".join(side), ""
+
+    before = read(*files([1, 1, 1], [10, 10, 10]), KnownBlocks())
+    after = read(*files([1, weight, 1], [10, seconds, 10]), before.known)
+    pairs = zip(before.config.virtual_servers, after.config.virtual_servers, strict=True)
+    assert [old is new for old, new in pairs] == [True, False, True]
