@@ -63,13 +63,22 @@ FILES = (
     "toa",
     "lab",
 )
-# For commands that no file is named after. `config` and `announcer` need all files, for their former names.
+EDITING_WORDS = ("add-server", "remove-server", "add-service", "remove-service", "set", "unset")
+# For commands that no file is named after. The other commands of `config` and `announcer` are former names,
+# which need all files.
 FILES_OF_COMMAND = {
     **dict.fromkeys(("services", "servers"), ("daemon.lists",)),
     **dict.fromkeys(("drain", "undrain", "disable", "enable", "weight"), ("daemon.overrides",)),
     "checks": ("daemon.lists", "daemon.check", "try_checks"),
     "why": ("daemon.lists", "daemon.check"),
     "cluster": ("daemon.cluster", "daemon.cluster_config"),
+    "config diff": ("config.check",),
+    "config import": ("config.lint",),
+    "config render": ("config.template",),
+    **{f"config {word}": ("config.explain",) for word in ("schema", "export", "keyword")},
+    **{f"config {word}": ("config.versions",) for word in ("status", "history", "show", "rollback")},
+    **{f"config {word}": ("config.edit",) for word in EDITING_WORDS},
+    **{f"announcer {word}": ("announcer.vips",) for word in ("status", "withdraw")},
 }
 # Those that import nothing that only Linux has. Elsewhere the program has no others.
 WORKSTATION_FILES = (
@@ -158,19 +167,32 @@ codecs.register_error(FALLBACK_ENCODING_ERRORS, encode_fallback)
 
 
 def run(words: Sequence[str]) -> int:
-    parser = argument_parser(words[0] if words else "")
+    command = command_words(words)
+    parser = argument_parser(*command)
     if not words:
         parser.print_help(sys.stderr)
         return 2
     if IS_LINUX:
         add_former_names(parser)
-    elif words[0] in LINUX_COMMANDS:
-        raise KeepaliveError(needs_linux(f"`{words[0]}`"))
+    elif command and command[0] in LINUX_COMMANDS:
+        raise KeepaliveError(needs_linux(f"`{command[0]}`"))
     refuse_socket_option(parser, words)
     arguments = parser.parse_args(words)
     if arguments.checks_only and arguments.works_on_host:
         parser.error("this command works on the host itself, so it does not take --checks-only")
     return int(arguments.run(arguments))
+
+
+def command_words(words: Sequence[str]) -> Sequence[str]:
+    """Return the first two words after the options that may stand before the command."""
+    while words:
+        if words[0] == "--control":
+            words = words[2:]
+        elif words[0] == "--checks-only" or words[0].startswith("--control="):
+            words = words[1:]
+        else:
+            break
+    return words[:2]
 
 
 def refuse_socket_option(parser: argparse.ArgumentParser, words: Sequence[str]) -> None:
@@ -196,11 +218,11 @@ def discard_output() -> None:
         os.dup2(open_null(), 1)
 
 
-def commands(word: str = "") -> Iterator[Command]:
+def commands(word: str = "", second: str = "") -> Iterator[Command]:
     """Return the commands of the files that have `word`, or all. Importing all of them takes longer than
     most commands."""
     files = FILES if IS_LINUX else WORKSTATION_FILES
-    names = FILES_OF_COMMAND.get(word, ())
+    names = FILES_OF_COMMAND.get(word) or FILES_OF_COMMAND.get(f"{word} {second}") or (f"{word}.{second}",)
     own = [each for each in files if each in names or each.rpartition(".")[2] == word.replace("-", "_")]
     found = [command for file in own for command in commands_of(file)]
     if any(command.name.split()[0] == word for command in found):
@@ -248,7 +270,7 @@ class Parser(argparse.ArgumentParser):
         return arguments, unknown
 
 
-def argument_parser(word: str = "") -> argparse.ArgumentParser:
+def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser:
     parser = Parser(
         prog="keepalive-ctl",
         description="Inspect and control keepalive-py on an LVS node, and work with its configuration.",
@@ -263,7 +285,7 @@ def argument_parser(word: str = "") -> argparse.ArgumentParser:
     )
     top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
-    for command in commands(word):
+    for command in commands(word, second):
         group, _, word = command.name.rpartition(" ")
         if group in GROUPS and group not in groups:
             outer, _, name = group.rpartition(" ")

@@ -22,7 +22,7 @@ def add_former_names(top: argparse.ArgumentParser) -> None:
             parser._option_string_actions[option].type = partial(_present, choices)
     if parser := _find(top, "status"):
         parser.add_argument("--tree", dest="run", action="store_const", const=_tree, help=argparse.SUPPRESS)
-    if _find(top, "config"):
+    if _find(top, "config") and _find(top, "status"):  # then it has all commands
         _add_commands(top)
 
 

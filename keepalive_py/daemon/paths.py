@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import os
+from typing import TYPE_CHECKING
 
-from keepalive_py.config.model import GlobalDefs
-from keepalive_py.daemon.options import Options
 from keepalive_py.dataclasses import dataclass
+
+if TYPE_CHECKING:  # each command of keepalive-ctl imports this module
+    from keepalive_py.config.model import GlobalDefs
+    from keepalive_py.daemon.options import Options
 
 RUN_DIR = "/run"
 PID_DIR = "/run/keepalived"

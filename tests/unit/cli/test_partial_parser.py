@@ -1,6 +1,8 @@
 """`keepalive-ctl` imports only the files of its command, which makes no difference to the user."""
 
 import argparse
+import subprocess
+import sys
 
 import pytest
 
@@ -35,3 +37,23 @@ def test_a_command_is_the_same_as_in_the_whole_parser(word):
 def test_only_the_groups_with_former_names_import_all_files():
     everything = list(ctl.commands())
     assert {word for word in WORDS if list(ctl.commands(word)) == everything} == {"config", "announcer"}
+
+
+@pytest.mark.parametrize("group", ["config", "announcer"])
+def test_a_command_of_a_group_imports_one_file(group):
+    add_former_names(whole := ctl.argument_parser())
+    files = {each.name: file for file in ctl.FILES for each in ctl.commands_of(file)}
+    for word, parser in below(below(whole)[group]).items():
+        add_former_names(partial := ctl.argument_parser(group, word))
+        assert described(below(below(partial)[group])[word]) == described(parser)
+        if file := files.get(f"{group} {word}"):
+            assert tuple(ctl.commands(group, word)) == ctl.commands_of(file)
+
+
+@pytest.mark.parametrize("options", [[], ["--control", "/none"], ["--checks-only", "--control=/none"]])
+def test_status_imports_neither_the_model_nor_asyncio(options):
+    program = "import sys; from keepalive_py.cli import ctl; ctl.main(sys.argv[1:]); print(*sys.modules)"
+    command = [sys.executable, "-c", program, *options, "status", "--control=/none"]
+    modules = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+    assert "keepalive_py.cli.commands.daemon.status" in modules
+    assert not {"keepalive_py.config.model", "asyncio"} & set(modules)
