@@ -11,6 +11,7 @@ import contextlib
 import re
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from keepalive_py.component import Component
@@ -28,6 +29,8 @@ from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 30.0  # s
 LIMIT, BUCKETS = "net/netfilter/nf_conntrack_max", "net/netfilter/nf_conntrack_buckets"
+GROWTH_FACTOR, ESTIMATION = "net/ipv4/vs/conn_lfactor", "net/ipv4/vs/run_estimation"
+TABLE_BITS: Final = Path("/sys/module/ip_vs/parameters/conn_tab_bits")
 MAX_LOAD: Final = 2  # sessions for each bucket
 
 
@@ -77,14 +80,35 @@ def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterato
 def read_sizes(*, in_ipvs: bool) -> Sizes:
     """Blocks. Raises KeepaliveError, OSError."""
     count = buckets = 0
-    if in_ipvs and not read_sysctl("net/ipv4/vs/conn_lfactor"):  # with that setting the table grows by itself
-        with (thread_net() / "ip_vs").open() as lines:
-            size = re.search(r"size=(\d+)", lines.readline())
-        buckets = int(size[1]) if size else 0
+    if in_ipvs:
+        buckets = _most_ipvs_buckets()
         total = int((thread_net() / "ip_vs_stats").read_text().splitlines()[2].split()[0], 16)
         if total > MAX_LOAD * buckets:  # otherwise the servers need not be read
             count = sessions.services().connections.total()
     return Sizes(count, buckets, *sessions.conntrack_entries(), int(read_sysctl(BUCKETS) or 0))
+
+
+def _most_ipvs_buckets() -> int:
+    """From Linux 7.2 the table grows with its connections, but only up to the module's parameter."""
+    if read_sysctl(GROWTH_FACTOR):
+        try:
+            return 1 << int(TABLE_BITS.read_text())
+        except FileNotFoundError:  # a container may lack /sys, and the present size says nothing
+            return 0
+    with (thread_net() / "ip_vs").open() as lines:
+        size = re.search(r"size=(\d+)", lines.readline())
+    return int(size[1]) if size else 0
+
+
+def find_stopped_counters() -> Iterator[Problem]:
+    """Blocks. Raises OSError."""
+    if read_sysctl(ESTIMATION) == "0":
+        yield Problem(
+            "ipvs_counters_stopped",
+            "IPVS does not update its counters, so metrics stand still and a drained address looks quiet",
+            evidence=f"{dotted(ESTIMATION)}=0",
+            remedy=f"sysctl -w {dotted(ESTIMATION)}=1",
+        )
 
 
 class TableSizes(Component):
@@ -122,12 +146,11 @@ class TableSizes(Component):
                 with contextlib.suppress(KeepaliveError, OSError):  # as in a container; the sizes show it
                     growth.enlarge(growth.size_for_sessions(expected))
             sizes = read_sizes(in_ipvs=in_ipvs)
-            return list(
-                find_problems(
-                    sizes if is_tracked else Sizes(sizes.ipvs_sessions, sizes.ipvs_buckets),
-                    expected,
-                    self._dataplane,
-                )
-            )
+            if not is_tracked:
+                sizes = Sizes(sizes.ipvs_sessions, sizes.ipvs_buckets)
+            problems = list(find_problems(sizes, expected, self._dataplane))
+            if in_ipvs:
+                problems += find_stopped_counters()
+            return problems
 
         return await asyncio.to_thread(run_in, config.global_defs.net_namespace_ipvs, check)

@@ -90,3 +90,9 @@ def test_expected_sessions_enlarges_conntrack_and_a_small_ipvs_table_is_a_proble
     finally:
         for name, value in before.items():
             Path(f"/proc/sys/net/netfilter/nf_conntrack_{name}").write_text(str(value))
+
+
+def test_status_reports_that_ipvs_does_not_update_its_counters(chain):
+    chain.node.sysctl("net.ipv4.vs.run_estimation", 0)
+    chain.run("global_defs {\n expected_sessions 1000\n}\n", service())
+    assert "sysctl -w net.ipv4.vs.run_estimation=1" in chain.problems()["ipvs_counters_stopped"]
