@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final
 
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.net import Address
 from keepalive_py.plan.table import ServiceKey
 
@@ -27,7 +28,7 @@ class ConnectionMonitor:
         }
         if not services:
             return
-        counters = await self._dataplane.counters()
+        counters = await counters_of(self._dataplane, [key for keys in services.values() for key in keys])
         for address, keys in services.items():
             total = sum(counters[key].service.connections for key in keys if key in counters)
             if address not in self._last_change or total != self._last_change[address][0]:

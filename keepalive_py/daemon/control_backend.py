@@ -34,6 +34,7 @@ from keepalive_py.control.metrics import (
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides.drain_requests import DrainRequests
 from keepalive_py.daemon.overrides.reach import shared_by
+from keepalive_py.daemon.overrides.remaining import keys_named_by, keys_of
 from keepalive_py.daemon.overrides.requests import OverrideRequests, target_of
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.private_files import fill_private_file
@@ -56,7 +57,9 @@ from keepalive_py.diagnosis.component import Diagnosis
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import rs_name, vs_name
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.net import IPVS
 from keepalive_py.node.component import Node
+from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.component import SessionReplicator
 from keepalive_py.system import disk
@@ -182,7 +185,7 @@ class ControlBackend:
         selector = self._balancer.select(
             wanted.get("service", ""), wanted.get("server", ""), wanted.get("state", "")
         )
-        context = await self.read_context()
+        context = await self.read_context(selector)
         head: Json = {"at": round(time.time(), 3)}
         if what == "overview":
             announcer = self._components.status()[Announcer.name] or None
@@ -236,18 +239,47 @@ class ControlBackend:
             await time_slice.checkpoint()
         return out.chunks()
 
-    async def read_context(self) -> SnapshotContext:
-        """Return the context with the kernel's counters, at most MAX_COUNTER_AGE old."""
+    async def read_context(self, selector: Selector | None = None) -> SnapshotContext:
+        """Return the context with the kernel's counters, at most MAX_COUNTER_AGE old. Those of services that
+        the `selector` leaves out may be missing."""
+        if selector is not None and (selector.service or selector.server) and self._reads_single_services():
+            return await self._context_of(await self._selected_keys(selector))
         now = time.monotonic()
         if now - self._counters_read_at > MAX_COUNTER_AGE:
             self._counters_read_at = now
             self._context = dataclasses.replace(self._context, counters=await self._read_counters())
         return self._context
 
-    async def _read_counters(self, *, servers: bool = True) -> AllCounters:
+    async def overrides_context(self) -> SnapshotContext:
+        """Return the context with the counters of the servers that have an override."""
+        if not self._reads_single_services():
+            return await self.read_context()
+        overrides = list(self._balancer.overrides.overrides.by_key.values())
+        return await self._context_of(await keys_named_by(self._balancer, overrides))
+
+    def _reads_single_services(self) -> bool:
+        """The other dataplanes read all counters at once, so their result is worth keeping."""
+        return self._balancer.writer.dataplane.name == IPVS
+
+    async def _context_of(self, keys: list[ServiceKey]) -> SnapshotContext:
+        return dataclasses.replace(self._context, counters=await self._read_counters(keys=keys))
+
+    async def _selected_keys(self, selector: Selector) -> list[ServiceKey]:
+        selected, time_slice = [], TimeSlice()
+        for service in selector.services(self._balancer.services):
+            if not selector.server or any(selector.servers(service)):
+                selected.append(service)
+            await time_slice.checkpoint()
+        return keys_of(self._balancer, selected)
+
+    async def _read_counters(
+        self, *, servers: bool = True, keys: list[ServiceKey] | None = None
+    ) -> AllCounters:
         dataplane = self._balancer.writer.dataplane  # that of another program may lack the argument
         with contextlib.suppress(KeepaliveError, OSError):
-            return await (estimate_counters(dataplane) if servers else dataplane.counters(servers=False))
+            return await (
+                estimate_counters(dataplane, keys) if servers else dataplane.counters(servers=False)
+            )
         return NO_COUNTERS
 
     def run_checks(self, service: str, server: str, names: frozenset[str] | None = None) -> int:
@@ -267,7 +299,7 @@ class ControlBackend:
         selector = self._balancer.select(wanted["service"], wanted["server"])
         return {
             "persisted": self._balancer.overrides.is_persistent,
-            "overrides": await self.override_requests().describe(await self.read_context(), selector),
+            "overrides": await self.override_requests().describe(await self.overrides_context(), selector),
             "addresses": self._drains.describe(),
         }
 

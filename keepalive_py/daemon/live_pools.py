@@ -21,10 +21,11 @@ from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.overrides.remaining import count_of_server
+from keepalive_py.daemon.overrides.remaining import count_of_server, keys_of
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import CheckFailed, Event, ServerDown
 from keepalive_py.health.messages.names import rs_name, vs_name
@@ -247,8 +248,8 @@ class LivePools(Component):
         self._condition.set(self._find_problems())
         self._is_unsaved.set()
 
-    async def _read_counters(self, keys: Iterable[str]) -> Counters:
-        """Return the counters of the table if a drain depends on them, and {} if they are unknown."""
+    async def _read_counters(self, keys: list[str]) -> Counters:
+        """Return the counters of these pools if a drain depends on them, and {} if they are unknown."""
         began = self._now()
         rosters = [self._rosters.by_key[key] for key in keys]
         is_needed = any(
@@ -257,8 +258,10 @@ class LivePools(Component):
         is_timed_out = any(roster.needs_connections(began, is_shared=True) for roster in rosters)
         if not is_timed_out and (not is_needed or began < self._next_count):
             return {}
+        services = self._rosters.pair_with(self._balancer.services)
+        wanted = keys_of(self._balancer, [services[key] for key in keys if key in services])
         try:
-            return await self._balancer.writer.dataplane.counters()
+            return await counters_of(self._balancer.writer.dataplane, wanted)
         except (KeepaliveError, OSError):
             return {}  # the drains last until their timeout
         finally:

@@ -96,7 +96,7 @@ class TeamBackend:
 
     async def listing(self, what: str, wanted: Mapping[str, Any]) -> list[bytes]:
         selector = self._select(wanted.get("service", ""), wanted.get("server", ""), wanted.get("state", ""))
-        context = await self._backend.read_context()
+        context = await self._backend.read_context(selector)
         head: Json = {"at": round(time.time(), 3)}
         if what == "overview":
             head |= {"summary": self.status(), "announcer": None, "vrrp": NO_VRRP, "cluster": None}
@@ -124,7 +124,7 @@ class TeamBackend:
         requests = self._backend.override_requests(self._names)
         return {
             "persisted": self._balancer.overrides.is_persistent,
-            "overrides": await requests.describe(await self._backend.read_context(), selector),
+            "overrides": await requests.describe(await self._backend.overrides_context(), selector),
             "addresses": [],
         }
 

@@ -19,7 +19,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark_table import FwmarkTable, Marked
 from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
-from keepalive_py.dataplane.layer import Layer
+from keepalive_py.dataplane.layer import Layer, counters_of
 from keepalive_py.errors import KernelError
 from keepalive_py.net import Family
 from keepalive_py.plan.fwmarks import Coverage, FwmarkSettings
@@ -33,10 +33,14 @@ def snat_layer(dataplane: Dataplane) -> SnatDataplane | None:
     return inner if isinstance(inner, SnatDataplane) else None
 
 
-async def estimate_counters(dataplane: Dataplane) -> dict[ServiceKey, ServiceCounters]:
-    """Return the counters for a display, in a time that does not grow with the sessions."""
-    layer = snat_layer(dataplane)
-    return await (dataplane.counters() if layer is None else layer.estimate_counters())
+async def estimate_counters(
+    dataplane: Dataplane, keys: Collection[ServiceKey] | None = None
+) -> dict[ServiceKey, ServiceCounters]:
+    """Return the counters for a display, in a time that does not grow with the sessions. With `keys`, those
+    of other services may be missing."""
+    if layer := snat_layer(dataplane):
+        return await layer.estimate_counters(keys)
+    return await (dataplane.counters() if keys is None else counters_of(dataplane, keys))
 
 
 class FwmarkDataplane(Layer):

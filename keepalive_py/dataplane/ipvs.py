@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import errno
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from struct import Struct
 from typing import Any, Final, TypeVar
@@ -23,7 +23,7 @@ from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import step_errors
 from keepalive_py.dataplane.hints import COMMAND_HINTS
 from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError
-from keepalive_py.dataplane.ipvs_socket import IpvsSocket
+from keepalive_py.dataplane.ipvs_socket import MAX_DUMP_ATTEMPTS, IpvsSocket
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import ipvs as wire
 from keepalive_py.kernel.codecs.ipvs import Command, Flavour, Inexpressible, OutOfRange
@@ -172,8 +172,28 @@ class IpvsDataplane:
             return await self._dump(Command.GET_LOCAL, wire.encode_key(key), decode)
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
+        """Changes of the table pass between two services, so that a failed server need not wait."""
         async with self._lock:
-            return await self._reader.read_counters(servers=servers)
+            totals = await self._reader.read_totals()
+        if not servers:
+            return {key: ServiceCounters(total, {}) for key, total in totals.items()}
+        counters = {}
+        for key, total in totals.items():
+            async with self._lock:
+                counters[key] = ServiceCounters(total, await self._reader.read_server_counters(key))
+        return counters
+
+    async def counters_of(self, keys: Collection[ServiceKey]) -> dict[ServiceKey, ServiceCounters]:
+        """Read only these services, as far as they exist."""
+        counters = {}
+        async with self._lock:
+            await self._socket.rebind_family()
+        for key in keys:
+            async with self._lock:
+                if answer := self._socket.find(Command.GET_SERVICE, wire.encode_key(key)):
+                    _, total = _decode_service_counters(answer)
+                    counters[key] = ServiceCounters(total, await self._reader.read_server_counters(key))
+        return counters
 
     async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
         return await self._socket.dump(command, payload, decode, self._time_slice)
@@ -281,9 +301,8 @@ class TableReader:
         self._layouts: dict[int, Struct] = {}  # by the length of a message
 
     async def read_table(self, flavour: Flavour) -> dict[ServiceKey, ServiceEntry]:
-        await self._socket.rebind_family()
-        services = await self._dump(Command.GET_SERVICE, b"", partial(wire.decode_service, flavour=flavour))
-        self._known = {service.key: await self._read_entry(service, flavour) for service in services}
+        services = await self._read_services(partial(_decode_service, flavour=flavour))
+        self._known = {key: await self._read_entry(service, flavour) for key, service in services.items()}
         return {key: entry for key, (_, entry) in self._known.items()}
 
     async def _read_entry(self, service: Service, flavour: Flavour) -> tuple[int, ServiceEntry]:
@@ -305,14 +324,26 @@ class TableReader:
             self._layouts[len(message)] = wire.settings_layout(memoryview(message))
         return self._layouts[len(message)].unpack(message)
 
-    async def read_counters(self, *, servers: bool) -> dict[ServiceKey, ServiceCounters]:
+    async def read_totals(self) -> dict[ServiceKey, Counters]:
+        return await self._read_services(_decode_service_counters)
+
+    async def read_server_counters(self, key: ServiceKey) -> dict[Endpoint, Counters]:
+        decode = partial(_decode_destination_counters, family=key.family)
+        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
+        return dict(reversed(latest_first))
+
+    async def _read_services(
+        self, decode: Callable[[memoryview], tuple[ServiceKey, T]]
+    ) -> dict[ServiceKey, T]:
+        """Linux 7.2 reorders its services when their table grows, and does not mark a dump as interrupted.
+        Such a dump lacks some services and has others twice, so it is repeated."""
         await self._socket.rebind_family()
-        counters = {}
-        for key, total in await self._dump(Command.GET_SERVICE, b"", _decode_service_counters):
-            decode = partial(_decode_destination_counters, family=key.family)
-            latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode) if servers else []
-            counters[key] = ServiceCounters(total, dict(reversed(latest_first)))
-        return counters
+        for _ in range(MAX_DUMP_ATTEMPTS):
+            answers = await self._dump(Command.GET_SERVICE, b"", decode)
+            services = dict(answers)
+            if len(services) == len(answers):
+                return services
+        raise KernelError("read IPVS", errno.EAGAIN, "its services change their order during each reading")
 
     async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
         return await self._socket.dump(command, payload, decode, self._time_slice)
@@ -354,6 +385,11 @@ def _positions_to_repeat(steps: Sequence[Step], outcomes: Mapping[int, Outcome])
 
 
 # ---------------------------------------------------------------- messages to values
+
+
+def _decode_service(payload: memoryview, flavour: Flavour) -> tuple[ServiceKey, Service]:
+    service = wire.decode_service(payload, flavour)
+    return service.key, service
 
 
 def _decode_service_counters(payload: memoryview) -> tuple[ServiceKey, Counters]:

@@ -115,6 +115,15 @@ class IpvsSocket:
         except NetlinkError as error:
             raise _kernel_error(action, error) from None
 
+    def find(self, command: Command, payload: bytes) -> memoryview | None:
+        """Return the answer about one entry, or None if there is no such entry. Raises KernelError."""
+        try:
+            return self._opened.ask(command, payload)
+        except NetlinkError as error:
+            if error.errno == errno.ESRCH:
+                return None
+            raise _kernel_error("read IPVS", error) from None
+
     async def dump(
         self, command: Command, payload: bytes, decode: Callable[[memoryview], T], time_slice: TimeSlice
     ) -> list[T]:

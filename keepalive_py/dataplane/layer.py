@@ -9,6 +9,17 @@ from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
 from keepalive_py.plan.table import ServiceKey
 
 
+async def counters_of(
+    dataplane: Dataplane, keys: Collection[ServiceKey]
+) -> dict[ServiceKey, ServiceCounters]:
+    """Return the counters of at least these services. A dataplane that cannot read single ones reads all."""
+    read_some = getattr(dataplane, "counters_of", None)
+    counters: dict[ServiceKey, ServiceCounters] = await (
+        read_some(keys) if read_some else dataplane.counters()
+    )
+    return counters
+
+
 class Layer:
     """Passes on to `inner` what does not concern the table."""
 
@@ -24,6 +35,9 @@ class Layer:
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
         return await self.inner.counters(servers=servers)
+
+    async def counters_of(self, keys: Collection[ServiceKey]) -> dict[ServiceKey, ServiceCounters]:
+        return await counters_of(self.inner, keys)
 
     async def timeouts(self) -> LvsTimeouts:
         return await self.inner.timeouts()

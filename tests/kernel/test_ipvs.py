@@ -114,6 +114,25 @@ async def test_connections_survive_our_opening_and_reading(plane: IpvsDataplane)
     assert counters.destinations[endpoint("10.0.0.1")].inactive_connections == 1
 
 
+async def test_the_counters_of_single_services_are_those_of_the_whole_table(plane: IpvsDataplane) -> None:
+    table = large_table(3, 2)
+    await plane.apply(additions(table))
+    wanted = list(table)[:2]
+    everything = await plane.counters()
+    assert await plane.counters_of([*wanted, virtual("203.0.113.9", 9)]) == {
+        key: everything[key] for key in wanted
+    }
+
+
+async def test_a_change_passes_a_reading_of_all_counters(plane: IpvsDataplane) -> None:
+    await plane.apply(additions(large_table(200, 10)))
+    reading = asyncio.create_task(plane.counters())
+    await asyncio.sleep(0)
+    assert await plane.apply([AddService(service(virtual("203.0.113.9", 9)))]) == []
+    assert not reading.done()
+    assert len(await reading) == 200
+
+
 async def test_another_programs_forwarding_is_not_read_and_is_put_right(plane: IpvsDataplane) -> None:
     await plane.apply([AddService(service(KEY))])
     local_node = wire.encode_destination(RS).replace(

@@ -9,7 +9,7 @@ from typing import ClassVar, Final
 
 from keepalive_py.component import Component
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
-from keepalive_py.daemon.overrides.remaining import count_remaining
+from keepalive_py.daemon.overrides.remaining import count_remaining, read_counters
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.override import Action, Override
 from keepalive_py.system import log
@@ -64,7 +64,8 @@ class ClusterDrains(Component):
         overrides, writer = self._overrides, self._balancer.writer
         await writer.wait_synced()
         try:
-            results = await count_remaining(self._balancer, pending, await writer.dataplane.counters())
+            counters = await read_counters(self._balancer, pending)
+            results = await count_remaining(self._balancer, pending, counters)
         except (KeepaliveError, OSError):
             return  # the drains stay incomplete
         done = {drain for drain, result in zip(pending, results, strict=True) if result.connections == 0}

@@ -7,15 +7,16 @@ from typing import Final, NamedTuple
 
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.health.messages.names import vs_name
-from keepalive_py.health.override import Override
+from keepalive_py.health.override import Key, Override
 from keepalive_py.health.service_state import ServiceState
-from keepalive_py.net import Protocol
+from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.plan.desired import place_in, slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.switch_interval import TimeSlice
 
-__all__ = ["Remaining", "count_of_server", "count_remaining"]
+__all__ = ["Remaining", "count_of_server", "count_remaining", "keys_named_by", "keys_of", "read_counters"]
 
 # Their inactive connections are being closed. Flows of UDP, which a fwmark can have, are never active.
 WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
@@ -26,6 +27,36 @@ class Remaining(NamedTuple):
 
     connections: int | None
     obstacle: str = ""
+
+
+def keys_of(balancer: LoadBalancer, services: Iterable[ServiceState]) -> list[ServiceKey]:
+    """Return the services of the table that belong to these virtual servers."""
+    config, marks = balancer.running.config, balancer.desired.fwmarks
+    return [slot.service.key for service in services for slot in slots(service.vs, config, marks)]
+
+
+async def keys_named_by(balancer: LoadBalancer, overrides: Iterable[Override]) -> list[ServiceKey]:
+    """Return the services of the table in which these overrides name a server."""
+    targets = {override.key for override in overrides}
+    named, time_slice = [], TimeSlice()
+    for service in balancer.services if targets else ():
+        name = vs_name(service.vs)
+        if any(targets & _targets_of(name, rs.endpoint) for rs in service.vs.real_servers):
+            named.append(service)
+        await time_slice.checkpoint()
+    return keys_of(balancer, named)
+
+
+async def read_counters(
+    balancer: LoadBalancer, overrides: Iterable[Override]
+) -> Mapping[ServiceKey, ServiceCounters]:
+    """Return the exact counters that `count_remaining` needs. Raises KeepaliveError, OSError."""
+    return await counters_of(balancer.writer.dataplane, await keys_named_by(balancer, overrides))
+
+
+def _targets_of(service: str, server: Endpoint) -> set[Key]:
+    """Return the keys of the overrides that would apply to a server of this virtual server."""
+    return {(each, spelled) for each in (service, "") for spelled in (str(server), str(server.address))}
 
 
 async def count_remaining(
@@ -41,8 +72,7 @@ async def count_remaining(
     for service in balancer.services if services is None else services:
         name = vs_name(service.vs)
         for index, rs in enumerate(service.vs.real_servers):
-            servers = (str(rs.endpoint), str(rs.endpoint.address))
-            for key in positions.keys() & {(each, server) for each in (name, "") for server in servers}:
+            for key in positions.keys() & _targets_of(name, rs.endpoint):
                 total = results[positions[key]]
                 if total.connections is not None:
                     own = count_of_server(balancer, service, index, counters)

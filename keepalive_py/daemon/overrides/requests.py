@@ -14,7 +14,7 @@ from keepalive_py.cluster.membership import Membership
 from keepalive_py.control.http.errors import ApiError, bad_request, not_found, out_of_scope
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.overrides.cluster_drains import drain_name
-from keepalive_py.daemon.overrides.remaining import Remaining, count_remaining
+from keepalive_py.daemon.overrides.remaining import Remaining, count_remaining, read_counters
 from keepalive_py.daemon.status.selection import Selector, is_server, parse_name
 from keepalive_py.daemon.status.snapshot import SnapshotContext, server_counters, slots_of
 from keepalive_py.dataplane.change_limits import broken_promise, impossible_override
@@ -202,7 +202,7 @@ class OverrideRequests:
         if not any(override.action is Action.DRAIN and result.connections == 0 for override, result in pairs):
             return results
         try:
-            counters = await self._balancer.writer.dataplane.counters()
+            counters = await read_counters(self._balancer, overrides)
         except (KeepaliveError, OSError) as error:
             return [Remaining(None, f"cannot read the counters: {error}")] * len(overrides)
         results = await count_remaining(self._balancer, overrides, counters, self._services)

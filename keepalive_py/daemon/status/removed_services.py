@@ -9,6 +9,7 @@ from typing import Any
 from keepalive_py.config.model import Config
 from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.dataplane.interface import ServiceCounters
+from keepalive_py.dataplane.layer import counters_of
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
@@ -23,7 +24,7 @@ async def find_removed(balancer: LoadBalancer, new: Config) -> list[dict[str, An
         return []
     counters: Mapping[ServiceKey, ServiceCounters]
     try:
-        counters = await balancer.writer.dataplane.counters()
+        counters = await counters_of(balancer.writer.dataplane, names.keys())
     except (KeepaliveError, OSError):
         counters = {}
     counts = {key: _count_connections(counters.get(key)) for key in names}

@@ -91,7 +91,9 @@ class SnatDataplane(Layer):
         """Return whether `inner` has FULLNAT itself."""
         return False
 
-    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def estimate_counters(
+        self, keys: Collection[ServiceKey] | None = None
+    ) -> dict[ServiceKey, ServiceCounters]:
         """Like `counters`, for displays: the open connections of a large table may come from a sample."""
         return await self.counters()
 
@@ -307,8 +309,14 @@ class FullnatSnatDataplane(SnatDataplane):
         counters = await super().counters(servers=servers)
         return await self._recount(counters, self._counts) if servers else counters
 
-    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
-        return await self._recount(await super().counters(), self._estimates)
+    async def counters_of(self, keys: Collection[ServiceKey]) -> dict[ServiceKey, ServiceCounters]:
+        return await self._recount(await super().counters_of(keys), self._counts)
+
+    async def estimate_counters(
+        self, keys: Collection[ServiceKey] | None = None
+    ) -> dict[ServiceKey, ServiceCounters]:
+        counters = await (super().counters() if keys is None else super().counters_of(keys))
+        return await self._recount(counters, self._estimates)
 
     async def _recount(
         self, counters: dict[ServiceKey, ServiceCounters], counts: ConnectionCounts

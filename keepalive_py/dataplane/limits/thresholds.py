@@ -9,7 +9,7 @@ from typing import Final
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.dataplane.interface import Counters, Dataplane
-from keepalive_py.dataplane.layer import Layer
+from keepalive_py.dataplane.layer import Layer, counters_of
 from keepalive_py.net import IPVS
 from keepalive_py.plan.table import Destination, ServiceKey, Table
 from keepalive_py.problem import Problem
@@ -56,7 +56,7 @@ class ServerThresholds(Component):
             for key, entry in self._table().items()
             if any(server.u_threshold for server in entry.destinations.values())
         }
-        counters = await self._dataplane.counters() if pools else {}
+        counters = await counters_of(self._dataplane, pools.keys()) if pools else {}
         were_full = self._full
         self._full = set()
         problems = []

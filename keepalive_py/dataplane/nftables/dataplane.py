@@ -7,7 +7,7 @@ import contextlib
 import errno
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeVar
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
@@ -62,7 +62,9 @@ class NftablesDataplane(SnatDataplane):
         self._nat = DestinationNat(namespace)
         super().__init__(self._nat, FullnatSysctls(namespace, with_ipvs=False), namespace)
 
-    async def estimate_counters(self) -> dict[ServiceKey, ServiceCounters]:
+    async def estimate_counters(
+        self, keys: Collection[ServiceKey] | None = None
+    ) -> dict[ServiceKey, ServiceCounters]:
         return await self._nat.counters(is_exact=False)
 
     def _size_of(self, steps: Sequence[Step]) -> int:
