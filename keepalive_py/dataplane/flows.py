@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from keepalive_py.kernel.codecs import conntrack, conntrack_changes
+from keepalive_py.kernel.codecs.netlink import HEADER, NETFILTER, NLMSG_ERROR
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
+from keepalive_py.net import Protocol
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Member, Owners, Path, is_translated, path_of, persistent_in
 
 MAX_REQUESTS: Final = 500  # of one send
+LOOKUPS_AT_ONCE: Final = 64  # their answers must fit into the queue of the socket
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
 SCAN_PAUSE: Final = 20  # times its duration
 SAMPLE_SIZE: Final = 10_000  # entries
 QUICK_SAMPLE, SAMPLE_PAUSE = 0.03, 100  # the same for a sample
+
+Attempt = tuple[bytes, int, bytes, int]  # a client's address and port, and those to which it connects
 
 
 def _has(table: Table, member: Member) -> bool:
@@ -102,20 +107,49 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
 
 
 def delete_unanswered(
-    servers: Collection[tuple[bytes, int]], spared: Collection[tuple[bytes, int]], *, in_ipvs: bool = True
+    servers: Collection[tuple[bytes, int]], spared: Collection[ServiceKey], *, in_ipvs: bool = True
 ) -> None:
     """Delete the connections whose SYN these servers, given by address and port, have not answered, except
     those of the `spared` services.
 
     The kernel can leave out the many unanswered checks and probes, unless the services are `in_ipvs`, which
     does not mark its connections as translated."""
-    delete(
-        flow
-        for view in sessions.entries(only_translated=not in_ipvs, only_unanswered=True)
-        if (flow := conntrack.decode(view, 0)) and (flow.server, flow.server_port) in servers
-        if (flow.virtual, flow.virtual_port) not in spared and (flow.virtual, 0) not in spared
-        if conntrack.decode_state(view, 0, len(view), flow.protocol)[0] == "SYN_SENT"
-    )
+    owners = Owners(dict.fromkeys(spared, ()))
+    entries = sessions.entries(only_translated=not in_ipvs, only_unanswered=True)
+    delete(flow for flow in _unanswered(entries, servers) if not owners.by_address(flow))
+
+
+def delete_unanswered_among(attempts: Iterable[Attempt], servers: Collection[tuple[bytes, int]]) -> None:
+    """Like `delete_unanswered`, but look only at these connections."""
+    delete(_unanswered(_look_up(attempts), servers))
+
+
+def _unanswered(
+    entries: Iterable[memoryview], servers: Collection[tuple[bytes, int]]
+) -> Iterator[conntrack.Flow]:
+    for entry in entries:
+        flow = conntrack.decode(entry, 0)
+        if flow is None or (flow.server, flow.server_port) not in servers:
+            continue
+        state, _ = conntrack.decode_state(entry, 0, len(entry), flow.protocol)
+        if state == "SYN_SENT":
+            yield flow
+
+
+def _look_up(attempts: Iterable[Attempt]) -> Iterator[memoryview]:
+    """Yield the entries of those connections that conntrack has."""
+    by_size: dict[int, list[bytes]] = defaultdict(list)
+    for attempt in attempts:
+        size = len(attempt[0])
+        by_size[size].append(conntrack_changes.ENDS_RECORDS[size].pack(Protocol.TCP, *attempt))
+    with NetlinkSocket(NETLINK_NETFILTER) as channel:
+        for size, ends in by_size.items():
+            for start in range(0, len(ends), LOOKUPS_AT_ONCE):
+                part = ends[start : start + LOOKUPS_AT_ONCE]
+                channel.send(conntrack_changes.find(b"".join(part), size, channel.reserve(len(part))))
+                for answer in channel.read_batch(2 * LOOKUPS_AT_ONCE):
+                    if HEADER.unpack_from(answer)[1] != NLMSG_ERROR:
+                        yield memoryview(answer)[HEADER.size + NETFILTER.size :]
 
 
 def delete(flows: Iterable[conntrack.Flow]) -> None:

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_frame import KINDS
@@ -19,12 +19,12 @@ from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import CLIENTS_TABLE, DISCARD_PORT
 from keepalive_py.net import IPVS, KERNEL_DATAPLANES, Protocol
-from keepalive_py.observer import rules
+from keepalive_py.observer import rules, waiting_clients
 from keepalive_py.observer.relay import Relay
 from keepalive_py.observer.sockets import Sockets
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Members, Target, Way, exempt_services
-from keepalive_py.observer.totals import service_keys
+from keepalive_py.observer.totals import MAX_KEYS, service_keys
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing.own_drops import is_conntrack_full
 from keepalive_py.system import keeper
@@ -56,6 +56,7 @@ class KernelSource(Sockets):
         self._dataplane = dataplane
         self._keeper = keeper
         self._reschedule = reschedule
+        self._config = Config()
         self._members = Members()
         self._base = Objects()
         self._released: Collection[tuple[Way, bytes]] | None = None
@@ -73,6 +74,7 @@ class KernelSource(Sockets):
         if self._dataplane not in KERNEL_DATAPLANES:
             raise KeepaliveError(f"the kernel does not see the packets of the dataplane {self._dataplane}")
         self._namespace = config.global_defs.net_namespace_ipvs
+        self._config = config
         if members is not self._members:
             blocks = [service.vs for service in members.services]
             with short_switch_interval():
@@ -175,12 +177,29 @@ class KernelSource(Sockets):
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
-        exempt = self._shape.exempt if self._shape else ()
-        spared = {(key.endpoint.address.packed, key.endpoint.port) for key in exempt if key.endpoint}
-        if servers := {(target.server.packed, target.port) for target in targets if target.way.sees_answers}:
-            delete = partial(flows.delete_unanswered, servers, spared, in_ipvs=self._dataplane == IPVS)
+        services = {target: self._services_of(target) for target in targets if target.way.sees_answers}
+        if services:
+            delete = partial(self._delete_entries, services, self._shape.exempt if self._shape else ())
             with short_switch_interval():
                 await asyncio.to_thread(run_in, self._namespace, delete)
+
+    def _services_of(self, target: Target) -> list[ServiceKey] | None:
+        """Return the services that redispatch the clients of a server, or None if they are too many."""
+        keys: list[ServiceKey] = []
+        for service, _ in self._members.of(target):
+            if service.vs.redispatch:
+                keys += service_keys(service.vs, self._config)
+            if len(keys) >= MAX_KEYS:
+                return None
+        return keys
+
+    def _delete_entries(self, services: waiting_clients.Services, exempt: Collection[ServiceKey]) -> None:
+        """It has a socket of its own, because the kept table may be busy with a long write."""
+        reader = self._reader
+        with contextlib.closing(NamedTable(CLIENTS_TABLE)) as table:
+            if reader is not None:
+                table.codec = reader.codec
+            waiting_clients.delete_entries(table, services, exempt, in_ipvs=self._dataplane == IPVS)
 
     async def close(self) -> None:
         for opened in (self._reader, self._heartbeat):

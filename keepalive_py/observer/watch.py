@@ -148,7 +148,7 @@ class Watch:
                 self._on_stuck()
 
     async def _move_clients(self) -> None:
-        """One reading of conntrack serves all targets that wait for it."""
+        """One reading of the waiting clients serves all targets that wait for it."""
         moves = self._moves
         self._moves = {}
         if moves:

@@ -462,15 +462,19 @@ async def test_the_packets_of_dpvs_cannot_be_observed(node):
 
 async def test_only_the_clients_of_nat_with_redispatch_lose_their_entries_of_conntrack(node, monkeypatch):
     deletions = []
-    monkeypatch.setattr(
-        kernel_source.flows, "delete_unanswered", lambda *sets, in_ipvs: deletions.append(sets)
-    )
+
+    def delete_entries(table, services, exempt, *, in_ipvs):
+        deletions.append(({target: list(map(str, keys)) for target, keys in services.items()}, exempt))
+
+    monkeypatch.setattr(kernel_source.waiting_clients, "delete_entries", delete_entries)
     await node.start(service("redispatch") + service(head="192.0.2.2 80") + service(head="fwmark 7"))
     direct = Target(node.way._replace(method=Forwarding.DR), bytes(12))
     await node.source.move_clients([direct], 0.25)
     await node.source.move_clients([node.target(), direct], 0.5)
     assert node.rescheduled == [0.25, 0.5]
-    assert deletions == [({(ip_address(SERVER).packed, 8080)}, {(ip_address("192.0.2.2").packed, 80)})]
+    ((services, exempt),) = deletions
+    assert services == {node.target(): ["TCP 192.0.2.1:80"]}
+    assert list(map(str, exempt)) == ["TCP 192.0.2.2:80", "FWM 7"]
 
 
 @pytest.mark.parametrize("method", [Forwarding.NAT, Forwarding.DR, Forwarding.TUN])

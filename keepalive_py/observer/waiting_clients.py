@@ -1,0 +1,69 @@
+"""Delete the conntrack entries of the clients that wait for a server, so that their next SYN gets another.
+
+The observer's set `pending` has those clients, and the kernel finds each entry by its hash. A search of
+conntrack stops the packets of one processor for a time that grows with all flows. So it is left for the cases
+in which the clients or their virtual addresses are not known, or are too many.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from keepalive_py.dataplane import flows
+from keepalive_py.kernel.nft_table import NamedTable
+from keepalive_py.observer import rules
+from keepalive_py.observer.targets import Target
+from keepalive_py.plan.table import ServiceKey
+
+MAX_LOOKUPS: Final = 20_000
+# Deleted elements take room until the kernel sweeps, so a set with so many may have refused a client.
+MAX_PENDING: Final = rules.MAX_CONNECTIONS // 2
+
+AddressAndPort = tuple[bytes, int]
+Services = Mapping[Target, Collection[ServiceKey] | None]  # those with redispatch; None: too many to list
+
+
+def delete_entries(
+    table: NamedTable, services: Services, exempt: Collection[ServiceKey], *, in_ipvs: bool
+) -> None:
+    """Blocks. Raises KeepaliveError, OSError."""
+    servers = {(target.host, target.port) for target in services}
+    attempts = find_attempts(table, services)
+    if attempts is None:
+        flows.delete_unanswered(servers, exempt, in_ipvs=in_ipvs)
+    else:
+        flows.delete_unanswered_among(attempts, servers)
+
+
+def find_attempts(table: NamedTable, services: Services) -> set[flows.Attempt] | None:
+    """Return the connections that the waiting clients may have begun, or None if only a search finds them."""
+    clients = _pending_clients(table, services)
+    if clients is None:
+        return None
+    attempts: set[flows.Attempt] = set()
+    for target, keys in services.items():
+        if keys is None or len(attempts) + len(keys) * len(clients[target]) > MAX_LOOKUPS:
+            return None
+        for key in keys:
+            if key.endpoint is None or not key.endpoint.port:
+                return None
+            virtual = (key.endpoint.address.packed, key.endpoint.port)
+            attempts.update((*client, *virtual) for client in clients[target])
+    return attempts
+
+
+def _pending_clients(
+    table: NamedTable, targets: Collection[Target]
+) -> defaultdict[Target, list[AddressAndPort]] | None:
+    clients: defaultdict[Target, list[AddressAndPort]] = defaultdict(list)
+    for way in {target.way for target in targets}:
+        elements = table.keys(f"pending_{way.name}")
+        if len(elements) > MAX_PENDING:
+            return None
+        for element in elements:
+            # It has the client and then the server, each as an address, a port and two bytes of padding.
+            client, server = element[: len(element) // 2], element[len(element) // 2 :]
+            clients[Target(way, server)].append((client[:-4], int.from_bytes(client[-4:-2])))
+    return clients
