@@ -6,13 +6,15 @@ import contextlib
 from dataclasses import replace
 
 import pytest
-from lab.announcements.histories import Step, World, generate
+from lab.announcements.histories import NETWORK_FAULTS, Step, World, generate
 from lab.announcements.law import play
 from lab.announcements.neighbour import neighbour_losses
 from lab.announcements.routers import UNCONDITIONAL
 from lab.announcements.site import TIMEOUT, Setup, Site, answers
 
 from keepalive_py.lab.waiting import eventually
+
+SEEDS = (1, 9, 49, 98)
 
 
 @pytest.fixture
@@ -35,9 +37,20 @@ def wait_critical(site, kind):
     return eventually(matching, within=TIMEOUT, what=site.tails, every=0.3)[0]
 
 
-@pytest.mark.parametrize("seed", [4])
+@pytest.mark.parametrize("seed", SEEDS)
 def test_a_generated_history(seed):
     assert play(generate(seed)).violations == []
+
+
+def test_these_histories_have_each_kind_of_network_and_fault():
+    histories = [generate(seed) for seed in SEEDS]
+    fabrics = [history.fabric for history in histories]
+    assert {each.numbering for each in fabrics} == {"shared", "own", "internal"}
+    assert {each.sessions for each in fabrics} == {"single", "dual", "unnumbered"}
+    assert any(each.needs_community for each in fabrics)
+    assert any(each.replicates and each.checks_via_service for each in fabrics)
+    actions = {step.action for history in histories for step in history.steps}
+    assert actions >= {*NETWORK_FAULTS, "pools", "drain", "upgrade", "reboot", "add_port"}
 
 
 def test_the_oracle_notices_a_route_that_stays():

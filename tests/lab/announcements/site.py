@@ -30,6 +30,7 @@ PORTS = (80, 443)  # of the address; each has a pool of its own
 NEW_PORT = 8443  # of the same address; a reload adds it
 BYSTANDER_PORT = 8080  # of another address
 TIMEOUT = 60.0  # s
+UPGRADE_TIME = 3 * TIMEOUT  # the test of the new version, a stop and a start
 CLIENT_TIMEOUT = 5.0  # s
 CLIENTS = 24  # so many that each next hop gets one
 # On the host's files in the test kernel, bgpd cannot reach zebra's socket, and exports each `network`.
@@ -312,7 +313,7 @@ class Site(contextlib.ExitStack):
         starts = daemon.lines().count("Startup complete")
         daemon.send(signal.SIGRTMIN + 10)
         eventually(
-            lambda: daemon.lines().count("Startup complete") > starts, within=TIMEOUT, what=daemon.tail
+            lambda: daemon.lines().count("Startup complete") > starts, within=UPGRADE_TIME, what=daemon.tail
         )
 
     # What the switch and the client see.
