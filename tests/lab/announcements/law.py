@@ -173,6 +173,8 @@ def adds_idle_port(site, step):
 
 def steady_destinations(site, step):
     """Return those whose routes may not change meanwhile, if they are the same before and after the step."""
+    if step.action == "begin":
+        return set()  # the routes to addresses that the host has preset are older than the first checks
     if step.action not in UNSEEN_ACTIONS and not adds_idle_port(site, step):
         return {site.bystander}
     if right_next_hops(site.setup, step.world, BYSTANDER_PORT) == set(site.numbers):
