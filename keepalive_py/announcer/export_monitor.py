@@ -13,19 +13,24 @@ from keepalive_py.net import Address
 
 
 class MismatchKind(enum.Enum):
+    """The values are kinds of events."""
+
     NOT_EXPORTED = "not_exported"
     STILL_EXPORTED = "still_exported"
+
+
+class LoweringFault(enum.Enum):
     NOT_LOWERED = "not_lowered"
     OWN_AS_IN_PATH = "own_as_in_path"
     COMMUNITIES_LOST = "communities_lost"
 
 
-TEXTS: Final = {
+TEXTS: Final[Mapping[MismatchKind | LoweringFault, str]] = {
     MismatchKind.NOT_EXPORTED: "is announced and not exported to",
     MismatchKind.STILL_EXPORTED: "is withdrawn and still exported to",
-    MismatchKind.NOT_LOWERED: "is exported without a lower preference to",
-    MismatchKind.OWN_AS_IN_PATH: "is exported with the node's AS in its path to",
-    MismatchKind.COMMUNITIES_LOST: "is exported without its usual communities to",
+    LoweringFault.NOT_LOWERED: "is exported without a lower preference to",
+    LoweringFault.OWN_AS_IN_PATH: "is exported with the node's AS in its path to",
+    LoweringFault.COMMUNITIES_LOST: "is exported without its usual communities to",
 }
 
 
@@ -33,7 +38,7 @@ TEXTS: Final = {
 class ExportMismatch:
     address: Route
     session: str
-    kind: MismatchKind
+    kind: MismatchKind | LoweringFault
 
     def __str__(self) -> str:
         return f"{self.address} {TEXTS[self.kind]} {self.session}"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from keepalive_py.announcer.export_monitor import ExportMismatch, MismatchKind
+from keepalive_py.announcer.export_monitor import ExportMismatch, LoweringFault
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.routing.client import GRACEFUL_SHUTDOWN, Exports, Preference, Route, Session
 from keepalive_py.net import Address
@@ -50,13 +50,13 @@ class LoweringJudge:
                     yield ExportMismatch(address, name, kind)
 
 
-def fault_of(lowered: Preference, usual: Preference, session: Session) -> MismatchKind | None:
+def fault_of(lowered: Preference, usual: Preference, session: Session) -> LoweringFault | None:
     """A community that the usual route lacks may be the operator's own signal to the switches."""
     if session.internal_as in lowered.as_path and session.internal_as not in usual.as_path:
-        return MismatchKind.OWN_AS_IN_PATH
+        return LoweringFault.OWN_AS_IN_PATH
     added = lowered.communities - usual.communities
     if usual.communities - lowered.communities and added <= {GRACEFUL_SHUTDOWN}:
-        return MismatchKind.COMMUNITIES_LOST
+        return LoweringFault.COMMUNITIES_LOST
     has_effect = (
         bool(added)
         or GRACEFUL_SHUTDOWN in lowered.communities
@@ -64,4 +64,4 @@ def fault_of(lowered: Preference, usual: Preference, session: Session) -> Mismat
         or lowered.med > usual.med
         or (session.internal_as is not None and lowered.local_preference < usual.local_preference)
     )
-    return None if has_effect else MismatchKind.NOT_LOWERED
+    return None if has_effect else LoweringFault.NOT_LOWERED

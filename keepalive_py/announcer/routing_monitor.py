@@ -12,6 +12,7 @@ from keepalive_py.announcer.announcement import Announcement
 from keepalive_py.announcer.export_monitor import (
     ExportMismatch,
     ExportMonitor,
+    LoweringFault,
     MismatchKind,
     export_mismatches,
 )
@@ -35,16 +36,16 @@ from keepalive_py.system import log
 
 FAST_POLL_INTERVAL: Final = 0.1  # seconds, while a change of the exports is expected
 # The effect of each fault of a lowered route, and the change of the routing daemon's file that ends it.
-LOWERING_FAULTS: Final = {
-    MismatchKind.NOT_LOWERED: (
+LOWERING_FAULTS: Final[Mapping[MismatchKind | LoweringFault, tuple[str, str]]] = {
+    LoweringFault.NOT_LOWERED: (
         "lowering a route had no effect, so the node keeps its share of the clients",
         "let the rule for the drain interface come first, and set the community graceful-shutdown",
     ),
-    MismatchKind.OWN_AS_IN_PATH: (
+    LoweringFault.OWN_AS_IN_PATH: (
         "a peer in the node's own AS discards a lowered route, so the node is no last resort",
         "do not prepend the AS for that peer",
     ),
-    MismatchKind.COMMUNITIES_LOST: (
+    LoweringFault.COMMUNITIES_LOST: (
         "a lowered route has lost its communities, so a switch may refuse it or pass it on",
         "set them for the drain interface too",
     ),

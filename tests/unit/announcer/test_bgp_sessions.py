@@ -4,7 +4,7 @@ from ipaddress import ip_address
 
 import pytest
 
-from keepalive_py.announcer.export_monitor import MismatchKind
+from keepalive_py.announcer.export_monitor import LoweringFault
 from keepalive_py.announcer.lowering import fault_of
 from keepalive_py.announcer.routing import frr
 from keepalive_py.announcer.routing.client import GRACEFUL_SHUTDOWN, Preference, RouterSettings, Session
@@ -71,18 +71,18 @@ TAGGED = Preference(communities=frozenset([(65101, 100)]))
     ("lowered", "usual", "session", "expected"),
     [
         (Preference((65101,)), Preference(), EXTERNAL, None),
-        (Preference((65101,)), Preference((65101,)), EXTERNAL, MismatchKind.NOT_LOWERED),
-        (Preference((65101,)), Preference(), INTERNAL, MismatchKind.OWN_AS_IN_PATH),
+        (Preference((65101,)), Preference((65101,)), EXTERNAL, LoweringFault.NOT_LOWERED),
+        (Preference((65101,)), Preference(), INTERNAL, LoweringFault.OWN_AS_IN_PATH),
         (Preference(local_preference=0), Preference(), INTERNAL, None),
-        (Preference(local_preference=0), Preference(), EXTERNAL, MismatchKind.NOT_LOWERED),
+        (Preference(local_preference=0), Preference(), EXTERNAL, LoweringFault.NOT_LOWERED),
         (Preference(med=9), Preference(), EXTERNAL, None),
-        (TAGGED, TAGGED, EXTERNAL, MismatchKind.NOT_LOWERED),
+        (TAGGED, TAGGED, EXTERNAL, LoweringFault.NOT_LOWERED),
         (Preference(communities=frozenset([(65101, 50)])), TAGGED, EXTERNAL, None),
         (
             Preference(communities=frozenset([GRACEFUL_SHUTDOWN])),
             TAGGED,
             EXTERNAL,
-            MismatchKind.COMMUNITIES_LOST,
+            LoweringFault.COMMUNITIES_LOST,
         ),
     ],
 )
