@@ -206,9 +206,9 @@ class FabricSite(Site):
                 router.query("configure")
 
     def power_off(self, number):
-        """The switches keep their carrier, so only BFD tells them."""
-        self.daemons[number].namespace.ip(*(f"link delete eth{index}" for index in (0, *SWITCHES)))
+        """The switches keep their carrier, so only BFD tells them. The daemon must not see its links go."""
         self.daemons[number].kill()
+        self.daemons[number].namespace.ip(*(f"link delete eth{index}" for index in (0, *SWITCHES)))
         self.routers[number].kill()
 
     def power_on(self, number):
