@@ -123,7 +123,7 @@ def take(site, earlier, step, record):
             served.add(port)
         elif nodes and all(world.reaches(node, port) for node in nodes):
             yield Violation("failed client", f"clients of port {port} fail")
-    yield from false_states(site, world, next_hops[site.vip])
+    yield from false_states(site, world, next_hops)
     record.next_hops.append(next_hops)
     record.served.append(served)
 
@@ -294,9 +294,10 @@ def false_states(site, world, next_hops):
     for node in set(site.numbers) - world.stopped:
         states = Counter(site.daemons[node].status()["announcer"]["vips"])
         withdrawn = states["not_announced"] + states["withdrawn"]
-        if withdrawn and node in next_hops:
+        received = sum(node in nodes for nodes in next_hops.values())
+        if withdrawn > len(next_hops) - received:
             yield Violation("untrue status", f"node {node} calls an address withdrawn that it gets")
-        if states["announced"] == states.total() and node not in next_hops:
+        if states["announced"] > received:
             yield Violation("untrue status", f"node {node} calls an address announced that it does not get")
 
 
