@@ -96,10 +96,16 @@ def redact(texts: Mapping[str, str]) -> dict[str, str]:
     """Hide the values of secret keywords, and the definitions (`$NAME=`) that they use, in all texts."""
     spans = {path: list(_find_values(text)) for path, text in texts.items()}
     values = [text[start:end] for path, text in texts.items() for start, end in spans[path]]
-    for name in {name for value in values for name in _REFERENCE.findall(value)}:
+    names = {name for value in values for name in _REFERENCE.findall(value)}
+    hidden_names = set()
+    while names:  # a definition may use further ones
+        name = names.pop()
+        hidden_names.add(name)
         definition = re.compile(rf"\${name}[ \t]*={_VALUE}", re.MULTILINE)
         for path, text in texts.items():
-            spans[path] += [match.span(1) for match in definition.finditer(text)]
+            for match in definition.finditer(text):
+                spans[path].append(match.span(1))
+                names |= set(_REFERENCE.findall(match[1])) - hidden_names
     return {path: _hide(text, sorted(set(spans[path]))) for path, text in texts.items()}
 
 

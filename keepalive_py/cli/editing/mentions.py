@@ -10,7 +10,8 @@ from keepalive_py.net import Address, parse_address
 
 __all__ = ["Renaming"]
 
-IPV4: Final = re.compile(r"(?<!\d)(?=(\d{1,3}([._-])\d{1,3}\2\d{1,3}\2\d{1,3})(?!\d))")  # also `10-0-0-1`
+# Also as in `10-0-0-1`, and with the escaped dots of a regular expression.
+IPV4: Final = re.compile(r"(?<!\d)(?=(\d{1,3}([._-]|\\+\.|\[\.\])\d{1,3}\2\d{1,3}\2\d{1,3})(?!\d))")
 IPV6: Final = re.compile(r"[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:]*(?:(?:\.\d+){3})?")
 WORD_START: Final = re.compile(r"(?<![\w.])|(?<=[\s\"']-[A-Za-z])")  # also after an option such as `-h`
 WORD_END: Final = re.compile(r"(?!\w|\.\w)")
@@ -66,7 +67,7 @@ class Renaming(NamedTuple):
         if self.address is None:
             return
         for start, end, is_clear in sorted(self._mentions(text)):
-            if not is_clear:
+            if not is_clear or self._needs_other_brackets(text, start, end):
                 continue
             new = text[start:end] if self.address in self.addresses else str(self.address)
             port = PORT_SUFFIX.match(text, end)
@@ -74,6 +75,12 @@ class Renaming(NamedTuple):
                 yield start, port.end(), f"{new}{port[1]}{self.new_port}"
             else:
                 yield start, end, new
+
+    def _needs_other_brackets(self, text: str, start: int, end: int) -> bool:
+        """In a URL and before a port, only an IPv6 address has brackets."""
+        assert self.address is not None
+        is_same_family = (":" in text[start:end]) == (self.address.version == 6)
+        return not is_same_family and (text[:start].endswith(("[", "//", "@")) or text.startswith(":", end))
 
     def _mentions(self, text: str) -> Iterator[Mention]:
         for match in IPV4.finditer(text):

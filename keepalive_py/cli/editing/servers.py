@@ -134,11 +134,19 @@ def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden
         inner: str(new.port)
         for inner in entry.descendants()
         if inner.keyword == "connect_port" and inner.line.text(1) == str(old.port) != str(new.port)
+        if not _asks_another_host(inner, old)
     }
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
     renaming = Renaming({old.address}, new.address, old.port, new.port)
     return copy_of(layout, entry, head, ports, renaming, overridden)
+
+
+def _asks_another_host(port: Entry, server: Endpoint) -> bool:
+    """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
+    assert port.parent is not None
+    own = Renaming({server.address}, None, 0, 0)
+    return any(not own.mentions_address(each.line.raw) for each in port.parent.named("connect_ip"))
 
 
 def remove_server(node: Node, server: str, service: str | None) -> None:

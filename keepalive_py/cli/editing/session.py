@@ -122,6 +122,8 @@ class Session:
             else:  # they have chosen different places in one file
                 for name in results:
                     operation(self._nodes[name])
+                for name, result in results.items():
+                    self._require_own_effect(name, {**before, **result})
         except BaseException:
             self._storage.edited = before
             raise
@@ -164,6 +166,19 @@ class Session:
                         f"this file is shared with {describe_nodes(others)}, where it would change something "
                         "else: edit it by hand, for all of them"
                     )
+
+    def _require_own_effect(self, name: str, own_texts: dict[str, bytes]) -> None:
+        """Refuse if the changes for the other nodes give this node more than it would get alone."""
+        node, all_texts = self._nodes[name], self._storage.edited
+        self._storage.edited = own_texts
+        wanted = node.load().config
+        self._storage.edited = all_texts
+        result = node.load().config
+        if wanted is not None and result is not None and changes_between({name: (wanted, result)}):
+            raise EditError(
+                f"{node.files.main}: the edit selects lines that the nodes share, and for "
+                f"{describe_nodes([name])} it would change something else: edit them by hand, for all nodes"
+            )
 
     def diff(self) -> str:
         storage = self._storage

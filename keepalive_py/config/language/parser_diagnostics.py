@@ -221,7 +221,7 @@ class ParserDiagnostics:
         is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
         if is_value:
             label, replacement = "", None
-        is_definition = word.text.startswith("$") and "=" in line.raw  # it may be that of a password
+        is_definition = "$" in word.text and "=" in line.raw  # it may be that of a password
         is_secret = is_definition or has_secret(line.raw) or replacement in SECRET_KEYWORDS
         is_secret = is_secret or (replacement is None and has_secret_keywords(draft.block))
         is_hidden = is_value or (not label and has_secrets(draft.block))

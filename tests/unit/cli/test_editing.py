@@ -579,3 +579,29 @@ def test_the_commands(capsys):
     assert (status, text.count("\n")) == (1, 1)
     assert run(f"remove-service {SHOP}")[0] == 0
     assert MAIN.read_text() == "# The shop.\n"
+
+
+@pytest.mark.parametrize(("other", "service"), [("$B 80", SHOP), ("192.0.2.10 443", "192.0.2.10")])
+def test_lines_that_are_another_service_on_another_node(other, service):
+    definitions = "@lb1 $A=192.0.2.10\n@lb2 $A=192.0.2.20\n@lb1 $B=192.0.2.20\n@lb2 $B=192.0.2.10\n"
+    blocks = [HEAD.replace("192.0.2.10 80", head) + SERVER + SECOND + "}\n" for head in ("$A 80", other)]
+    MAIN.write_text(definitions + "".join(blocks))
+    refused("lines that the nodes share", "remove_server", "10.0.0.1", service=service)
+
+
+def test_a_copy_keeps_the_port_at_which_it_checks_another_host():
+    MAIN.write_text(TEXT.replace("connect_ip 10.0.0.1", "connect_ip 10.9.9.9"))
+    saved("add_server", "10.0.0.3:81", like="10.0.0.1")
+    assert MAIN.read_text().count("connect_port 8080") == 2
+
+
+@pytest.mark.parametrize(
+    ("check", "server"),
+    [
+        ('MISC_CHECK {\nmisc_path "/usr/bin/curl http://10.0.0.1/x"\n}', "[2001:db8::5]:80"),
+        ('HTTP_GET {\nurl {\npath /\nregex "host 10\\.0\\.0\\.1"\n}\n}', "10.0.0.3"),
+    ],
+)
+def test_a_copy_is_refused_if_the_new_address_needs_another_spelling(check, server):
+    MAIN.write_text(f"{HEAD.replace('NAT', 'TUN')}real_server 10.0.0.1 80 {{\n{check}\n}}\n}}\n")
+    refused("may name the address", "add_server", server, like="10.0.0.1")

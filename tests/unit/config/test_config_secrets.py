@@ -209,3 +209,15 @@ def test_no_output_shows_a_secret_in_any_spelling(path, name) -> None:
             outputs += [write(found.config), json.dumps(as_plain(found.config))]
         shown += [(line, output) for output in outputs if SECRET[1:-1] in output][:1]
     assert not shown, "\n".join(map(repr, shown))
+
+
+def test_a_secret_is_hidden_through_a_chain_of_definitions() -> None:
+    assert "Xyzzy" not in redact({"": "$A=Xyzzy$C\n$B=$A\n$C=$B\npassword $B\n"})[""]
+
+
+def test_a_definition_after_a_byte_order_mark_is_not_quoted() -> None:
+    text = "\ufeff$PASSWORD=Xyzzy\n"
+    lines = SourceLines(Documents({"keepalived.conf": text.encode()}))
+    messages = [render_text(each, lines) for each in loaded(text).diagnostics]
+    assert messages
+    assert "Xyzzy" not in "".join(messages)
