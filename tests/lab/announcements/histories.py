@@ -42,9 +42,11 @@ class World:
     def reaches(self, node, port):
         return node not in self.cut_off and (node, port) not in self.dead
 
+    def has_uplink(self, node):
+        return any((node, switch) not in self.silent for switch in SWITCHES)
+
     def can_forward(self, node):
-        has_uplink = any((node, switch) not in self.silent for switch in SWITCHES)
-        return has_uplink and node not in self.without_default | self.without_forwarding
+        return self.has_uplink(node) and node not in self.without_default | self.without_forwarding
 
 
 @dataclass(frozen=True)

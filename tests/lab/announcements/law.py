@@ -99,7 +99,7 @@ def take(site, earlier, step, record):
         if before == right_tables(site, earlier):
             lasting = open_lasting_connections(site, earlier, step, stack)
         began = time.time()
-        yield from act(site, earlier, step)
+        yield from act(site, earlier, step, record)
         yield from settle(site, world)
         if lasting:
             record.counts["checked: steps that must keep open connections"] += 1
@@ -199,13 +199,13 @@ def open_lasting_connections(site, earlier, step, stack):
     return connections
 
 
-def act(site, earlier, step):
+def act(site, earlier, step, record):
     """Yield what is wrong during the step."""
     daemon = site.daemons.get(step.node)
     change_surroundings(site, earlier, step.world)
     match step.action:
         case "drain":
-            yield from drain(site, step.node)
+            yield from drain(site, step.node, step.world, record)
         case "undrain":
             daemon.undrain()
         case "stop":
@@ -261,7 +261,7 @@ def reboot(site, node, world):
             yield Violation("announced unchecked", f"the node has attracted clients of {address}")
 
 
-def drain(site, node):
+def drain(site, node, world, record):
     done = site.drain(node, seconds=20)
     last_line = done.stdout.strip().rpartition("\n")[2]
 
@@ -270,6 +270,8 @@ def drain(site, node):
 
     if done.returncode:
         yield Violation("failed drain", done.stderr.strip())
+    elif not world.has_uplink(node) and "not verified" in last_line:
+        record.counts["exempt: drains that a node without a BGP session cannot verify"] += 1
     elif site.setup.is_asked == ("not verified" in last_line):
         having = "with" if site.setup.is_asked else "without"
         yield Violation("untrue drain", f"it says `{last_line}`, {having} `routing_daemon`")
