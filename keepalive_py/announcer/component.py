@@ -95,6 +95,7 @@ class Announcer(Component):
         self._event_log = event_log
         self._event_counts = event_counts
         self._config = Config()
+        self._is_starting = True  # until the first configuration
         self._condition = Condition()
 
     async def prepare(self, config: Config) -> None:
@@ -110,6 +111,8 @@ class Announcer(Component):
 
     async def configure(self, config: Config) -> None:
         self._config = config
+        follows_boot = self._is_starting and self._source.has_booted()
+        self._is_starting = False
         block = block_of(config)
         if self.task is not None and (block is None or self.task.needs_restart(block)):
             await self.task.close(remove_addresses=block is None, still_served=served_addresses(config))
@@ -121,7 +124,7 @@ class Announcer(Component):
             failure = Problem(
                 "announcer_off", what, "bgp_announcer", remedy="mend the cause; it starts by itself"
             )
-            await self._condition.keep(lambda: self._run(block), failure)
+            await self._condition.keep(lambda: self._run(block, follows_boot=follows_boot), failure)
 
     async def follow_pools(self, change: PoolChange) -> None:
         self._config = change.config
@@ -129,12 +132,12 @@ class Announcer(Component):
             self.task.vips.follow_pools(change)
             self.task.wake()
 
-    async def _run(self, block: BgpAnnouncer) -> None:
+    async def _run(self, block: BgpAnnouncer, *, follows_boot: bool) -> None:
         if self.task is None:
             task = self._new_task(block)
             await task.start()
             self.task = task
-        self.task.configure(self._config, block)
+        self.task.configure(self._config, block, follows_boot=follows_boot)
 
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
         """Raise OSError."""
@@ -318,12 +321,14 @@ class AnnouncerTask:
         on_stop = self.block.on_stop
         return on_stop is OnStop.KEEP or (on_stop is OnStop.AS_TABLE and keep_table)
 
-    def configure(self, config: Config, block: BgpAnnouncer) -> None:
+    def configure(self, config: Config, block: BgpAnnouncer, *, follows_boot: bool = False) -> None:
+        """An address of the host stays announced until it is evaluated, because it may have clients. One that
+        the host has added at its boot has served nobody yet, so it waits for its checks like the others."""
         self.block = block
         self._rule_requests = rule_requests(config)
         self.uplinks.configure(block)
         self.routing.configure(block)
-        self.vips.configure(config, block, self.addresses.announced_by_host())
+        self.vips.configure(config, block, () if follows_boot else self.addresses.announced_by_host())
         self.addresses.configure(
             reserved_addresses(config, block, self.vips.configured), served_addresses(config)
         )

@@ -127,6 +127,7 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
             **common,
             "peers": block.peers,
             "internal_peers": internal_peers(block),
+            "direct_peers": [peer for peer in internal_peers(block) if is_direct(block, peer)],
             "external_peers": [peer for peer in block.peers if peer.remote_as != block.local_as],
             "router_id": router_id(addresses),
             "local_routes": {version: routes for version, routes in by_family(local.all).items() if routes},
@@ -151,6 +152,11 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
         "router_id": router_id([switch.router_id, peer.address, _low(peer.address)]),
     }
     return {**common, **switch_values, "families": families, "peers": nodes}
+
+
+def is_direct(block: BgpAnnouncer, peer: BgpPeer) -> bool:
+    """Tell whether the block shows that a peer is on a link of the node. BIRD assumes otherwise for iBGP."""
+    return block.learns_default_route or any(uplink.neighbour == peer.address for uplink in block.uplinks)
 
 
 def internal_peers(block: BgpAnnouncer) -> list[BgpPeer]:

@@ -37,6 +37,7 @@ class ServiceSource:
     module_status: Callable[[str], Tristate | None]
     # The indexes of the services that have changed since the last call; None: all may have.
     take_changed: Callable[[], Collection[int] | None] = lambda: None
+    has_booted: Callable[[], bool] = lambda: False  # between the last daemon and this one
 
 
 class ServiceStatusReader:

@@ -153,6 +153,7 @@ class Assembly:
             fwmarks=lambda: balancer.desired.fwmarks,
             module_status=modules.standing,
             take_changed=writer.take_changed,
+            has_booted=lambda: balancer.health_store.has_booted,
         )
         drift = DriftHandler(
             lambda: writer.policy.drift is DriftPolicy.REPAIR,

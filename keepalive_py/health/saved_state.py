@@ -193,7 +193,7 @@ class SavedState:
         except (TypeError, KeyError, AttributeError, OverflowError) as error:
             raise ValueError(f"{type(error).__name__}: {error}") from None
         self._services = _by_name(parsed)
-        self._has_booted = has_booted
+        self.has_booted = has_booted
         self.servers = 0
         self.down = 0
         self.due: dict[CheckerState, float] = {}
@@ -212,7 +212,7 @@ class SavedState:
         servers, restored = _by_name(saved.servers), self.servers
         for server in service.servers:
             saved_server = _pop(servers, str(server.rs.endpoint))
-            if saved_server is not None and (not self._has_booted or saved_server.was_out):
+            if saved_server is not None and (not self.has_booted or saved_server.was_out):
                 self._restore_server(server, saved_server, now)
         if self.servers - restored == len(service.servers):
             self._quorums.append((service, saved.quorum_up))
@@ -246,7 +246,7 @@ class SavedState:
         self.down += not server.alive
 
     def _restore_check(self, checker: CheckerState, saved: _SavedCheck) -> None:
-        if self._has_booted:
+        if self.has_booted:
             if saved.is_down:
                 checker.replace_failing()
             return

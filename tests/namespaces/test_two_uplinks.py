@@ -207,6 +207,7 @@ def test_the_local_routes_of_the_manual_follow_their_interface(kind, version):
     section = re.search(r"(?s)### Local routes in your own file\n(.*?)\n## ", MANUAL)[1]
     if version == 6:
         section = re.sub(r"\bip(v4)?\b", "ipv6", section).replace("le 32", "le 128")
+        section = re.sub(r"\b(local_routes|LOCAL)\b", r"\g<1>6", section)
         section = section.replace("10.200.1.0/24", "fd00:200:1::/48").replace(
             "10.200.0.0/16", "fd00:200::/32"
         )

@@ -48,6 +48,7 @@ class HealthStore:
     ) -> None:
         self.directory = directory
         self.writes = 0
+        self.has_booted = False  # since the last daemon saved its health; `load` finds that out
         self._services = services
         self._clock = clock
         self._next_run = next_run
@@ -69,6 +70,7 @@ class HealthStore:
             return nothing
         age, saved, statistics = content
         self._statistics.add(statistics)
+        self.has_booted = saved.has_booted
         if age < 0:
             log.info(f"Health not restored: the age of {FILE.name} is unknown, since the clock was set back")
             return nothing

@@ -151,3 +151,20 @@ async def test_a_shared_address_without_a_rule_gets_a_note(mock_daemon, lines, p
     out = io.StringIO()
     assert report(loaded, Options(strict=True), out) == 0
     assert (f"note: VIP {VIP}: has several services" in out.getvalue()) == asks
+
+
+@pytest.mark.parametrize(("boot", "expected"), [("first", "announced"), ("second", "not_announced")])
+async def test_an_address_that_the_host_adds_at_its_boot_waits_for_the_checks(
+    mock_daemon, monkeypatch, tmp_path, boot, expected
+):
+    monkeypatch.setattr(health_store, "boot_id", lambda: "first")
+    check = "TCP_CHECK {\nwarmup 40\ndelay_loop 40\nretry 0\n}"
+    text = announcer("rule any") + service(80, check) + service(443, check)
+    lb = await mock_daemon(text, options=Options(state_directory=str(tmp_path / "state")))
+    assert await state_after(lb, 45) == "announced"
+    await lb.stop()
+    monkeypatch.setattr(health_store, "boot_id", lambda: boot)
+    lb.network.add_address(VIP, "kavip")
+    await lb.start()
+    assert await state_after(lb, 0.1) == expected
+    assert await state_after(lb, 45) == "announced"

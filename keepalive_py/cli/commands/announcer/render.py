@@ -8,7 +8,7 @@ from ipaddress import ip_network
 
 from keepalive_py.announcer.announcement import expected_local_routes
 from keepalive_py.announcer.component import block_of
-from keepalive_py.announcer.render import Switch, render
+from keepalive_py.announcer.render import Switch, internal_peers, is_direct, render
 from keepalive_py.cli.commands import Command
 from keepalive_py.cli.commands.config.check import options_of, reading_arguments
 from keepalive_py.cli.output import print_diagnostics, write_document
@@ -27,6 +27,10 @@ NO_SERVICES = (
 NO_MATE = (
     "note: with session replication, each switch must also learn the nodes' local routes from the other "
     "one, or a failed uplink costs connections; add --mate"
+)
+NOT_DIRECT = (
+    "note: this switch is in the node's AS and uses single-hop BFD; a node with BIRD does so only if "
+    "an uplink has `neighbour {address}`, so add that line and render the node's file again"
 )
 HOST_ROUTE = (
     "note: FRR cannot withdraw the local address {address} while it is on an interface; "
@@ -101,6 +105,9 @@ def run(args: argparse.Namespace) -> int:
     local = expected_local_routes(loaded.config)
     if switch is not None and not switch.mates and local.ranges and has_two_switches(block):
         print(NO_MATE, file=sys.stderr)
+    for peer in internal_peers(block):
+        if peer.name == args.switch and peer.bfd and not is_direct(block, peer):
+            print(NOT_DIRECT.format(address=peer.address), file=sys.stderr)
     if switch is None and args.daemon == "frr":
         for address in configured_addresses(loaded.config):
             if ip_network(address) in local.own:
