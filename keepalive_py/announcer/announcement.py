@@ -72,8 +72,11 @@ class Announcement:
         for prefix in self.local.all:
             in_its_place = self.local.covering(prefix, exported) if self.takes_answers else []
             wanted |= dict.fromkeys(in_its_place or [route_of(prefix)], self.takes_answers)
+        # A file may have the routes of a family before its first service needs them.
+        used = {each.version for each in self.local.own}
+        ranges = [each for each in self.local.ranges if each.version in used or not self.takes_answers]
         for route in exported - wanted.keys():
-            if any(_contains(each, ip_network(route)) for each in self.local.ranges):
+            if any(_contains(each, ip_network(route)) for each in ranges):
                 wanted[route] = False
         return wanted
 

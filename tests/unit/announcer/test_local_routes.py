@@ -181,3 +181,12 @@ async def test_checks_from_the_own_address_keep_no_routes(mock_daemon, tmp_path,
     assert await takes_answers(lb)
     lb.fail("10.3.0.11")
     assert not await takes_answers(lb)
+
+
+def test_a_route_for_a_family_without_services_is_no_mismatch():
+    unused, leftover = ip_network("fd00:200:1::/48"), ip_network("10.200.9.0/24")
+    ranges = (ip_network("10.200.0.0/16"), ip_network("fd00:200::/32"))
+    local = LocalRoutes((ip_network("10.200.1.2/31"),), ranges)
+    exports = Announcement({}, local, True).exports([unused, leftover, *ranges])
+    assert [route for route, is_wanted in exports.items() if not is_wanted] == [leftover]
+    assert Announcement({}, local, False).exports([unused])[unused] is False
