@@ -286,7 +286,9 @@ groups:
           count by (vip) (keepalive_vip_state)
           unless on (vip) (
             keepalive_vip_state{state=~"announced|last_resort|draining"} == 1
-            unless on (instance) max by (instance) (keepalive_bgp_session_established) == 0
+            unless on (instance) max by (instance) (
+              keepalive_bgp_session_established unless keepalive_bgp_session_needed == 0
+            ) == 0
             unless on (instance) keepalive_problem{kind="routing_daemon_silent"} > 0
           )
         for: 1m
@@ -312,7 +314,7 @@ groups:
           runbook: "docs/problems.md#uplink_not_up"
 
       - alert: BgpSessionDown
-        expr: keepalive_bgp_session_established == 0
+        expr: keepalive_bgp_session_established == 0 unless keepalive_bgp_session_needed == 0
         for: 2m
         labels: {severity: ticket}
         annotations:

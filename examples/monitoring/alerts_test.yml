@@ -158,6 +158,24 @@ tests:
           - exp_labels: {severity: page, vip: 192.0.2.10}
             exp_annotations: {runbook: "docs/runbook.md#an-address-is-not-announced", summary: "no node announces 192.0.2.10"}
 
+  - name: a session with another job neither alerts nor hides an alert
+    interval: 30s
+    input_series:
+      - {series: 'keepalive_vip_state{instance="lb1", vip="192.0.2.10", state="announced"}', values: "1x20"}
+      - {series: 'keepalive_bgp_session_established{instance="lb1", session="tor"}', values: "1x8 0x11"}
+      - {series: 'keepalive_bgp_session_needed{instance="lb1", session="tor"}', values: "1x20"}
+      - {series: 'keepalive_bgp_session_established{instance="lb1", session="collector"}', values: "0x8 1x11"}
+      - {series: 'keepalive_bgp_session_needed{instance="lb1", session="collector"}', values: "0x20"}
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: BgpSessionDown
+        exp_alerts: []
+      - eval_time: 8m
+        alertname: AddressAnnouncedNowhere
+        exp_alerts:
+          - exp_labels: {severity: page, vip: 192.0.2.10}
+            exp_annotations: {runbook: "docs/runbook.md#an-address-is-not-announced", summary: "no node announces 192.0.2.10"}
+
   - name: client addresses that do not arrive behind FULLNAT
     interval: 30s
     input_series:

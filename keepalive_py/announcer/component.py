@@ -189,8 +189,7 @@ class Announcer(Component):
         Only its own routing daemon can be asked, and the others probably have the same file."""
         if self.task is None or not self.task.routing.exports:
             return ""
-        exported = frozenset().union(*self.task.routing.exports.values())
-        missing = self.task.vips.announcement.missing_ranges(exported)
+        missing = self.task.routing.missing_ranges()
         if not missing:
             return ""
         return (
@@ -297,7 +296,7 @@ class AnnouncerTask:
             log.info(f"Announcer cannot read its last status: {error}; continuing without it")
             return
         if history is not None:
-            self.vips.new_services, self.routing.used_sessions = history
+            self.vips.new_services, self.routing.own_sessions.restored = history
 
     async def close(self, *, remove_addresses: bool, still_served: Collection[Address] = ()) -> None:
         asyncio.get_running_loop().remove_reader(self._listener)

@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.announcer.routing.client import Exports, Route, Session
-from keepalive_py.config.blocks.bgp_announcer import Network
 from keepalive_py.dataclasses import dataclass
-from keepalive_py.net import Address
 
 
 class MismatchKind(enum.Enum):
@@ -48,48 +46,24 @@ def export_mismatches(
     announced: Mapping[Route, bool],
     sessions: Iterable[Session],
     exports: Exports,
-    peers: Collection[Address] = (),
-    prefixes: Sequence[Network] = (),
+    sessions_of: Callable[[Route], Collection[str]] = lambda route: (),
 ) -> frozenset[ExportMismatch]:
     """Return the routes whose export over an established session differs from `announced`.
 
-    `peers` and `prefixes` are those of the block. A peer should get all routes of its address family. Any
-    other session may have another job, so it should get only the routes that are like one that it has. A
-    route that no session exports is missing on all that could carry it."""
+    `sessions_of` names those that should get a route. If it names none, all that could carry it should."""
     established = [session for session in sessions if session.established and session.name in exports]
     mismatches = set()
     for session in established:
         for route in exports[session.name]:
             if announced.get(route) is False:
                 mismatches.add(ExportMismatch(route, session.name, MismatchKind.STILL_EXPORTED))
-    for routes in _alike((route for route, is_wanted in announced.items() if is_wanted), prefixes):
-        family = routes[0].version
-        able = [session for session in established if family in session.families]
-        expected = [
-            session
-            for session in able
-            if _is_peer_for(family, session, peers) or any(route in exports[session.name] for route in routes)
-        ]
-        for session in expected or able:
-            for route in routes:
-                if route not in exports[session.name]:
-                    mismatches.add(ExportMismatch(route, session.name, MismatchKind.NOT_EXPORTED))
+    for route in (route for route, is_wanted in announced.items() if is_wanted):
+        names = sessions_of(route)
+        for session in established:
+            is_expected = session.name in names if names else route.version in session.families
+            if is_expected and route not in exports[session.name]:
+                mismatches.add(ExportMismatch(route, session.name, MismatchKind.NOT_EXPORTED))
     return frozenset(mismatches)
-
-
-def _alike(routes: Iterable[Route], prefixes: Sequence[Network]) -> Iterator[list[Route]]:
-    """Yield the addresses of each prefix, and the other routes of each family."""
-    groups: dict[Network | int, list[Route]] = {}
-    for route in routes:
-        covering = (prefix for prefix in prefixes if not isinstance(route, Network) and route in prefix)
-        groups.setdefault(next(covering, route.version), []).append(route)
-    yield from groups.values()
-
-
-def _is_peer_for(family: int, session: Session, peers: Collection[Address]) -> bool:
-    return (
-        session.neighbour is not None and session.neighbour in peers and session.neighbour.version == family
-    )
 
 
 class ExportMonitor:

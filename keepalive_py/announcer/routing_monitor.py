@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import math
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
@@ -17,6 +18,7 @@ from keepalive_py.announcer.export_monitor import (
     export_mismatches,
 )
 from keepalive_py.announcer.lowering import LoweringJudge
+from keepalive_py.announcer.own_sessions import OwnSessions
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import (
@@ -80,7 +82,7 @@ class RoutingMonitor:
         self.client = None if daemon is None else open_client(daemon)
         self.sessions: dict[str, Session] = {}
         self.exports: Exports = {}
-        self.used_sessions: set[str] = set()  # they have carried routes of the announcer
+        self.own_sessions = OwnSessions(block)
         self._block = block
         self._reporter = reporter
         self._clock = clock
@@ -92,7 +94,7 @@ class RoutingMonitor:
         self._poll_now = asyncio.Event()
         self._is_readable = False
         self._asked_at = -math.inf  # when the last finished reading began
-        self._exported_networks: list[Network] = []
+        self._exported_networks: dict[str, list[Network]] = {}  # by session
         self._settings: RouterSettings | None = None
         self._settings_due = -math.inf
 
@@ -125,7 +127,7 @@ class RoutingMonitor:
             return Export(ExportState.EXPORTED, f"{self.name} exports it to {', '.join(sessions)}")
         if not self.exports:
             return Export(ExportState.NOT_VERIFIED, f"{self.name} has no established BGP session")
-        for network in self._exported_networks:
+        for network in itertools.chain(*self._exported_networks.values()):
             if address in network:
                 return Export(ExportState.NOT_VERIFIED, f"{self.name} still exports the network {network}")
         return Export(ExportState.WITHDRAWN)
@@ -136,12 +138,30 @@ class RoutingMonitor:
             return False
         if not self._is_readable:
             return True
-        if any(address in routes for routes in self.exports.values()):
-            return False
-        return not any(address in network for network in self._exported_networks)
+        prefixes = [prefix for prefix in self._block.prefixes if address in prefix]
+        for name in self.own_sessions.of(address) or self.exports:
+            if address in self.exports.get(name, ()):
+                return False
+            for network in self._exported_networks.get(name, ()):
+                # A route that is wider than the prefix has another purpose, and the switch may refuse it.
+                if address in network and any(network.prefixlen >= each.prefixlen for each in prefixes):
+                    return False
+        return True
+
+    def missing_ranges(self) -> list[Network]:
+        """Return the ranges of local addresses that no session for them exports."""
+        announcement = self._announced()
+        exported: set[Route] = set()
+        for name, routes in self.exports.items():
+            exported.update(route for route in routes if self._is_meant_for(route, name))
+        return announcement.missing_ranges(exported)
+
+    def _is_meant_for(self, route: Route, name: str) -> bool:
+        names = self.own_sessions.of(route)
+        return name in names or not names
 
     def configure(self, block: BgpAnnouncer) -> None:
-        self._block = block
+        self._block = self.own_sessions.block = block
         self._monitor.timeout = self._lowering_monitor.timeout = block.confirm_time
 
     def poll_soon(self) -> None:
@@ -203,31 +223,30 @@ class RoutingMonitor:
     def _update(self, sessions: list[Session], exports: Exports) -> None:
         before, self.sessions = self.sessions, {session.name: session for session in sessions}
         self.exports = exports
-        routes = frozenset().union(*exports.values())
-        self._exported_networks = [route for route in routes if isinstance(route, Network)]
+        self._exported_networks = {  # a default route has another purpose
+            name: [route for route in routes if isinstance(route, Network) and route.prefixlen]
+            for name, routes in exports.items()
+        }
+        wanted = self._announced().exports(frozenset().union(*exports.values()))
+        self.own_sessions.note(wanted, self.sessions, exports)
         for session in sessions:
             if session.name not in before or before[session.name].established != session.established:
                 target = "" if session.neighbour is None else f" to {session.neighbour}"
                 text = f"BGP session {session.name}{target} is {session.state.lower()}"
                 kind = "session_up" if session.established else "session_down"
-                problem = "" if session.established else "bgp_session_down"
+                problem = "bgp_session_down" if not session.established and self._is_needed(session) else ""
                 self._reporter.log_event(kind, text, problem=problem, peer=session.peer)
-        self._report_mismatches()
+        self._report_mismatches(wanted)
         self._report_lowering()
         if before != self.sessions:
             self._on_session_change()
 
-    def _report_mismatches(self) -> None:
-        wanted = self._announced().exports(frozenset().union(*self.exports.values()))
+    def _report_mismatches(self, wanted: dict[Route, bool]) -> None:
         if not self.settings.lowers_preference:  # such a file may export the drain interface or not
             for address, state in self._announced().vips.items():
                 if state is VipState.DRAINING:
                     del wanted[address]
-        self._note_used_sessions(wanted)
-        peers = {peer.address for peer in self._block.peers}
-        mismatches = export_mismatches(
-            wanted, self.sessions.values(), self.exports, peers, self._block.prefixes
-        )
+        mismatches = export_mismatches(wanted, self.sessions.values(), self.exports, self.own_sessions.of)
         new, ended = self._monitor.compare(mismatches, self._clock())
         for mismatch in new:
             text = f"{self._title(mismatch.address)} {mismatch}"
@@ -239,22 +258,28 @@ class RoutingMonitor:
             text = f"{route}: export to {mismatch.session} is correct again"
             self._reporter.log_event("export_restored", text, vip=mismatch.address)
 
-    def _note_used_sessions(self, ours: Mapping[Route, bool]) -> None:
-        """A session that is down shows no routes, so remember whether it had ours. It is forgotten when it
-        has none of them while another session has."""
-        carrying = {name for name, routes in self.exports.items() if any(route in ours for route in routes)}
-        if carrying:
-            self.used_sessions = (self.used_sessions - self.exports.keys()) | carrying
-
     def _report_lowering(self) -> None:
         states = self._announced().vips
         self._lowering.note(states, self.exports)
         faults = frozenset[ExportMismatch]()
         if self.settings.lowers_preference:
-            faults = frozenset(self._lowering.faults(states, self.sessions, self.exports))
+            faults = self._certain(list(self._lowering.faults(states, self.sessions, self.exports)))
         new, _ = self._lowering_monitor.compare(faults, self._clock())
         for fault in new:
             log.condition("lowering_failed", f"VIP {fault}", address=str(fault.address))
+
+    def _certain(self, faults: Collection[ExportMismatch]) -> frozenset[ExportMismatch]:
+        """A session that the block does not name may go to a route collector, which needs no lowering. So
+        its fault counts only if no other session has the route as it should be."""
+        faulty = {(fault.address, fault.session) for fault in faults}
+        certain = set()
+        for fault in faults:
+            names = self.own_sessions.of(fault.address)
+            sending = [name for name in names if fault.address in self.exports.get(name, ())]
+            is_everywhere = all((fault.address, name) in faulty for name in sending)
+            if fault.session in names and (is_everywhere or self.own_sessions.is_named(fault.session)):
+                certain.add(fault)
+        return frozenset(certain)
 
     def _title(self, route: Route) -> str:
         return "VIP" if route in self._announced().vips else "Route"
@@ -297,24 +322,25 @@ class RoutingMonitor:
             yield Problem("lowering_failed", what, f"VIP {fault.address}", str(fault), remedy)
 
     def lost_sessions(self, lost_uplinks: Collection[str]) -> Iterator[Problem]:
-        """Yield those that no other problem explains. The routing daemon may have sessions with other jobs.
-        Ours are those of the `peer` blocks, and those that have carried our routes. Without `peer` blocks,
-        all count while none works."""
+        """Yield those that the node needs, and whose loss no other problem explains."""
         if not self._is_readable:
             return
-        peers = {peer.address: peer for peer in self._block.peers}
-        lost_interfaces = {uplink.interface for uplink in self._block.uplinks if uplink.name in lost_uplinks}
-        is_cut_off = not peers and not any(session.established for session in self.sessions.values())
+        uplinks = [uplink for uplink in self._block.uplinks if uplink.name in lost_uplinks]
+        lost_interfaces = {uplink.interface for uplink in uplinks}
+        lost_peers = {peer.address for peer in self._block.peers if peer.uplink in lost_uplinks}
         for session in self.sessions.values():
-            if session.established or session.interface in lost_interfaces:
-                continue
-            if session.neighbour in peers:
-                is_missed = peers[session.neighbour].uplink not in lost_uplinks
-            else:
-                is_missed = is_cut_off or session.name in self.used_sessions
-            if is_missed:
+            is_explained = session.interface in lost_interfaces or session.neighbour in lost_peers
+            if not session.established and self._is_needed(session) and not is_explained:
                 what, remedy = "the BGP session is not established", "check the peer, and the way to it"
                 yield Problem("bgp_session_down", what, f"peer {session.peer}", session.state, remedy)
+
+    def _is_needed(self, session: Session) -> bool:
+        """While no session is known to be the node's own and none works, all count."""
+        if any(peer.address == session.neighbour for peer in self._block.peers):
+            return True
+        if self.own_sessions.names:
+            return session.name in self.own_sessions.names
+        return not self._block.peers and not any(each.established for each in self.sessions.values())
 
     def _forget_sessions(self) -> None:
         """Treat all sessions as not established while the routing daemon does not answer."""
@@ -331,7 +357,8 @@ class RoutingMonitor:
                     "neighbour": session.peer,
                     "state": session.state,
                     "bfd": session.bfd,
-                    "carries_routes": name in self.used_sessions,
+                    "carries_routes": name in self.own_sessions.names,
+                    "is_needed": self._is_needed(session),
                 }
                 for name, session in self.sessions.items()
             },

@@ -107,6 +107,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "vip_state": (GAUGE, "Always 1; the label has the state of the virtual address."),
     "uplink_up": (GAUGE, "Whether the uplink is up."),
     "bgp_session_established": (GAUGE, "Whether the BGP session of the routing daemon is established."),
+    "bgp_session_needed": (GAUGE, "Whether the BGP session is for the node's routes, and has no other job."),
     "bgp_export_mismatches": (GAUGE, "Virtual addresses that are wrongly exported, or wrongly not exported."),
     # VRRP
     "vrrp_state": (GAUGE, "Always 1; the label has the state of the instance."),
@@ -331,7 +332,9 @@ def announcer_metrics(out: Exposition, announcer: Json) -> None:
         out.add("uplink_up", each["state"] == "up", labelled(uplink=name))
     for name, each in announcer.get("sessions", {}).items():
         established = each["state"].lower() == "established"
-        out.add("bgp_session_established", established, labelled(session=name, neighbour=each["neighbour"]))
+        labels = labelled(session=name, neighbour=each["neighbour"])
+        out.add("bgp_session_established", established, labels)
+        out.add("bgp_session_needed", each.get("is_needed", True), labels)
     out.add("bgp_export_mismatches", len(announcer.get("export_mismatches", ())))
 
 

@@ -1,6 +1,6 @@
 """Sessions of a routing daemon that no `peer` block describes, and the judgement of lowered routes."""
 
-from ipaddress import ip_address
+from ipaddress import ip_address, ip_network
 
 import pytest
 
@@ -8,6 +8,7 @@ from keepalive_py.announcer.export_monitor import LoweringFault
 from keepalive_py.announcer.lowering import fault_of
 from keepalive_py.announcer.routing import frr
 from keepalive_py.announcer.routing.client import GRACEFUL_SHUTDOWN, Preference, RouterSettings, Session
+from keepalive_py.node.drains import ALL, Drain
 
 VIP = ip_address("192.0.2.10")
 CONFIG = f"""
@@ -61,6 +62,87 @@ async def test_an_unnumbered_session_is_known_by_its_interface(mock_daemon, stat
     status = lb.announcer.status()
     assert [each["neighbour"] for each in status["sessions"].values()] == list(states)
     assert "BGP session eth1 is established" in [event["text"] for event in status["events"]]
+
+
+INNER = ip_address("198.51.100.1")
+UPLINKS = "uplink a {\ninterface lo\nneighbour 10.0.1.1\n}"
+PEERS = "local_as 65101\npeer a {\naddress 10.0.1.1\nlocal 10.0.1.2\nremote_as 65000\n}"
+
+
+@pytest.fixture
+def sent(monkeypatch):
+    """What a switch and another router get. A session without an entry is down."""
+    sent = {"tor": {VIP: Preference()}, "other": {VIP: Preference()}}
+    neighbours = {"tor": ip_address("10.0.1.1"), "other": ip_address("10.0.9.1")}
+
+    class Played(frr.Client):
+        async def sessions(self):
+            return [Session(name, address, name in sent) for name, address in neighbours.items()]
+
+        async def exported(self, sessions):
+            return {each.name: dict(sent[each.name]) for each in sessions}
+
+        async def settings(self, drain_interface):
+            return RouterSettings(lowers_preference=True)
+
+    monkeypatch.setattr(frr, "Client", Played)
+    return sent
+
+
+def config_with(lines, directory):
+    return CONFIG.replace("DIRECTORY", f"{directory}/frr\ndrain_time 600\ndrain_quiet 600\n{lines}")
+
+
+async def routing_problems(lb):
+    return [each for each in await problems_after(lb, 20) if each[0] != "uplink_not_up"]
+
+
+@pytest.mark.parametrize("lines", ["", UPLINKS, PEERS])
+async def test_a_collector_does_not_hide_that_the_switch_gets_nothing(mock_daemon, sent, tmp_path, lines):
+    lb = await mock_daemon(config_with(lines, tmp_path))
+    assert await routing_problems(lb) == []
+    sent["tor"] = {}
+    assert await routing_problems(lb) == [("export_mismatch", f"{VIP} is announced and not exported to tor")]
+    assert lb.announcer.task.routing.is_unconfirmed(VIP) is bool(lines)
+
+
+@pytest.mark.parametrize("lines", [UPLINKS, PEERS])
+async def test_the_loss_of_a_collector_is_no_problem(mock_daemon, sent, tmp_path, lines):
+    lb = await mock_daemon(config_with(lines, tmp_path))
+    await lb.advance(20)
+    del sent["other"]
+    assert await routing_problems(lb) == []
+    assert [each["is_needed"] for each in lb.announcer.status()["sessions"].values()] == [True, False]
+
+
+@pytest.mark.parametrize("lines", ["", UPLINKS, PEERS])
+async def test_a_collector_needs_no_lowered_route(mock_daemon, sent, tmp_path, lines):
+    lb = await mock_daemon(config_with(lines, tmp_path))
+    await lb.advance(20)
+    lb.announcer.task.drains.change(ALL, Drain())
+    assert await routing_problems(lb) == [("lowering_failed", f"VIP {VIP}")]
+    sent["tor"] = {VIP: Preference(med=9)}
+    assert await routing_problems(lb) == []
+
+
+@pytest.mark.parametrize("lines", ["", UPLINKS])
+async def test_each_prefix_may_have_its_own_sessions(mock_daemon, sent, tmp_path, lines):
+    sent["other"] = {INNER: Preference()}
+    second = CONFIG[CONFIG.index("virtual_server") :].replace(str(VIP), str(INNER))
+    lb = await mock_daemon(config_with(f"prefix 198.51.100.0/24\n{lines}", tmp_path) + second)
+    assert await routing_problems(lb) == []
+    del sent["other"]
+    assert await routing_problems(lb) == [("bgp_session_down", "peer 10.0.9.1")]
+
+
+@pytest.mark.parametrize(
+    ("route", "is_unconfirmed"), [("0.0.0.0/0", True), ("192.0.0.0/8", True), ("192.0.2.0/24", False)]
+)
+async def test_a_wide_route_announces_no_address(mock_daemon, sent, tmp_path, route, is_unconfirmed):
+    sent.update(tor={ip_network(route): Preference()}, other={})
+    lb = await mock_daemon(config_with("", tmp_path))
+    await lb.advance(20)
+    assert lb.announcer.task.routing.is_unconfirmed(VIP) is is_unconfirmed
 
 
 EXTERNAL, INTERNAL = Session("a", None, True), Session("a", None, True, internal_as=65101)

@@ -377,27 +377,6 @@ def test_export_mismatches(announced: dict, sent: set, wrong: set) -> None:
     assert {each.kind for each in found} == wrong
 
 
-OTHER = Session("other", ip_address("10.0.0.9"), True)
-INTERNAL = ip_address("10.1.0.1")
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "peers", "missing"),
-    [
-        ({A, B, INTERNAL}, set(), (), set()),
-        ({A, B}, {INTERNAL}, (), set()),
-        ({A, B, INTERNAL}, {A}, (), {(B, "other")}),
-        ({A, B}, set(), (), {(INTERNAL, "peer"), (INTERNAL, "other")}),
-        ({A, B, INTERNAL}, {A, B}, (OTHER.neighbour,), {(INTERNAL, "other")}),
-    ],
-)
-def test_a_session_with_another_job_need_not_export(first, second, peers, missing) -> None:
-    announced = dict.fromkeys((A, B, INTERNAL), True)
-    exports = {"peer": dict.fromkeys(first), "other": dict.fromkeys(second)}
-    found = export_mismatches(announced, [PEER, OTHER], exports, peers, [ip_network("192.0.2.0/24")])
-    assert {(each.address, each.session) for each in found} == missing
-
-
 def test_a_session_that_is_down_has_no_mismatch() -> None:
     down = Session("peer", None, False)
     assert export_mismatches({A: True}, [down], {"peer": frozenset()}) == frozenset()

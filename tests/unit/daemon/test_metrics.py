@@ -102,6 +102,7 @@ def test_the_announcer() -> None:
         key("vip_state", vip="192.0.2.1", state="announced"): 1,
         key("uplink_up", uplink="left"): 0,
         key("bgp_session_established", session="tor1", neighbour="10.0.0.9"): 1,
+        key("bgp_session_needed", session="tor1", neighbour="10.0.0.9"): 1,
         key("bgp_export_mismatches"): 1,
         key("announcer_disagreements"): 1,
     }

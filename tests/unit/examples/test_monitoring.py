@@ -28,6 +28,7 @@ NOT_IN_MEMORY = {  # they need a routing daemon, eBPF, a real server, other node
     "keepalive_sampled_handshakes_total": {"service", "result"},
     "keepalive_problem": {"kind", "severity"},
     "keepalive_bgp_session_established": {"session", "neighbour"},
+    "keepalive_bgp_session_needed": {"session", "neighbour"},
     "keepalive_toa_insert_healthy": set(),
     "keepalive_toa_insert_packets_total": {"result"},
     "keepalive_module_works": {"module"},
