@@ -61,6 +61,7 @@ def fault_of(lowered: Preference, usual: Preference, session: Session) -> Loweri
         bool(added)
         or GRACEFUL_SHUTDOWN in lowered.communities
         or len(lowered.as_path) > len(usual.as_path)
+        or lowered.origin > usual.origin
         or lowered.med > usual.med
         or (session.internal_as is not None and lowered.local_preference < usual.local_preference)
     )

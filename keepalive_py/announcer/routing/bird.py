@@ -40,6 +40,8 @@ DRAIN_PROTOCOL: Final = "vips_drain"  # BIRD does not show its filters, so this 
 OWN_ADDRESS: Final = re.compile(r"\s*(?:Router ID is|Source address:)\s+([^\s%]+)")
 OWN_EXPORTS: Final = "show route where source != RTS_BGP all export"
 ATTRIBUTE: Final = re.compile(r"\s+(?:BGP\.|bgp_)(?:as_)?(\w+):(.*)")  # BIRD 2 or 3
+COMMUNITY_ATTRIBUTES: Final = ("community", "large_community", "ext_community")
+ORIGINS: Final = {"IGP": 0, "EGP": 1, "Incomplete": 2}
 
 Line = tuple[int, str]  # code and text
 
@@ -186,10 +188,11 @@ def parse_routes(lines: Sequence[Line]) -> dict[Route, Preference]:
 
 
 def _preference(attributes: Mapping[str, str]) -> Preference:
-    communities = attributes.get("community", "") + attributes.get("large_community", "")
+    communities = "".join(attributes.get(name, "") for name in COMMUNITY_ATTRIBUTES)
     return Preference(
         numbers_in(attributes.get("path", "")),
         int(attributes.get("local_pref", DEFAULT_LOCAL_PREFERENCE)),
         int(attributes.get("med", 0)),
         frozenset(map(numbers_in, re.findall(r"\(.*?\)", communities))),
+        ORIGINS.get(attributes.get("origin", "").strip(), 0),
     )

@@ -27,6 +27,7 @@ MAX_ERROR_LENGTH: Final = 200  # characters of a routing daemon's own error mess
 
 T = TypeVar("T")
 Route = Address | Network  # an address stands for its host route
+Communities = frozenset[tuple[int, ...] | str]  # numbers, or the routing daemon's own words
 
 
 class RoutingDaemonError(KeepaliveError):
@@ -56,13 +57,14 @@ class Session:
 
 @dataclass(frozen=True, slots=True)
 class Preference:
-    """The attributes of an exported route by which a switch ranks it. `communities` are standard and large
-    ones, as far as the routing daemon shows them."""
+    """The attributes of an exported route by which a switch ranks it. `communities` are those of all kinds,
+    as far as the routing daemon shows them. `origin` is 0 for IGP, 1 for EGP and 2 for incomplete."""
 
     as_path: tuple[int, ...] = ()
     local_preference: int = DEFAULT_LOCAL_PREFERENCE
     med: int = 0
-    communities: frozenset[tuple[int, ...]] = frozenset()
+    communities: Communities = frozenset()
+    origin: int = 0
 
 
 # The routes by the name of the session. The preference is None if the routing daemon does not show it.

@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import json
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from ipaddress import collapse_addresses, ip_network
+from collections.abc import Collection, Iterator, Sequence
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any, Final
 
@@ -20,6 +20,7 @@ from keepalive_py.announcer.routing.client import (
     GRACEFUL_SHUTDOWN,
     MAX_REPLY_BYTES,
     REPLY_TIMEOUT,
+    Communities,
     Exports,
     Preference,
     Route,
@@ -41,7 +42,10 @@ DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
 SUCCESS, WARNING = 0, 1  # status; bgpd warns if a neighbour was removed since it was listed
 FAMILIES: Final = {"ipv4Unicast": 4, "ipv6Unicast": 6}
-BLOCK_LENGTH: Final = {4: 16, 6: 32}  # of the parts of the table that one command reads
+ORIGIN_CODES: Final = {"i": 0, "e": 1, "?": 2}
+COMMUNITY_FIELDS: Final = ("community", "largeCommunity", "extendedCommunity")
+BATCH_SIZE: Final = 500  # commands that share one timeout
+CONNECTED: Final = re.compile(r"^ +redistribute connected(?:.* route-map (\S+))?", re.MULTILINE)
 HOST_NETWORK: Final = re.compile(r"^ +network ([0-9.]+(?=/32)|\S+(?=/128))", re.MULTILINE)
 OWN_ADDRESS: Final = re.compile(r"^ +(?:bgp router-id|neighbor \S+ update-source) (\S+)", re.MULTILINE)
 
@@ -53,6 +57,8 @@ class Client(RoutingDaemonClient):
 
     def __init__(self, location: str = "") -> None:
         self.directory = Path(location) if "/" in location else Path(DIRECTORY, location)
+        # By family: the version of FRR's table, and the answers of `_look_up` for it.
+        self._known: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
 
     async def sessions(self) -> list[Session]:
         (summary,) = await self.query("bgpd", "show bgp summary json")
@@ -82,15 +88,21 @@ class Client(RoutingDaemonClient):
             "bgpd", *(f"{show} neighbors {name} advertised-routes json" for name in names)
         )
         advertised = await parse_in_thread("FRR", lambda: list(map(parse_routes, replies)))
-        if not any(advertised):
-            return advertised
-        blocks = await parse_in_thread("FRR", covering_blocks, advertised)
-        try:
-            tables = await self.query("bgpd", *(f"{show} {block} longer-prefixes json" for block in blocks))
-        except RoutingDaemonError:  # old versions have JSON only for the whole table, which may be large
-            tables = await self.query("bgpd", f"{show} json")
-        shutting_down = await self.query("bgpd", f"{show} community graceful-shutdown json")
-        return await parse_in_thread("FRR", own_routes, advertised, tables, shutting_down)
+        version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
+        known_version, known = self._known.get(family, (None, {}))
+        if version is None or version != known_version:
+            known = {}
+        self._known[family] = version, known
+        unknown = list(set[Route]().union(*advertised) - known.keys())
+        for start in range(0, len(unknown), BATCH_SIZE):
+            known.update(await self._look_up(show, unknown[start : start + BATCH_SIZE]))
+        return [_own_routes(routes, known) for routes in advertised]
+
+    async def _look_up(self, show: str, routes: Sequence[Route]) -> dict[Route, Communities | None]:
+        """Ask for each route alone, since the table around it may be large."""
+        replies = await self.query("bgpd", *(f"{show} {ip_network(route)} json" for route in routes))
+        answers = await parse_in_thread("FRR", lambda: list(map(parse_own_communities, replies)))
+        return dict(zip(routes, answers, strict=True))
 
     async def settings(self, drain_interface: str) -> RouterSettings:
         _, config, route_maps = await self._ask("bgpd", ("enable", "show running-config", "show route-map"))
@@ -148,8 +160,21 @@ def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> Ro
     own = frozenset(filter(None, map(address_or_none, OWN_ADDRESS.findall(text))))
     # A route by `network` wins against the redistributed one, and passes no route map with its interface.
     by_network = set(map(address_or_none, HOST_NETWORK.findall(text))) - own
-    map_lines = map(str.strip, route_maps.decode(errors="replace").splitlines())
-    return RouterSettings(f"interface {drain_interface}" in map_lines and not by_network, own)
+    used = set(CONNECTED.findall(text))
+    lowering = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
+    return RouterSettings(bool(used) and used <= lowering and not by_network, own)
+
+
+def _maps_with_rule(listing: str, interface: str) -> Iterator[str]:
+    """Yield the names of the route maps that set an attribute for the routes of an interface."""
+    for route_map in listing.split("route-map: ")[1:]:
+        head, *entries = re.split(r"\n (?=(?:permit|deny), sequence)", route_map)
+        for entry in entries:
+            matches, _, rest = entry.partition("Set clauses:")
+            sets = rest.partition("Call clause:")[0].strip()
+            is_for_interface = f"interface {interface}" in map(str.strip, matches.splitlines())
+            if entry.startswith("permit") and is_for_interface and sets:
+                yield head.split()[0]
 
 
 def parse_sessions(summary: Any, bfd: dict[str, str]) -> list[Session]:
@@ -190,55 +215,40 @@ def parse_bfd(reply: Any) -> dict[str, str]:
 
 
 def parse_routes(reply: Any) -> dict[Route, Preference]:
-    """Parse `advertised-routes json`."""
+    """Parse `advertised-routes json`. Leave out the routes that have clearly come from another AS, which may
+    be too many to look up: one of the node has a weight, or no other AS in its path."""
     routes = {}
     for prefix, entry in _section(reply, "advertisedRoutes").items():
+        as_path = numbers_in(entry.get("path", ""))
+        if entry.get("weight") == 0 and any(number != reply.get("localAS") for number in as_path):
+            continue
         if (route := parse_route(prefix)) is not None:
-            local_preference = entry.get("locPrf", DEFAULT_LOCAL_PREFERENCE)
-            as_path = numbers_in(entry.get("path", ""))
-            routes[route] = Preference(as_path, int(local_preference), int(entry.get("metric", 0)))
+            local_preference = int(entry.get("locPrf", DEFAULT_LOCAL_PREFERENCE))
+            origin = ORIGIN_CODES.get(entry.get("bgpOriginCode"), 0)
+            routes[route] = Preference(as_path, local_preference, int(entry.get("metric", 0)), origin=origin)
     return routes
 
 
-def covering_blocks(advertised: Iterable[Iterable[Route]]) -> list[str]:
-    """Return a few networks that have all these routes of one family."""
-    blocks: set[Any] = set()
-    for route in set[Route]().union(*advertised):
-        network = ip_network(route)
-        blocks.add(network.supernet(new_prefix=min(network.prefixlen, BLOCK_LENGTH[network.version])))
-    return list(map(str, collapse_addresses(blocks)))
+def parse_own_communities(reply: Any) -> Communities | None:
+    """Parse `show bgp ... PREFIX json`. Return None unless the best path, which FRR advertises, came from no
+    peer. A route map can change the weight, the AS path and the next hop of a route, but not that."""
+    for path in (reply or {}).get("paths", ()):
+        peer = address_or_none(_section(path, "peer").get("peerId"))
+        if _section(path, "bestpath").get("overall") and (peer is None or peer.is_unspecified):
+            text = " ".join(_section(path, field).get("string", "") for field in COMMUNITY_FIELDS)
+            words = text.split()
+            return frozenset(GRACEFUL_SHUTDOWN if word == "graceful-shutdown" else word for word in words)
+    return None
 
 
-def own_routes(
-    advertised: Iterable[Mapping[Route, Preference]], tables: Iterable[Any], shutting_down: Iterable[Any]
-) -> list[dict[Route, Preference]]:
-    """Keep those that are the node's own in `tables`, and mark those that `shutting_down` lists too."""
-    own = _originated(tables)
-    marked = _originated(shutting_down)
-    result = []
-    for routes in advertised:
-        kept = {route: preference for route, preference in routes.items() if route in own}
-        for route in marked.intersection(kept):
-            kept[route] = replace(kept[route], communities=frozenset([GRACEFUL_SHUTDOWN]))
-        result.append(kept)
-    return result
-
-
-def _originated(tables: Iterable[Any]) -> set[Route]:
-    """Return the routes whose best path, which FRR advertises, came from no peer. A route map can change the
-    weight, the AS path and the next hop of a route, but not that."""
-    routes = set()
-    for table in tables:
-        for prefix, paths in _section(table, "routes").items():
-            route = parse_route(prefix)
-            if route is not None and any(path.get("bestpath") and not _is_learned(path) for path in paths):
-                routes.add(route)
+def _own_routes(
+    advertised: dict[Route, Preference], known: dict[Route, Communities | None]
+) -> dict[Route, Preference]:
+    routes = {}
+    for route, preference in advertised.items():
+        if (communities := known[route]) is not None:
+            routes[route] = replace(preference, communities=communities)
     return routes
-
-
-def _is_learned(path: dict[str, Any]) -> bool:
-    peer = address_or_none(path.get("peerId"))
-    return peer is not None and not peer.is_unspecified
 
 
 def _section(reply: Any, title: str) -> dict[str, Any]:

@@ -158,6 +158,7 @@ TAGGED = Preference(communities=frozenset([(65101, 100)]))
         (Preference(local_preference=0), Preference(), INTERNAL, None),
         (Preference(local_preference=0), Preference(), EXTERNAL, LoweringFault.NOT_LOWERED),
         (Preference(med=9), Preference(), EXTERNAL, None),
+        (Preference(origin=2), Preference(), EXTERNAL, None),
         (TAGGED, TAGGED, EXTERNAL, LoweringFault.NOT_LOWERED),
         (Preference(communities=frozenset([(65101, 50)])), TAGGED, EXTERNAL, None),
         (

@@ -178,13 +178,16 @@ async def vty(path: Path, answers: dict[str, bytes]) -> asyncio.Server:
 
 async def test_frr_is_asked_over_its_sockets(tmp_path: Path) -> None:
     question = "show bgp ipv4 unicast neighbors 10.0.0.1 advertised-routes json"
+    own = "show bgp ipv4 unicast 192.0.2.10/32 json"
     bgpd = {
         "show bgp summary json": b'{"ipv4Unicast":{"peers":{"10.0.0.1":{"state":"Established"}}}}\0\0\0\0',
-        question: b'{"advertisedRoutes": {"192.0.2.10/32": {}, "192.0.2.11/32": {}}}\0\0\0\0',
-        # It does not know `longer-prefixes json`.
-        "show bgp ipv4 unicast json": b'{"routes": {"192.0.2.10/32": [{"bestpath":true,"peerId":"(unspec)"}],'
-        b'"192.0.2.11/32": [{"bestpath":true,"peerId":"10.0.0.1"}, {"peerId":"(unspec)"}]}}\0\0\0\0',
-        "show bgp ipv4 unicast community graceful-shutdown json": b"{}\0\0\0\0",
+        question: b'{"bgpTableVersion": 1, "localAS": 65101, "advertisedRoutes": {"192.0.2.10/32": {},'
+        b'"192.0.2.11/32": {}, "10.9.0.0/16": {"weight": 0, "path": "65000"}}}\0\0\0\0',
+        # Any other part of the table may be large, and is not asked for.
+        own: b'{"paths": [{"bestpath": {"overall": true}, "peer": {"peerId": "0.0.0.0"},'
+        b'"community": {"string": "65000:80 graceful-shutdown"}}]}\0\0\0\0',
+        "show bgp ipv4 unicast 192.0.2.11/32 json": b'{"paths": [{"peer": {"peerId": "0.0.0.0"}},'
+        b'{"bestpath": {"overall": true}, "peer": {"peerId": "10.0.0.1"}}]}\0\0\0\0',
     }
     bfdd = {"enable": b"\0\0\0\0", "show bfd peers json": b'[{"peer": "10.0.0.1", "status": "up"}]\0\0\0\0'}
     servers = [await vty(tmp_path / "bgpd.vty", bgpd), await vty(tmp_path / "bfdd.vty", bfdd)]
@@ -192,7 +195,12 @@ async def test_frr_is_asked_over_its_sockets(tmp_path: Path) -> None:
     sessions = await asked.sessions()
     expected = Session("10.0.0.1", ip_address("10.0.0.1"), True, "Established", frozenset((4,)), "up")
     assert sessions == [expected]
-    assert await asked.exported(sessions) == {"10.0.0.1": {ip_address("192.0.2.10"): Preference()}}
+    lowered = Preference(communities=frozenset(["65000:80", client.GRACEFUL_SHUTDOWN]))
+    assert await asked.exported(sessions) == {"10.0.0.1": {ip_address("192.0.2.10"): lowered}}
+    bgpd[own] = b"{}\0\0\0\0"  # it is asked again only when the table has changed
+    assert await asked.exported(sessions) == {"10.0.0.1": {ip_address("192.0.2.10"): lowered}}
+    bgpd[question] = bgpd[question].replace(b'Version": 1', b'Version": 2')
+    assert await asked.exported(sessions) == {"10.0.0.1": {}}
     bgpd[question] = b'{"warning": "no such neighbor"}\0\0\0\1'  # it went away meanwhile
     assert await asked.exported(sessions) == {"10.0.0.1": {}}
     for server in servers:

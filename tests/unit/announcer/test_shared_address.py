@@ -189,6 +189,8 @@ async def test_a_script_that_keeps_adding_a_drained_address_is_a_problem(mock_da
     ("lines", "expected"),
     [
         ("  redistribute connected route-map OUT", True),
+        ("  redistribute connected route-map OTHER", False),
+        ("  redistribute connected route-map OUT\n  redistribute connected route-map OUT6", False),
         (f"  network {VIP}/32", False),
         (f"  network {VIP}/32\n  redistribute connected route-map OUT", False),
         (" bgp router-id 10.0.0.9\n  network 10.0.0.9/32\n  redistribute connected route-map OUT", True),
@@ -201,3 +203,5 @@ def test_frr_is_meant_to_lower_a_route_if_a_route_map_can_see_its_interface(line
     )
     assert frr.parse_settings(lines.encode(), route_maps, "kadrain").lowers_preference == expected
     assert not frr.parse_settings(lines.encode(), route_maps, "other").lowers_preference
+    denying = route_maps.replace(b"permit", b"deny")
+    assert not frr.parse_settings(lines.encode(), denying, "kadrain").lowers_preference
