@@ -13,7 +13,10 @@ Group = Network | int  # routes that go the same way: the addresses of a `prefix
 
 class OwnSessions:
     """The sessions for a route are those of the `peer` blocks, else those of the uplinks, else those that
-    have carried a route of its group. `restored` are the names that the last daemon knew; each counts until
+    have carried a route of its group. While none is known and no session of its family works, all of those
+    count. Local routes that only other sessions have carried go to the servers' routers.
+
+    `restored` are the names that the last daemon knew; each counts until
     that session shows its routes."""
 
     def __init__(self, block: BgpAnnouncer) -> None:
@@ -46,7 +49,10 @@ class OwnSessions:
         self.names = set() if groups else self.restored & sessions.keys()
         for group, members in groups.items():
             family = members[0].version
-            names = self._choose(group, family, [s for s in sessions.values() if family in s.families])
+            able = [session for session in sessions.values() if family in session.families]
+            names = self._choose(group, family, able)
+            if not names and not any(session.established for session in able):
+                names = {session.name for session in able}
             self._by_route.update(dict.fromkeys(members, names))
             self.names |= names
 
@@ -58,18 +64,23 @@ class OwnSessions:
 
     def _choose(self, group: Group, family: int, able: Collection[Session]) -> set[str]:
         peers = set[str]().union(*(_sessions_to(peer.address, "", family, able) for peer in self.block.peers))
+        used = (self._carried[group] | self.restored) & {session.name for session in able}
         if peers:
             self._named |= peers
-            return peers
+            return used - peers if self._is_for_servers(group, peers) else peers
         by_uplink = [_sessions_to(up.neighbour, up.interface, family, able) for up in self.block.uplinks]
         linked = set[str]().union(*by_uplink)
         self._named |= linked
-        used = (self._carried[group] | self.restored) & {session.name for session in able}
-        if self._goes_elsewhere(group, linked):
+        if self._goes_elsewhere(group, linked) or self._is_for_servers(group, linked):
             return used - linked
         if by_uplink and all(by_uplink):
             return linked
         return linked | used
+
+    def _is_for_servers(self, group: Group, switches: set[str]) -> bool:
+        """Return whether these are local routes that only other sessions than those of the switches carry."""
+        carried = self._carried[group]
+        return not isinstance(group, Network) and bool(carried) and not carried & switches
 
     def _goes_elsewhere(self, group: Group, linked: set[str]) -> bool:
         """Return whether this is a prefix for other routers than the switches, which get another one."""

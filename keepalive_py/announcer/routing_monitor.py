@@ -311,6 +311,8 @@ class RoutingMonitor:
                 what = "the routing daemon does not export what the node announces"
                 lacks_lines = file_remedy == OWN_FILE_REMEDY and mismatch.address not in vips
                 remedy = LOCAL_ROUTES_REMEDY if lacks_lines else file_remedy
+                if mismatch.kind is MismatchKind.NOT_EXPORTED and not self._block.peers:
+                    remedy += "; if that session has another job, write a `peer` block for each of the others"
                 yield Problem("export_mismatch", what, str(mismatch), remedy=remedy)
 
     def _lowering_problems(self) -> Iterator[Problem]:

@@ -91,7 +91,11 @@ class Client(RoutingDaemonClient):
         version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
         known_version, known = self._known.get(family, (None, {}))
         if version is None or version != known_version:
-            known = {}
+            # Learned routes may be many. One that the node originates has a weight, so those without stay.
+            weightless = await parse_in_thread(
+                "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
+            )
+            known = {route: None for route in weightless & known.keys() if known[route] is None}
         self._known[family] = version, known
         unknown = list(set[Route]().union(*advertised) - known.keys())
         for start in range(0, len(unknown), BATCH_SIZE):
@@ -227,6 +231,13 @@ def parse_routes(reply: Any) -> dict[Route, Preference]:
             origin = ORIGIN_CODES.get(entry.get("bgpOriginCode"), 0)
             routes[route] = Preference(as_path, local_preference, int(entry.get("metric", 0)), origin=origin)
     return routes
+
+
+def parse_weightless(reply: Any) -> set[Route]:
+    """Return the routes of `advertised-routes json` that have the weight 0."""
+    entries = _section(reply, "advertisedRoutes").items()
+    routes = (parse_route(prefix) for prefix, entry in entries if entry.get("weight") == 0)
+    return {route for route in routes if route is not None}
 
 
 def parse_own_communities(reply: Any) -> Communities | None:
