@@ -228,6 +228,15 @@ class Overrides:
             narrower += overrides[:1]
         return applying
 
+    def next_stamp(self, now: float) -> float:
+        """Return `created_at` for a new override. Their order decides which prevails, so two of the same
+        millisecond get different ones."""
+        taken = {override.created_at for override in self}
+        stamp = round(now, 3)
+        while stamp in taken:
+            stamp = round(stamp + 0.001, 3)
+        return stamp
+
     def in_grace(self, at: float) -> list[Override]:
         """Return the drains that have not ended their flows of UDP yet."""
         return [each for each in self if each.action is Action.DRAIN and at < each.ends_flows_at]

@@ -81,6 +81,7 @@ class OverrideRequests:
         if (action is Action.WEIGHT) != (request["weight"] is not None):
             raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
         now, seconds = time.time(), request["seconds"]
+        created_at = self._store.overrides.next_stamp(now)
         overrides = [
             Override(
                 action=action,
@@ -89,7 +90,7 @@ class OverrideRequests:
                 weight=request["weight"] or 0,
                 by=by,
                 reason=request["reason"],
-                created_at=round(now, 3),
+                created_at=created_at,
                 expires_at=round(now + seconds, 3) if seconds else 0.0,
                 cluster=self._membership is not None and not request["local"],
                 by_team=self._names is not None,

@@ -97,6 +97,15 @@ async def test_an_exception_to_a_disable_is_none_to_a_later_drain(start: Start) 
     assert await weight(rig) == 5
 
 
+async def test_overrides_of_the_same_millisecond_keep_their_order(start: Start, monkeypatch) -> None:
+    rig = await start(TWO)
+    now = time.time()
+    monkeypatch.setattr(time, "time", lambda: now)
+    await create(rig, "disable", reason="repair")
+    await create(rig, "weight", server=f"{A}:80", weight=5, reason="canary")
+    assert await weight(rig) == 5
+
+
 async def test_another_actor_makes_no_exception_to_a_drain_that_keeps_others(start: Start) -> None:
     rig = await start(TWO)
     await create(rig, "drain", reason="deployment", keep_others=True)
