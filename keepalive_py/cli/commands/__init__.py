@@ -9,10 +9,12 @@ A command with another name than its file is also listed in `cli.ctl.FILES_OF_CO
 from __future__ import annotations
 
 import argparse
+import contextlib
+import gc
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from keepalive_py.cli.output import clear_screen
 from keepalive_py.dataclasses import dataclass
@@ -74,3 +76,14 @@ def repeat(show: Callable[[], None], seconds: float | None) -> int:
             return 0
         sys.stdout.flush()
         time.sleep(max(MIN_WATCH_INTERVAL, seconds))
+
+
+@contextlib.contextmanager
+def without_gc() -> Iterator[None]:
+    """Disable garbage collection for a command that builds a large table or tree. The search for cycles
+    would take up to half of its time, and it ends soon."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import argparse
 import contextlib
-import gc
 import itertools
 import json
 import re
@@ -21,6 +20,7 @@ from keepalive_py.cli.commands import (
     examples,
     namespace_argument,
     watch_argument,
+    without_gc,
 )
 from keepalive_py.cli.dpvs_note import note_dpvs
 from keepalive_py.cli.output import clear_screen
@@ -160,17 +160,6 @@ def run(args: argparse.Namespace) -> int:
             show(args, read(args))
             sys.stdout.flush()
     return 0
-
-
-@contextlib.contextmanager
-def without_gc() -> Iterator[None]:
-    """Disable garbage collection: a large table has no cycles, and the search for them takes most of the
-    time."""
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.enable()
 
 
 def read(args: argparse.Namespace) -> Iterator[Session]:

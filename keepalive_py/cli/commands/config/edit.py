@@ -6,7 +6,7 @@ import argparse
 from collections.abc import Callable
 from dataclasses import asdict
 
-from keepalive_py.cli.commands import Command, examples, json_argument, print_json
+from keepalive_py.cli.commands import Command, examples, json_argument, print_json, without_gc
 from keepalive_py.cli.commands.config.check import checkout_argument, exit_statuses, options_of
 from keepalive_py.cli.editing.errors import EditError
 from keepalive_py.cli.editing.keywords import Settings, set_keyword, unset_keyword
@@ -135,6 +135,7 @@ def editing(
 ) -> Callable[[argparse.Namespace], int]:
     """Return a command that applies an operation, and saves or previews the result."""
 
+    @without_gc()
     def run(args: argparse.Namespace) -> int:
         if args.file == "-" or is_pipe(args.file):
             raise EditError("a pipe cannot be edited: name the file with -f")
