@@ -71,6 +71,7 @@ class Network(contextlib.ExitStack):
         # FRR, which drops root, has a directory in it; and names of sockets must be short.
         self.directory = Path(self.enter_context(tempfile.TemporaryDirectory(prefix="uplinks.", dir="/run")))
         self.directory.chmod(0o755)
+        self.routers = {}
         self.switch = {s: self._machine(f"switch{s}") for s in (1, 2)}
         self.host = {n: self._machine(f"host{n}") for n in (1, 2, ROUTER, SERVER)}
         for s, switch in self.switch.items():
@@ -116,6 +117,7 @@ class Network(contextlib.ExitStack):
         process = PROCESSES[kind](machine, home, text)
         self.callback(process.kill)
         process.start()
+        self.routers[machine] = kind, process
 
     def start_switches(self, kind, lines, *, has_router=True):
         for s, machine in self.switch.items():
@@ -150,6 +152,16 @@ class Network(contextlib.ExitStack):
     def expect(self, machine, routes):
         equal(lambda: self.routes(machine), routes, within=TIMEOUT, what=f"the routes of {machine.name}")
 
+    def wait_for_bfd(self, machine, sessions):
+        """BFD comes up after BGP, and reports only the loss of a session that was up."""
+        kind, process = self.routers[machine]
+        command = "show bfd sessions" if kind == "bird" else "show bfd peers brief"
+
+        def count_up():
+            return len(re.findall(r"(?i)\sup\b", process.query(command)))
+
+        equal(count_up, sessions, within=TIMEOUT, what=f"the sessions of BFD on {machine.name}")
+
     def silence(self, s, n):
         for machine, port in ((self.switch[s], f"eth{n}"), (self.host[n], f"eth{s}")):
             machine.output(["tc", "qdisc", "add", "dev", port, "root", "pfifo", "limit", "0"])
@@ -169,6 +181,10 @@ def test_each_direction_leaves_a_silent_link(kind, version, switch_as):
         net.expect(net.host[SERVER], {net.range: both})
         routes = {"default": {"eth8"}, net.vip: both, net.range: both, first: {"eth1"}, second: {"eth2"}}
         net.expect(net.switch[1], routes)
+
+        for host in net.host.values():
+            net.wait_for_bfd(host, 2)
+        net.wait_for_bfd(net.switch[1], 4)
 
         net.silence(1, 1)
         net.expect(net.host[1], {"default": {"eth2"}})
