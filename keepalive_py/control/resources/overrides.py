@@ -99,6 +99,7 @@ OVERRIDES: Final = (
         role=Role.READER,
         scope=Scope.SERVICES,
         shape=shapes.Overrides,
+        fresh=True,  # SNMP and the cluster change overrides without a request
         handler=show,
     ),
     Resource(
