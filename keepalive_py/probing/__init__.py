@@ -18,6 +18,8 @@ probe needs no task, future, timer or log line.
   that are due within a tenth of their interval get the verdict as well, a success within half of it.
   `share=False` disables this.
 - Jobs beyond the limits wait in the order of their due times. `statistics.late` shows how long.
+- A round of the engine ends after 5 ms, whatever its checks cost, and the event loop does its other work.
+  Too many checks start late; retries and `repeat` go first.
 - `on_error(reason, text)` gets errors of this host, each at most once a minute; the verdict is then Unknown.
   For a bug in a checker the text is its traceback.
 - `resolve(script)` returns the user of a script. Whether a script may run is decided by the caller.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 import traceback
-from collections.abc import Callable, Hashable, Mapping
+from collections.abc import Callable, Hashable, Iterator, Mapping
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final
 
@@ -22,7 +22,7 @@ from keepalive_py.probing.jobs import Job, Limits, Report, StartQueue, Subscript
 from keepalive_py.probing.packets.half_open import HalfOpenSockets
 from keepalive_py.probing.packets.pings import Pings
 from keepalive_py.probing.pauses import MAX_REPETITIONS, PAUSED
-from keepalive_py.probing.reactor import MAX_EVENTS, NO_DEADLINE, Loop, Reactor
+from keepalive_py.probing.reactor import NO_DEADLINE, ROUNDING, Loop, Reactor
 from keepalive_py.probing.ring import Ring
 from keepalive_py.probing.statistics import Statistics
 from keepalive_py.system import log
@@ -35,7 +35,8 @@ if TYPE_CHECKING:
 __all__ = ["Engine", "OnError"]
 
 WITHOUT_REPLY: Final = (Reason.REFUSED, *HOST_IS_GONE)  # so no server can have repeated a secret
-MAX_STARTS: Final = 64  # probes started at a time; the first of them waits 1 ms for the others
+ROUND_TIME: Final = 0.005  # s after which the other tasks of the event loop get their turn
+MAX_STARTS: Final = 64  # probes started in one cycle; the first of them waits 1 ms for the others
 CHILD_COST: Final = 64  # a child is started alone, because that takes long
 # Intervals of a second or more end at a multiple of 50 ms, and from two seconds on at one of 100 ms. With
 # 1,000 checks a second one wake-up of the process then serves 100 instead of 10, for a third less CPU time.
@@ -100,6 +101,7 @@ class Engine:
         self._share = share
         self._shared_jobs: dict[int, Job] = {}  # by the hash of their key, which itself can take 400 bytes
         self._subscriptions: set[Subscription] = set()
+        self._unfinished_cycle: Iterator[None] | None = None
 
     @cached_property
     def pings(self) -> Pings:
@@ -180,8 +182,9 @@ class Engine:
             self._run_in(subscription, 0.0)
 
     def repeat(self, subscription: Subscription, *, has_failed: bool) -> None:
-        """Add a run: at once if the last one `has_failed`, or after the present one if that fails. No verdict
-        is lost, and a failure of the added run does not put off the next."""
+        """Add a run: at once if the last one `has_failed`, or after the present one if that fails. It goes
+        before routine checks. No verdict is lost, and a failure of the added run does not put off the
+        next."""
         job, now = subscription.job, self.clock()
         if job is None or subscription.suspended:
             return
@@ -189,6 +192,7 @@ class Engine:
             subscription.due_after_failure = now
         elif has_failed:
             subscription.due_after_failure = min(subscription.due, subscription.due_after_failure)
+            job.is_retry = True
             self.run_now(subscription)
 
     def _run_in(self, subscription: Subscription, seconds: float) -> None:
@@ -231,16 +235,34 @@ class Engine:
     # The event loop.
 
     def run_once(self) -> None:
-        """Handle deadlines and events, a limited number at a time."""
-        self.reactor.pauses.look(self.clock())
+        """Run one round: work on a cycle until it ends, or for ROUND_TIME."""
+        clock = self.clock
+        began = clock()
+        self.reactor.pauses.look(began)
+        cycle = self._unfinished_cycle or self._cycle()
+        self._unfinished_cycle = None
         try:
-            if not self.reactor.was_stalled() or self.reactor.dispatch() < MAX_EVENTS:
-                self._start_due()
-                self.reactor.run_backlog()
-                self.reactor.dispatch()
+            for _ in cycle:
+                if clock() - began >= ROUND_TIME:
+                    self._unfinished_cycle = cycle
+                    self.reactor.cancel_timer()  # it would add a round to this iteration of the loop
+                    break
             self.after_round()
         finally:  # an exception must not end all checks
             self._set_timer()
+
+    def _cycle(self) -> Iterator[None]:
+        """Start some probes, and handle all events. Yields after each step.
+
+        Running probes advance in every cycle, and only MAX_STARTS join them. So on an overloaded node checks
+        start late, but do not take longer and longer. A deadline counts only when all replies that arrived
+        before it have been read, however long that takes."""
+        now = self.clock()
+        deadline = self.reactor.wheel.next()
+        if deadline is not None and deadline <= now + ROUNDING:
+            yield from self.reactor.dispatch()
+        yield from self._start_due(now)
+        yield from self.reactor.dispatch()
 
     def run_soon(self, callback: Callable[[], None]) -> None:
         """Call `callback` in the next round. A result from outside of the engine takes this way in."""
@@ -254,32 +276,33 @@ class Engine:
         return max(0.0, self.clock() - due)
 
     def _set_timer(self) -> None:
-        self.reactor.set_timer(at_once=self._queue.can_start())
+        self.reactor.set_timer(at_once=self._unfinished_cycle is not None or self._queue.can_start())
 
-    def _start_due(self) -> None:
-        """Handle timeouts and retries first, then routine checks."""
-        now = self.clock()
+    def _start_due(self, now: float) -> Iterator[None]:
+        """Handle what was due at `now`: timeouts and retries first, then routine checks."""
         budget = MAX_STARTS
         queue = self._queue
         for pop_due in (self.reactor.wheel.pop, self.reactor.routine.pop):
             while budget > 0:
                 job = queue.pop() if queue.has_jobs else None
                 if job is not None:
-                    self._start(job, now)
+                    self._start(job)
                 elif (entry := pop_due(now)) is None:
                     break
                 else:
                     entry.expire(now)
                     job = entry if type(entry) is Job else None
                 budget -= CHILD_COST if job is not None and job.checker.child else 1
+                yield
 
-    def on_due(self, job: Job, now: float) -> None:
+    def on_due(self, job: Job) -> None:
         if self._queue.is_at_limit(job):
             self._queue.put(job)
         else:
-            self._start(job, now)
+            self._start(job)
 
-    def _start(self, job: Job, now: float) -> None:
+    def _start(self, job: Job) -> None:
+        now = self.clock()
         statistics = self.statistics
         statistics.started += 1
         statistics.in_flight += 1
@@ -338,6 +361,7 @@ class Engine:
             if type(verdict) is Failed:
                 subscription.failures += 1
                 job.is_retry |= subscription.failures <= subscription.check.retry
+                job.is_retry |= subscription.due_after_failure <= ended
                 due = min(due, subscription.due_after_failure)
             elif type(verdict) is Passed:
                 subscription.failures = 0

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     class Scheduler(ProbeContext, Protocol):
         """The engine, as jobs use it."""
 
-        def on_due(self, job: Job, now: float) -> None: ...
+        def on_due(self, job: Job) -> None: ...
         def on_finished(self, job: Job, verdict: Verdict) -> None: ...
 
 
@@ -163,7 +163,7 @@ class Job:
         return probe(self.config) if self.checker.memory is None else probe(self.config, self.memory)
 
     def expire(self, now: float) -> None:
-        self.scheduler.on_due(self, now)
+        self.scheduler.on_due(self)
 
     def start(self, now: float) -> None:
         self.running = True

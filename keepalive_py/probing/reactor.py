@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import heapq
 import select
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterator
 from math import ceil
 from typing import Any, Final, Protocol
 
 from keepalive_py.probing.pauses import HEARTBEAT, Pauses
 from keepalive_py.probing.ring import Ring
 
-__all__ = ["MAX_EVENTS", "NOT_SCHEDULED", "NO_DEADLINE", "TICK", "FdHandler", "Loop", "Reactor", "Wheel"]
+__all__ = ["NOT_SCHEDULED", "NO_DEADLINE", "ROUNDING", "TICK", "FdHandler", "Loop", "Reactor", "Wheel"]
 
 TICK: Final = 0.010  # seconds
-MAX_EVENTS: Final = 256  # taken from epoll at a time
-STALL_TIME: Final = 0.25  # seconds behind schedule from which the process is taken to have been stopped
+ROUNDING: Final = 1e-9  # seconds by which a deadline may be ahead and still be due
 NO_DEADLINE: Final = float("inf")
 NOT_SCHEDULED: Final = -1
 
@@ -66,7 +66,7 @@ class Wheel:
         """Remove and return one entry that is due."""
         while self._order:
             slot = self._order[0]
-            if slot * self.tick > now + 1e-9:
+            if slot * self.tick > now + ROUNDING:
                 return None
             bucket = self._buckets[slot]
             if bucket:
@@ -104,7 +104,7 @@ class FdHandler(Protocol):
 
 
 class Reactor:
-    """Dispatches epoll events and holds the deadlines. `backlog`: callbacks for the next round.
+    """Dispatches epoll events and holds the deadlines. `backlog`: callbacks for the next dispatch.
 
     `wheel` has timeouts and retries. `routine` has all other starts, which wait if the process is
     overloaded. While there are `timed_runs`, it wakes often enough to notice `pauses`."""
@@ -118,7 +118,7 @@ class Reactor:
         if ring is not None:
             self.epoll.register(ring.fd, select.EPOLLIN)
         self.handlers: dict[int, FdHandler] = {}
-        self.backlog: list[Callable[[], None]] = []
+        self.backlog = deque[Callable[[], None]]()
         self.pauses = Pauses()
         self.timed_runs = 0
         self._loop: Loop | None = None
@@ -137,8 +137,7 @@ class Reactor:
         loop.add_reader(self.epoll.fileno(), run_once)
 
     def close(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
+        self.cancel_timer()
         if self._loop is not None:
             self._loop.remove_reader(self.epoll.fileno())
             self._loop = None
@@ -155,37 +154,28 @@ class Reactor:
         """Forget a descriptor that is closed next, which takes it out of the epoll set (epoll(7))."""
         self.handlers.pop(fd, None)
 
-    def was_stalled(self) -> bool:
-        """Return whether the process or the machine was stopped. Then replies that arrived in the meantime
-        have to be read before deadlines count."""
-        due = self.wheel.next()
-        return due is not None and self.clock() - due > STALL_TIME
-
     def was_paused(self, started: float, *, is_timeout: bool) -> bool:
         """Return whether a pause of this node explains the failure of a timed run that has ended now."""
         if self._loop is None:  # without a timer, each gap would look like a pause
             return False
         return self.pauses.explain_failure(started, self.clock(), is_timeout=is_timeout)
 
-    def dispatch(self) -> int:
-        """Handle pending events and return their number.
-
-        Handlers open no sockets: a number that is closed and reused within the batch would reach the
-        wrong handler.
-        """
-        completions = 0 if self.ring is None else self.ring.dispatch(MAX_EVENTS)
-        batch = self.epoll.poll(0, MAX_EVENTS)
+    def dispatch(self) -> Iterator[None]:
+        """Handle the backlog and all events that have arrived. Yields after each, so that the caller can
+        pause."""
+        for _ in range(len(self.backlog)):
+            self.backlog.popleft()()
+            yield
+        if self.ring is not None:
+            yield from self.ring.dispatch()
         handlers = self.handlers
-        for fd, events in batch:
-            handler = handlers.get(fd)
-            if handler is not None:
+        ready = self.epoll.poll(0, len(handlers) + 1)  # with the ring
+        # A descriptor may be closed, and its number reused, before its event has its turn.
+        batch = [(fd, handlers[fd], events) for fd, events in ready if fd in handlers]
+        for fd, handler, events in batch:
+            if handlers.get(fd) is handler:
                 handler.on_ready(events)
-        return max(completions, len(batch))
-
-    def run_backlog(self) -> None:
-        callbacks, self.backlog = self.backlog, []
-        for callback in callbacks:
-            callback()
+                yield
 
     def set_timer(self, *, at_once: bool) -> None:
         """Wake up for the first deadline of the wheels, or in the next iteration of the loop."""
@@ -199,10 +189,14 @@ class Reactor:
             due = beat if due is None else min(due, beat)
         if due is None or (self._timer is not None and self._timer_due <= due):
             return
-        if self._timer is not None:
-            self._timer.cancel()
+        self.cancel_timer()
         self._timer_due = due
         self._timer = self._loop.call_later(max(0.0, due - self.clock()), self._on_timer)
+
+    def cancel_timer(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
 
     def _on_timer(self) -> None:
         self._timer = None

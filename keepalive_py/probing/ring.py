@@ -20,7 +20,7 @@ import os
 import select
 import socket
 from array import array
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from socket import SocketType
 from struct import Struct
 from typing import Final, Protocol
@@ -108,6 +108,7 @@ class Ring:
         for _handler, _memory, sock, _is_bare in self._pending.values():
             sock.close()
         self._pending.clear()
+        self._close_finished()
 
     def connect(self, handler: CompletionHandler, sock: SocketType, address: bytes, request: bytes) -> int:
         """Connect, and with a `request` send it and wait for the reply. Returns a number for `cancel`."""
@@ -163,25 +164,33 @@ class Ring:
         if self._submitted == self._tail:
             self._first_queued = self._number
 
-    def dispatch(self, limit: int) -> int:
-        """Submit, report up to `limit` completions and return their number."""
-        words, count = self._words, 0
+    def dispatch(self) -> Iterator[None]:
+        """Submit, and report all completions. Yields after each, so that the caller can pause."""
+        words = self._words
         queued = self._tail - self._submitted
-        if queued or words[self._sq_flags] & CQ_OVERFLOW:
+        if queued:
             self.submit()
-            if queued and self._tail - self._submitted == queued:
+            if self._tail - self._submitted == queued:
                 self._drop_queued()
-        head = words[self._cq_head]
-        while count < limit and head != words[self._cq_tail]:
+        while (head := words[self._cq_head]) != words[self._cq_tail] or self._fetch_overflow():
             place = self._completions + (head & self._completions_mask) * CQE.size
             number, result, _flags = CQE.unpack_from(self._queues, place)
-            words[self._cq_head] = head = head + 1 & COUNTER
-            count += 1
+            words[self._cq_head] = head + 1 & COUNTER
             self._complete(number, -result if result < 0 else 0)
+            yield
+        self._close_finished()
+
+    def _fetch_overflow(self) -> bool:
+        """Refill the empty queue with the completions that had no room in it. Returns whether it has any."""
+        words = self._words
+        if words[self._sq_flags] & CQ_OVERFLOW:
+            self.submit()
+        return words[self._cq_head] != words[self._cq_tail]
+
+    def _close_finished(self) -> None:
         for sock in self.finished:
             sock.close()
         self.finished.clear()
-        return count
 
     def _complete(self, number: int, error: int) -> None:
         handler, _memory, sock, is_bare = self._pending.pop(number, NOT_PENDING)

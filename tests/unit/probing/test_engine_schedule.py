@@ -127,11 +127,11 @@ def test_an_answer_that_came_while_the_process_was_stopped_is_no_timeout(virtual
         yield Connect(where, 5.0)
         return PASSED
 
-    for number in range(400):  # more than are taken at a time
+    for number in range(400):
         v.listen(f"{number}", connecting, every=1000.0)
     now = v.loop.now
     while v.engine.statistics.in_flight < 400:
-        v.engine._start_due()
+        list(v.engine._start_due(v.loop.now))
     v.loop.now = now + 30.0
 
     v.loop.run(0.1)

@@ -43,22 +43,27 @@ def client() -> socket.socket:
     return sock
 
 
+def dispatch_once(uring: Ring) -> int:
+    """Return the number of completions."""
+    return len(list(uring.dispatch()))
+
+
 def dispatch(uring: Ring, found: Completions, count: int) -> None:
     """Dispatch until there are `count` completions, and wait for the kernel in between."""
     poll = select.poll()
     poll.register(uring.fd, select.POLLIN)
     while len(found) < count:
-        if not uring.dispatch(256):
+        if not dispatch_once(uring):
             assert poll.poll(10_000), "no completion within 10 s"
 
 
 def test_the_reply_completes_a_request(uring: Ring, server: socket.socket) -> None:
     found, sock = Completions(), client()
     uring.connect(found, sock, encode_sockaddr(server.getsockname()), b"hello")
-    uring.dispatch(256)
+    dispatch_once(uring)
     peer, _ = server.accept()
     assert peer.recv(100) == b"hello"
-    assert uring.dispatch(256) == 0
+    assert dispatch_once(uring) == 0
     peer.send(b"world")
     dispatch(uring, found, 1)
 
@@ -73,12 +78,12 @@ def test_a_cancelled_request_keeps_its_descriptor_until_the_kernel_is_done(
 ) -> None:
     found, sock = Completions(), client()
     number = uring.connect(found, sock, encode_sockaddr(server.getsockname()), b"hello")
-    uring.dispatch(256)
+    dispatch_once(uring)
     uring.cancel(number)
     assert sock.fileno() >= 0
     peer, _ = server.accept()
     while sock.fileno() >= 0:
-        uring.dispatch(256)
+        dispatch_once(uring)
 
     assert found == []
     assert peer.recv(100) == b"hello"
@@ -92,7 +97,7 @@ def test_requests_wrap_around_the_end_of_the_queue(uring: Ring, server: socket.s
         socks = [client() for _ in range(count)]
         for sock in socks:
             uring.connect(found, sock, encode_sockaddr(server.getsockname()), b"hello")
-        uring.dispatch(256)
+        dispatch_once(uring)
         for _ in socks:
             peer, _ = server.accept()
             assert peer.recv(100) == b"hello"
@@ -127,7 +132,7 @@ def test_entries_that_the_kernel_does_not_take_are_an_error_of_this_host(
     with monkeypatch.context() as patch:
         patch.setattr(ring_module, "_enter", lambda *_: -1)
         uring.connect(found, sock, encode_sockaddr(server.getsockname()), b"")
-        uring.dispatch(256)
+        dispatch_once(uring)
     assert found == [errno.ENOBUFS]
     uring.connect(found, sock, encode_sockaddr(server.getsockname()), b"")
     dispatch(uring, found, 2)
