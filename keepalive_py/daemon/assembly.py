@@ -1,7 +1,12 @@
 """The whole daemon: all its parts, how they are connected, and the order in which they start and stop.
 
-Importing this module imports all code that a daemon can need. A node that only runs VRRP has the `BasicParts`
-alone, until a reload or a request needs more. To add a feature, write a `Component` and put it in the list.
+`runtime` creates one `Assembly`. A node that runs only VRRP has just the `BasicParts`, and gets its assembly
+when a reload or a request needs more.
+
+Importing this module imports all code that a daemon can need, so a daemon whose files are replaced while it
+runs does not mix two versions.
+
+To add a feature, write a `Component` and put it in the list at the end of `Assembly.__init__`.
 """
 
 from __future__ import annotations
@@ -41,7 +46,7 @@ from keepalive_py.daemon.keepalived_beside import KeepalivedBeside
 from keepalive_py.daemon.live_pools import LivePools
 from keepalive_py.daemon.mibs.component import SnmpComponent
 from keepalive_py.daemon.overrides.cluster_drains import ClusterDrains
-from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (see below)
+from keepalive_py.daemon.reload import bfd_passwords  # noqa: F401  (a reload may need it)
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.ignored_settings import IgnoredSettings
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
@@ -91,19 +96,31 @@ if TYPE_CHECKING:
 
 __all__ = ["Assembly"]
 
-LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")  # they take long, so the start does not wait for them
+# These are slow to import, so `import_libraries` loads them and the start does not wait for them.
+LIBRARIES: Final = (SERVER_MODULE, "pyroute2", "regex")
 
-# What other programs load when a file has it, the daemon loads now: a reload can bring any of it.
-[REGISTRY[kind] for kind in REGISTRY if kind not in ON_DEMAND]
-programs.compiled()
-for declare in EXTRA_BLOCKS.values():
-    declare()
-for routing_daemon in ROUTING_DAEMONS:
-    client_class(routing_daemon)
+
+def _load_optional_code() -> None:
+    """Load the code that other commands load only for a configuration that uses it. The daemon needs all of
+    it now, because a reload can bring any feature."""
+    for checker_kind in REGISTRY:
+        if checker_kind not in ON_DEMAND:
+            REGISTRY[checker_kind]  # the lookup imports the checker
+    programs.compiled()
+    for declare_block in EXTRA_BLOCKS.values():
+        declare_block()
+    for routing_daemon in ROUTING_DAEMONS:
+        client_class(routing_daemon)
+
+
+_load_optional_code()
 
 
 class Assembly:
-    """`dbus_actions` are the methods of the daemon's object on D-Bus, by name."""
+    """All parts of a running daemon, with the steps of its start and stop.
+
+    The start is `wait_for_dataplane`, `adopt` and `start`, in this order.
+    """
 
     def __init__(
         self,
@@ -114,15 +131,23 @@ class Assembly:
         dataplane: Dataplane,
         dbus_actions: Mapping[str, Callable[[], None]],
     ) -> None:
-        """Create and connect the parts. None of them changes the host before `start`."""
-        options, running, state = reloader.options, reloader.running, basic.state
-        node, vrrp, event_log = basic.node, basic.vrrp, basic.event_log
+        """Create and connect the parts. None of them changes the host before `start`.
+
+        `dbus_actions` are the methods of the daemon's object on D-Bus, by name. A part gets a lambda where it
+        needs the current value of something that is replaced while the daemon runs.
+        """
+        options = reloader.options
+        running = reloader.running
+        state = basic.state
+        node = basic.node
+        vrrp = basic.vrrp
+        event_log = basic.event_log
         self.components = Components(config=lambda: running.config)
         self.is_started = False
         self._basic = basic
         self._libraries = Deferred()
 
-        # The load balancer.
+        # The load balancer: checks, the writer of the kernel's table, and the pools of servers.
         balancer = self.balancer = LoadBalancer(
             running,
             dataplane,
@@ -138,14 +163,15 @@ class Assembly:
         )
         writer = balancer.writer
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
-        capabilities = Capabilities(forwarder := forwarder_of(dataplane))
+        forwarder = forwarder_of(dataplane)
+        capabilities = Capabilities(forwarder)
         self._settings = KernelSettings(dataplane, state, capabilities)
         self._beside = KeepalivedBeside(reloader, is_on_host=dataplane.name != MEMORY)
         self.pools = LivePools(reloader, balancer, state, host.open_resolver)
 
-        # The virtual addresses.
+        # The virtual addresses: whether their services work, and their announcement.
         modules = host.create_module_keeper(state, self._wake_announcer)
-        source = ServiceSource(
+        service_source = ServiceSource(
             clock=basic.engine.clock,
             services=lambda: balancer.services,
             table=lambda: writer.mirror.present,
@@ -159,20 +185,26 @@ class Assembly:
             lambda: writer.policy.drift is DriftPolicy.REPAIR,
             lambda text: writer.drift.count(VIP_MOVED, text),
         )
-        diagnosis = Diagnosis(
-            DiagnosisSource(writer, source.fwmarks, lambda: running.loaded.diagnostics), node
-        )
+        diagnosis_source = DiagnosisSource(writer, service_source.fwmarks, lambda: running.loaded.diagnostics)
+        diagnosis = Diagnosis(diagnosis_source, node)
         announcer = Announcer(
-            source, dataplane, drift, event_log, balancer.statistics.events, node, host.open_rtnetlink,
-            host.open_routing_daemon, host.ask_host,
-        )  # fmt: skip
+            service_source,
+            dataplane,
+            drift,
+            event_log,
+            balancer.statistics.events,
+            node,
+            host.open_rtnetlink,
+            host.open_routing_daemon,
+            host.ask_host,
+        )
         self._announcer = announcer
-        bound = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
-        self._holders = announcer, vrrp, bound
+        bound_addresses = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
+        self._address_holders = (announcer, vrrp, bound_addresses)
 
-        # The clients.
+        # The clients' traffic: access lists, limits, and the observation of connections.
         tables = TableKeeper(dataplane, writer.wait_written)
-        access = AccessLists(writer, source.fwmarks, capabilities, tables)
+        access = AccessLists(writer, service_source.fwmarks, capabilities, tables)
         self._access = access
         limits = ServiceLimits(dataplane, capabilities, tables)
         relay = Relay(dataplane.name, capabilities, tables, basic.engine)
@@ -181,12 +213,14 @@ class Assembly:
                 capabilities, relay, tables, balancer.flow_expiry.reschedule_syns
             ),
             capabilities,
-            Pools(source.services, balancer.on_pools_changed, writer.wait_written, balancer.check_again),
+            Pools(
+                service_source.services, balancer.on_pools_changed, writer.wait_written, balancer.check_again
+            ),
             access.count_refused,
             limits.is_dropping,
         )
 
-        # The changes of the configuration.
+        # Changes of the configuration. A trial is a reload that is watched, and rolled back if it does harm.
         trial_parts = TrialParts(
             reloader=reloader,
             balancer=balancer,
@@ -199,49 +233,54 @@ class Assembly:
             open_gateway=host.open_gateway,
         )
         self.create_trial = partial(NodeTrial, trial_parts)
-        requests = ConfigRequests(reloader, life_cycle, partial(find_removed, balancer))
+        config_requests = ConfigRequests(reloader, life_cycle, partial(find_removed, balancer))
 
         # The cluster.
         replicator = SessionReplicator(forwarder, state, lambda: capabilities.lack(REPLICATION))
-        description = NodeDescription(
+        node_description = NodeDescription(
             lambda: balancer.services,
             node.addresses,
             lambda: replicator.published_address,
-            requests,
+            config_requests,
             self.components.problems,
             ConnectionRate(dataplane),
         )
-        cluster = self.cluster = ClusterComponent(
-            NodeParts(
-                balancer.overrides,
-                description,
-                FileSwitch(requests),
-                state,
-                requests,
-                replicator.on_nodes,
-                lambda endpoints: health_of(balancer.services, endpoints),
-                lambda: node.drains.of(None, time.time()),
-            ),
-            host.open_gateway,
+        node_parts = NodeParts(
+            balancer.overrides,
+            node_description,
+            FileSwitch(config_requests),
+            state,
+            config_requests,
+            replicator.on_nodes,
+            lambda endpoints: health_of(balancer.services, endpoints),
+            lambda: node.drains.of(None, time.time()),
         )
+        self.cluster = ClusterComponent(node_parts, host.open_gateway)
         cluster_drains = ClusterDrains(balancer, self._tell_cluster)
-        description.completed_drains = cluster_drains.completed
+        node_description.completed_drains = cluster_drains.completed
 
-        # The readers.
+        # Status and control: the dump files, the API and webhooks.
         context = SnapshotContext(balancer, self.components, basic.started_at)
         self.dumps = BalancerDumps(context)
         self.backend = ControlBackend(
-            context, requests, config_source(options), basic.started_monotonic, reloader.other_work.read
+            context,
+            config_requests,
+            config_source(options),
+            basic.started_monotonic,
+            reloader.other_work.read,
         )
         control = ControlService(self.backend, log.internal_error, host.post_webhook)
         self.backend.webhooks = control.status
         self.backend.create_team_backend = lambda names: TeamBackend(self.backend, context, names)
 
-        # `prepare`, `configure` and `close` go through the list from the top, `release` from the bottom.
+        session_rules = SessionRules(dataplane, service_source.fwmarks, tables)
+
+        # The order matters. `prepare`, `configure` and `close` go through the list from the top, and
+        # `release` from the bottom.
         components: list[Component] = [
             basic.keeper,  # first: new files get the new umask
             node,
-            capabilities,  # before all that ask it
+            capabilities,  # before all components that query it
             ChangeLimits(writer),
             self._claim,
             self._settings,
@@ -252,37 +291,36 @@ class Assembly:
             relay,
             observer,  # before the announcer and VRRP, which bring clients
             NftablesOptions(capabilities, tables),
-            session_rules := SessionRules(dataplane, source.fwmarks, tables),
+            session_rules,
             Leftovers(writer, tables, balances=options.serve_checkers),
             TableSizes(forwarder),
-            Capacity(dataplane, forwarder, source.fwmarks, session_rules.shorten_timeouts),
-            # Before the announcer, which may wait for a drain: it decides what is checked.
+            Capacity(dataplane, forwarder, service_source.fwmarks, session_rules.shorten_timeouts),
+            # HaSuspend decides what is checked. It comes before the announcer, which may wait for a drain.
             HaSuspend(balancer, host.open_rtnetlink),
             modules,  # before the announcer, which asks for their state
             OptionInserter(forwarder, state, capabilities),
             PatchedKernel(dataplane),
-            replicator,  # before the announcer: a node needs its copies before it gets traffic
-            diagnosis,  # before the announcer and VRRP, which follow its verdict
+            replicator,  # before the announcer: a node needs the replicated connections before traffic
+            diagnosis,  # before the announcer and VRRP, which act on its result
             announcer,
             vrrp,
             VrrpProblems(vrrp),
-            LocalAddresses(
-                dataplane.name, state.path
-            ),  # after the announcer, which withdraws while they exist
+            # After the announcer, which must withdraw its routes while these addresses still exist.
+            LocalAddresses(dataplane.name, state.path),
             LocalSources(dataplane.name),
             balancer.event_checks,
             host.create_python_checks(basic.engine),
             balancer.overrides,
             balancer.flow_expiry,
             cluster_drains,
-            bound,
+            bound_addresses,
             self._beside,
-            cluster,  # after the overrides, which it changes
+            self.cluster,  # after the overrides, which it changes
             self.pools,
             IgnoredSettings(running, dataplane.service_options),
             basic.reload_time,
             basic.auto_priority,
-            basic.notifier,  # after all that cause events: its scripts and mails are the last to end
+            basic.notifier,  # after all sources of events: its scripts and mails are the last to end
             BalancerProblems(balancer, reloader, life_cycle),
             MemoryProblems(options, running, node),
             SnmpComponent(context, vrrp, options),
@@ -298,8 +336,8 @@ class Assembly:
     async def wait_for_dataplane(
         self, stopping: asyncio.Event, show: Callable[[str], None], *, keep_table: bool
     ) -> bool:
-        """Return False if the daemon is to stop before its dataplane answers. `keep_table` is as for `stop`.
-        Raises KeepaliveError."""
+        """Wait until DPVS answers; other dataplanes need no wait. Return False if the daemon is told to stop
+        first. `keep_table` is as for `stop`. Raises KeepaliveError."""
         dataplane = self.balancer.writer.dataplane
         if dataplane.name != DPVS:
             return True
@@ -314,7 +352,8 @@ class Assembly:
             raise
 
     async def adopt(self) -> None:
-        """Claim and read the table: the steps of a start that can fail. Raises KeepaliveError, OSError."""
+        """Claim and read the kernel's table. These are the steps of a start that can fail. Raises
+        KeepaliveError, OSError."""
         try:
             await self._beside.before_start()
             await self._claim.start(self.balancer.running.config)
@@ -326,10 +365,13 @@ class Assembly:
     async def start(self, running: Components) -> None:
         """Start the table, the checks, and the components that are not `running` yet."""
         await self.pools.start()
-        basic, balancer, config = self._basic, self.balancer, self.balancer.running.config
-        basic.node.holders[:], basic.node.on_change = self._holders, self._tell_cluster
+        basic = self._basic
+        balancer = self.balancer
+        config = balancer.running.config
+        basic.node.holders[:] = self._address_holders
+        basic.node.on_change = self._tell_cluster
         basic.vrrp.connect(balancer.event_checks.bfd, lambda: balancer.services, self._settings.on_vrrp_role)
-        starting = Components(*(each for each in self.components if each not in running))
+        starting = Components(*(component for component in self.components if component not in running))
         await starting.prepare(config)  # subscribers of events exist from here on
         await balancer.start()
         await starting.configure(config)
@@ -341,7 +383,7 @@ class Assembly:
         return not self.is_started or self.balancer.table_task.is_running
 
     async def import_libraries(self) -> None:
-        """Return when they are imported, or at once if that has to wait for random numbers."""
+        """Import LIBRARIES. If the kernel has no random numbers yet, return at once and import them later."""
 
         async def import_all() -> None:
             with log.attempt("the import of libraries"):
@@ -362,7 +404,7 @@ class Assembly:
         await self.balancer.writer.dataplane.close()
         self._claim.give_up()
 
-    # The parts that are made first reach the later ones through these methods.
+    # Callbacks for parts that are created before the part that they call.
 
     def _wake_announcer(self) -> None:
         self._announcer.wake()

@@ -2,15 +2,17 @@
 
 | module | content |
 |---|---|
-| `dataplane` | the Dataplane: destination NAT, with the source NAT of `fullnat.snat` around it |
-| `support` | what it refuses, and what it does in another way than IPVS; pure |
-| `services` | the chains and elements of one service, inside of `kernel.codecs.nft_frame`; pure |
-| `reading` | from the content of the kernel's table back to services; pure |
-| `table` | the transactions |
+| `dataplane` | the Dataplane: destination NAT, wrapped in the source NAT of `fullnat.snat` |
+| `support` | the settings that are refused, or work differently than with IPVS; pure |
+| `services` | the chains and elements of one service (`nft_frame` has the shared ones); pure |
+| `reading` | turns the content of the kernel's table back into services; pure |
+| `table` | writes services to the kernel, in transactions |
+| `former_clients` | recovers the persistent clients after a flush of the ruleset |
 | `counters` | statistics |
 | `flowtable` | the optional fast path |
-| `component` | the flowtable, and what the operator must know, as a part of the daemon |
+| `saved_flowtable` | warns of a saved firewall that contains the flowtable |
+| `component` | the daemon's component, which writes the flowtable and reports problems |
 
-The kernel's table is the only state: settings and weights are comments of its elements. Neither the mark of
-packets nor that of connections is changed.
+The kernel's table is the only state: settings and weights are stored as comments of its elements. Neither the
+mark of packets nor the mark of connections is changed.
 """

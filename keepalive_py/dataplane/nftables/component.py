@@ -1,4 +1,8 @@
-"""The flowtable, and the settings that the nftables dataplane replaces, as a part of the daemon."""
+"""The daemon's component for the nftables dataplane.
+
+It keeps the flowtable in step with the configuration and the host's interfaces, and reports the settings that
+work differently than with IPVS.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +40,7 @@ CHECK_INTERVAL: Final = 0.5  # s between two searches for new interfaces
 
 
 class NftablesOptions(Component):
-    """The component."""
+    """The component that writes the flowtable and reports substituted settings."""
 
     name = "nftables dataplane"
 
@@ -45,8 +49,10 @@ class NftablesOptions(Component):
         self._is_active = capabilities.forwarder == NFTABLES
         self._has_balanced = False  # otherwise a flowtable may be that of another daemon
         self._namespace: str | None = None
-        self._settings, self._flowtable = Condition(), Condition()
-        self._table, self._wanted = KeptTable(keeper, FLOW_TABLE, self._flowtable), Objects()
+        self._settings = Condition()  # the problems of the configuration
+        self._flowtable = Condition()  # the problems of `_update`, which it also repeats
+        self._table = KeptTable(keeper, FLOW_TABLE, self._flowtable)
+        self._wanted = Objects()
 
     async def configure(self, config: Config) -> None:
         await self._flowtable.pause()
@@ -59,8 +65,9 @@ class NftablesOptions(Component):
             block = None
         rules = flowtable.table(keys_of(config)) if block and config.virtual_servers else Objects()
         self._settings.set(problems)
-        failure, every = _unused("", "remove the block `flowtable`"), CHECK_INTERVAL if block else None
-        await self._flowtable.keep(partial(self._update, block, rules), failure, every=every)
+        failure = _unused("", "remove the block `flowtable`")
+        interval = CHECK_INTERVAL if block else None
+        await self._flowtable.keep(partial(self._update, block, rules), failure, every=interval)
 
     async def close(self, *, keep_table: bool) -> None:
         await self._flowtable.end()
@@ -68,19 +75,28 @@ class NftablesOptions(Component):
         await self._table.close(keep_table=keep_table)
 
     async def _update(self, block: Flowtable | None, rules: Objects) -> list[Problem]:
+        """Write the flowtable for the interfaces that exist now, or remove it. Return its problems."""
         if not self._has_balanced:
             return []
-        present = {name for _, name in await asyncio.to_thread(run_in, self._namespace, socket.if_nameindex)}
-        named = set() if block is None else set(block.interfaces) or present - {"lo"}
-        wanted = (
-            replace(rules, flowtables={flowtable.NAME: named & present}) if named & present else Objects()
-        )
-        self._wanted = self._wanted if wanted == self._wanted else wanted
+        interfaces = await asyncio.to_thread(run_in, self._namespace, socket.if_nameindex)
+        present = {name for _, name in interfaces}
+        if block is None:
+            requested = set()
+        elif block.interfaces:
+            requested = set(block.interfaces)
+        else:
+            requested = present - {"lo"}
+        usable = requested & present
+        wanted = replace(rules, flowtables={flowtable.NAME: usable}) if usable else Objects()
+        if wanted != self._wanted:  # `KeptTable.write` does nothing when it gets the same object again
+            self._wanted = wanted
         await self._table.write(self._wanted, self._namespace)
-        return [
-            _unused("there is no such interface", "correct its name", name)
-            for name in sorted(named - present)
-        ] + (await asyncio.to_thread(lambda: list(find_saved())) if block else [])
+
+        missing = sorted(requested - present)
+        problems = [_unused("there is no such interface", "correct its name", name) for name in missing]
+        if block:
+            problems += await asyncio.to_thread(lambda: list(find_saved()))
+        return problems
 
 
 def _unused(evidence: str, remedy: str, where: str = "") -> Problem:
@@ -88,12 +104,13 @@ def _unused(evidence: str, remedy: str, where: str = "") -> Problem:
 
 
 def _substitutions(config: Config) -> Iterator[Problem]:
+    """Yield one problem for each setting that works differently than with IPVS, with its services."""
     services: dict[str, list[ServiceKey]] = defaultdict(list)
     for vs in config.virtual_servers:
-        own = list(slots(vs, config))
+        service_slots = list(slots(vs, config))
         if splits_persistence(vs, config):
-            services[SPLIT_PERSISTENCE].append(own[0].service.key)
-        for slot in own:
+            services[SPLIT_PERSISTENCE].append(service_slots[0].service.key)
+        for slot in service_slots:
             for text in substitutions(slot.service):
                 services[text].append(slot.service.key)
     for text, (first, *others) in services.items():

@@ -1,4 +1,9 @@
-"""The statistics of the nftables dataplane, in the terms of IPVS."""
+"""The statistics of the nftables dataplane, in the terms of IPVS.
+
+The kernel counts in two sets for each kind of service (`nft_frame.Kind`): one for connections, and one for
+packets and bytes. The key of an element is the encoded service, then the server, and for packets then the
+direction. Active and inactive connections come from conntrack.
+"""
 
 from __future__ import annotations
 
@@ -14,62 +19,75 @@ from keepalive_py.kernel.codecs.nft_frame import kind_of
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.plan.table import ServiceKey, Table
 
-RATE_INTERVAL: Final = 2.0  # s that two readings are apart at least, if rates are computed from them
+RATE_INTERVAL: Final = 2.0  # s; the least time between two readings from which rates are computed
+DIRECTION_SIZE: Final = 4  # bytes at the end of a packet counter's key; the first is nonzero for replies
+
+# The indexes in a list of totals, in the order of the fields of `Counters`.
+CONNECTIONS, PACKETS_IN, PACKETS_OUT, BYTES_IN, BYTES_OUT = range(5)
 ZEROS: Final = (0, 0, 0, 0, 0)
 
-# By the name of a kind and the key of a counter: connections, packets in and out, bytes in and out.
+# The lists of totals, by the name of a kind and the encoded service, or service and server.
 Totals = dict[tuple[str, bytes], list[int]]
 
 
 class Statistics:
-    """`read` blocks, in the network namespace of the table."""
+    """Reads the counters, and computes rates from successive readings."""
 
     def __init__(self) -> None:
-        self._earlier: tuple[float, Totals] | None = None
+        self._earlier: tuple[float, Totals] | None = None  # time and totals of the base for the next rates
         self._rates: Totals = {}
-        self._exact, self._estimated = ConnectionCounts(), ConnectionCounts(is_exact=False)
+        self._exact = ConnectionCounts()
+        self._estimated = ConnectionCounts(is_exact=False)
 
     def read(
         self, kernel: NamedTable, placed: list[PlacedService], *, servers: bool, is_exact: bool = True
     ) -> dict[ServiceKey, ServiceCounters]:
-        table = {each.entry.service.key: each.entry for each in placed}
+        """Return the counters of the services, and with `servers` those of their servers too.
+
+        This blocks, and must be called in the network namespace of the table.
+        """
+        table = {service.entry.service.key: service.entry for service in placed}
         totals = _read_totals(kernel, table)
         self._update_rates(totals)
         if not servers:
-            names = {key: (kind_of(key).name, kind_of(key).encode(key)) for key in table}
-            return {
-                key: ServiceCounters(Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS)), {})
-                for key, name in names.items()
-            }
+            result = {}
+            for key in table:
+                kind = kind_of(key)
+                name = (kind.name, kind.encode(key))
+                counters = Counters(*totals.get(name, ZEROS), *self._rates.get(name, ZEROS))
+                result[key] = ServiceCounters(counters, {})
+            return result
         counts = self._exact if is_exact else self._estimated
         counts.update(table)
-        return {each.entry.service.key: self._of_service(kernel, each, totals, counts) for each in placed}
+        return {
+            service.entry.service.key: self._of_service(kernel, service, totals, counts) for service in placed
+        }
 
     def _update_rates(self, totals: Totals) -> None:
         now = time.monotonic()
-        then, before = self._earlier = self._earlier or (now, totals)
-        if now - then >= RATE_INTERVAL:
+        if self._earlier is None:
             self._earlier = (now, totals)
-            self._rates = {
-                name: [
-                    round(max(0, new - old) / (now - then))
-                    for new, old in zip(values, before.get(name, ZEROS), strict=True)
-                ]
-                for name, values in totals.items()
-                if values != before.get(name)
-            }
+        earlier_time, earlier_totals = self._earlier
+        elapsed = now - earlier_time
+        if elapsed < RATE_INTERVAL:
+            return
+        self._earlier = (now, totals)
+        self._rates = {}
+        for name, values in totals.items():
+            if values != earlier_totals.get(name):
+                pairs = zip(values, earlier_totals.get(name, ZEROS), strict=True)
+                self._rates[name] = [round(max(0, new - old) / elapsed) for new, old in pairs]
 
     def _of_service(
         self, kernel: NamedTable, placed: PlacedService, totals: Totals, counts: ConnectionCounts
     ) -> ServiceCounters:
         service = placed.entry.service
-        key, kind = service.key, kind_of(service.key)
-        clients = Counter(
-            value + each.port
-            for each in placed.client_maps()
-            for value, _ in kernel.elements(each.name).values()
-            if isinstance(value, bytes)
-        )
+        key = service.key
+        kind = kind_of(key)
+        clients = Counter[bytes]()  # the number of persistent clients of each target
+        for client_map in placed.client_maps():
+            elements = kernel.elements(client_map.name).values()
+            clients.update(value + client_map.port for value, _ in elements if isinstance(value, bytes))
 
         def counters(server: bytes, *connections: int) -> Counters:
             name = (kind.name, kind.encode(key) + server)
@@ -85,16 +103,20 @@ class Statistics:
 
 
 def _read_totals(kernel: NamedTable, table: Table) -> Totals:
-    """Return the counters of each server, and of each service. These include its former servers."""
+    """Return the totals of each server and each service. Those of a service include its removed servers."""
     totals: Totals = defaultdict(lambda: list(ZEROS))
     for kind in set(map(kind_of, table)):
-        for raw, (connections, _) in kernel.counters(kind.connections).items():
-            for name in (raw, raw[: kind.key_length]):
-                totals[kind.name, name][0] += connections
-        for raw, (packets, octets) in kernel.counters(kind.packets).items():
-            is_reply = bool(raw[-4])
-            for name in (raw[:-4], raw[: kind.key_length]):
-                values = totals[kind.name, name]
-                values[1 + is_reply] += packets
-                values[3 + is_reply] += octets
+        # Only the first packet of a connection reaches this set.
+        for server_key, (connections, _) in kernel.counters(kind.connections).items():
+            service_key = server_key[: kind.key_length]
+            for key in (server_key, service_key):
+                totals[kind.name, key][CONNECTIONS] += connections
+        for element_key, (packets, octets) in kernel.counters(kind.packets).items():
+            is_reply = element_key[-DIRECTION_SIZE] != 0
+            server_key = element_key[:-DIRECTION_SIZE]
+            service_key = element_key[: kind.key_length]
+            for key in (server_key, service_key):
+                values = totals[kind.name, key]
+                values[PACKETS_OUT if is_reply else PACKETS_IN] += packets
+                values[BYTES_OUT if is_reply else BYTES_IN] += octets
     return totals

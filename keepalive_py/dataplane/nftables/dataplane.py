@@ -1,4 +1,11 @@
-"""The nftables dataplane. Its work with the kernel is done in threads."""
+"""The nftables dataplane: applies the planned steps to the kernel's table, and reads its counters.
+
+`DestinationNat` does the balancing. `NftablesDataplane` wraps it in the source NAT that FULLNAT needs. All
+work with the kernel is done in threads.
+
+After a change, a background task (the sweep) deletes the conntrack entries that the change has made stale,
+and then prunes the counters of removed servers.
+"""
 
 from __future__ import annotations
 
@@ -36,10 +43,10 @@ from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
-HASHING_STEPS: Final = 300  # usual steps write as many elements as the slots of a service that hashes
-SWEEP_PAUSE: Final = 4  # times as long as the last reading of all connections took
+HASHING_STEPS: Final = 300  # adding a service that hashes writes as many elements as this many usual steps
+SWEEP_PAUSE: Final = 4  # the pause between two sweeps, as a multiple of the last one's duration
 PRUNE_SHARE: Final = 0.01  # of a processor, for deleting the counters of removed servers
-QUICK_PRUNE: Final = 0.02  # s of processor time that need no pause
+QUICK_PRUNE: Final = 0.02  # s of processor time; no pause follows a pruning that took less
 
 T = TypeVar("T")
 # The settings of conntrack for the fields of LvsTimeouts.
@@ -54,7 +61,7 @@ class NftablesDataplane(SnatDataplane):
     """A Dataplane with NAT and FULLNAT. `namespace` is the network namespace (None: that of this process)."""
 
     name = NFTABLES
-    # The kernel validates all services at each transaction that adds one.
+    # Batches are large, because the kernel validates all services at each transaction that adds one.
     min_batch = 512  # services
     batch_size = 16384  # steps
 
@@ -68,11 +75,12 @@ class NftablesDataplane(SnatDataplane):
         return await self._nat.counters(is_exact=False)
 
     def _size_of(self, steps: Sequence[Step]) -> int:
+        """Return the cost of the steps, in usual steps."""
         added = (step.service for step in steps if isinstance(step, AddService))
         return len(steps) + HASHING_STEPS * sum(service.scheduler in support.HASHING for service in added)
 
     def before_each_change(self, prepare: Callable[[], bool]) -> None:
-        """See `NfTables.prepare`. It is called in a thread."""
+        """Set the function that is called, in a thread, before each change. See `NfTables.prepare`."""
         self._nat.table.prepare = prepare
 
     def watch(self, changed: Callable[[], None]) -> None:
@@ -82,7 +90,7 @@ class NftablesDataplane(SnatDataplane):
 
 
 class DestinationNat:
-    """A Dataplane without local addresses."""
+    """A Dataplane that translates only destinations, and so has no local addresses."""
 
     name = NFTABLES
     service_options = frozenset[str]()
@@ -95,7 +103,7 @@ class DestinationNat:
         self._may_modernize = False
         self._statistics = Statistics()
         self._statistics_lock = threading.Lock()
-        # What `flows.delete_stale` has yet to get.
+        # The removed servers and the new UDP services, which the next sweep passes to `flows.delete_stale`.
         self._removed: set[Member] = set()
         self._added: set[ServiceKey] = set()
         self._has_stale_counters = False
@@ -127,10 +135,16 @@ class DestinationNat:
             self._table = None
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """SnatDataplane watches both tables. Only the daemon calls this, and not a mere reader."""
-        self._may_modernize = self.table.is_writer = True
+        """Allow readings to change the table: only the daemon calls this, and never a mere reader.
+
+        `changed` is not needed here, because SnatDataplane watches both tables.
+        """
+        self._may_modernize = True
+        self.table.is_writer = True
 
     async def _with_table(self, work: Callable[[ServiceTable], T]) -> T:
+        """Run `work` in a thread, with the table locked."""
+
         def locked() -> T:
             with self._table_lock:
                 return work(self.table)
@@ -159,26 +173,36 @@ class DestinationNat:
         return refusals
 
     def _apply(self, table: ServiceTable, steps: Sequence[Step]) -> list[StepError]:
-        keys, known = dict.fromkeys(map(service_of, steps)), table.contents.services
+        """Apply the steps to a model in memory, and write each affected service as a whole."""
+        keys = dict.fromkeys(map(service_of, steps))  # an ordered set
+        known = table.contents.services
         before = {key: known[key].entry for key in keys if key in known}
         after, refusals = _try_steps(before, steps)
         errors = table.change({key: after.get(key) for key in keys})
+
+        # Note the changes that leave stale connections behind.
         for key in keys.keys() - errors.keys():
             if key in before:
                 kept = after[key].destinations if key in after else {}
-                self._removed.update((key, each) for each in before[key].destinations if each not in kept)
+                self._removed.update(
+                    (key, server) for server in before[key].destinations if server not in kept
+                )
             elif key in after and key.protocol is Protocol.UDP:
                 self._added.add(key)
-        for index, step in enumerate(steps) if errors else ():
-            if error := errors.get(service_of(step)):
-                hint = f"needs {table.needs}" if error.errno == errno.ENOENT else error.hint
-                refusals.setdefault(index, StepError(step, error.errno, hint))
+
+        # If the kernel has refused a service, all its steps have failed.
+        if errors:
+            for index, step in enumerate(steps):
+                if error := errors.get(service_of(step)):
+                    hint = f"needs {table.needs}" if error.errno == errno.ENOENT else error.hint
+                    refusals.setdefault(index, StepError(step, error.errno, hint))
         return [refusals[index] for index in sorted(refusals)]
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         _, refusals = _try_steps({}, diff(table, {}))
-        causes = (each for each in refusals.values() if each.errno != errno.ESRCH)
-        return list(dict.fromkeys(f"{service_of(each.step)}: {each.hint}" for each in causes))
+        # ESRCH only follows from an earlier refusal: the step's service does not exist.
+        causes = (refusal for refusal in refusals.values() if refusal.errno != errno.ESRCH)
+        return list(dict.fromkeys(f"{service_of(cause.step)}: {cause.hint}" for cause in causes))
 
     async def flush(self) -> None:
         await self.apply(diff({}, await self.read()))
@@ -210,17 +234,20 @@ class DestinationNat:
     async def _sweep_and_pause(self) -> None:
         began = time.monotonic()
         await self._in_namespace(self._sweep_once)
-        if self._removed or self._added:  # its thread slows the checks down
+        if self._removed or self._added:  # pause before the next sweep, whose thread slows the checks down
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._closing.wait(), SWEEP_PAUSE * (time.monotonic() - began))
 
     def _sweep_once(self) -> None:
         with self._table_lock:
             table = {key: placed.entry for key, placed in self.table.contents.services.items()}
-            removed, added, self._removed, self._added = self._removed, self._added, set(), set()
+            removed = self._removed
+            added = self._added
+            self._removed = set()
+            self._added = set()
         try:
             flows.delete_stale(table, removed, added)
-        except (KeepaliveError, OSError):
+        except (KeepaliveError, OSError):  # leave the work for the next sweep
             with self._table_lock:
                 self._removed |= removed
                 self._added |= added
@@ -228,7 +255,8 @@ class DestinationNat:
         self._has_stale_counters |= bool(removed)
 
     def _prune_counters(self) -> None:
-        """The writer does not wait for the reading of all counters."""
+        """Delete the counters of removed servers. All counters are read without the lock, on a second socket,
+        so that changes of the table need not wait."""
         with self._table_lock:
             names = [name for kind in self.table.contents.kinds for name in (kind.connections, kind.packets)]
         with contextlib.closing(NamedTable(SERVICES_TABLE)) as reader:

@@ -1,4 +1,7 @@
-"""The fast path, in a table of its own: a kernel without flowtables refuses only that. Pure."""
+"""The rules that offload the services' connections to a flowtable, the kernel's fast path. Pure.
+
+They have a table of their own, so a kernel without flowtables refuses only that table.
+"""
 
 from __future__ import annotations
 
@@ -15,14 +18,12 @@ NAME: Final = "established"
 
 
 def table(services: Iterable[ServiceKey]) -> Objects:
-    """Return the table without its flowtable NAME."""
+    """Return the table's sets and its chain. The caller adds the flowtable NAME with its interfaces."""
     built = Objects()
-    rules = (
-        rule.only(kind.family, kind.protocol)
-        + rule.load(*kind.in_connection)
-        + rule.is_in(name)
-        + rule.offload_to(NAME)
-        for kind, name in add_service_sets(built, "services", services)
-    )
+    rules = []
+    for kind, set_name in add_service_sets(built, "services", services):
+        is_of_kind = rule.only(kind.family, kind.protocol)
+        is_to_service = rule.load(*kind.in_connection) + rule.is_in(set_name)
+        rules.append(is_of_kind + is_to_service + rule.offload_to(NAME))
     built.chains["forward"] = Chain(tuple(sorted(rules)), Hooks.OFFLOAD)
     return built

@@ -1,4 +1,9 @@
-"""The persistent clients that a flush has removed, from their copy in `session_rules.flush_guard`."""
+"""Recovers the persistent clients of a service after a flush of the ruleset has removed its maps.
+
+`session_rules.flush_guard` keeps a copy of the clients in another table. The key of an element there is the
+encoded service, the client's address, the server's address and the server's port. `table.ServiceTable` writes
+the recovered clients into the service's new maps.
+"""
 
 from __future__ import annotations
 
@@ -13,37 +18,44 @@ from keepalive_py.kernel.codecs.nftables import LENGTH
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import FLUSH_GUARD
 
-Client = tuple[bytes, bytes, int]  # its address, its server, and the milliseconds until they part
+Client = tuple[bytes, bytes, int]  # its address, its target, and the milliseconds until it expires
+# By encoded service: the milliseconds that each element has left, and the rest of its key.
+Copy = dict[bytes, list[tuple[int, bytes]]]
 
 
 class FormerClients:
-    """Reads the copy when it is first needed, and blocks meanwhile."""
+    """A reader of the copy. Each set is read when it is first needed, which blocks."""
 
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
-        self._copies: dict[str, dict[bytes, list[tuple[int, bytes]]]] = {}
+        self._copies: dict[str, Copy] = {}  # by the name of the set
 
     def of(self, placed: PlacedService) -> list[Client]:
-        """Return the clients of a service, the most recent first."""
+        """Return the clients of a service's usable servers, the most recent first."""
         service = placed.entry.service
-        kind, size = kind_of(service.key), LENGTH[service.key.family]
-        targets, mask = services.targets(placed), int.from_bytes(services.client_mask(service))
-        found: dict[bytes, Client] = {}
+        kind = kind_of(service.key)
+        address_size = LENGTH[service.key.family]
+        usable = services.targets(placed)
+        mask = int.from_bytes(services.client_mask(service))
         copy = self._copy(kind, kind.clients(service.persistence_timeout))
-        for left, rest in sorted(copy.get(kind.encode(service.key), ()), reverse=True):
-            client = (int.from_bytes(rest[:size]) & mask).to_bytes(size)
-            for target in targets.intersection((rest[size:], rest[size : 2 * size])):
-                found.setdefault(client, (client, target, left))
-        return list(found.values())
+        elements = copy.get(kind.encode(service.key), ())
+        clients: dict[bytes, Client] = {}
+        for ms_left, client_and_server in sorted(elements, reverse=True):
+            address = (int.from_bytes(client_and_server[:address_size]) & mask).to_bytes(address_size)
+            server_with_port = client_and_server[address_size:]
+            server_without_port = server_with_port[:address_size]
+            for target in usable.intersection((server_with_port, server_without_port)):
+                clients.setdefault(address, (address, target, ms_left))  # the most recent server wins
+        return list(clients.values())
 
-    def _copy(self, kind: Kind, name: str) -> dict[bytes, list[tuple[int, bytes]]]:
+    def _copy(self, kind: Kind, name: str) -> Copy:
         if name not in self._copies:
             copy = self._copies[name] = defaultdict(list)
             with (
                 contextlib.suppress(KeepaliveError, OSError),  # the service matters more than its clients
                 contextlib.closing(NamedTable(FLUSH_GUARD, self._namespace)) as guard,
             ):
-                for key, left in guard.expirations(name):
-                    if left:
-                        copy[key[: kind.key_length]].append((left, key[kind.key_length :]))
+                for key, ms_left in guard.expirations(name):
+                    if ms_left:
+                        copy[key[: kind.key_length]].append((ms_left, key[kind.key_length :]))
         return self._copies[name]

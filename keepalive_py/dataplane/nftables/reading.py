@@ -1,7 +1,8 @@
-"""From the content of the kernel's table back to services. Pure.
+"""Turns a listing of the kernel's table back into services, for `table.ServiceTable`. Pure.
 
-A service counts only if the table has exactly the objects that its comments imply. One that another program
-has changed is missing in the result, so it is reported and written again.
+The settings of services and servers are parsed from the comments of set elements (see `services`). A service
+counts only if the table has exactly the objects that these settings produce. A service that another program
+has changed is therefore missing from the result, so it is reported and written again.
 """
 
 from __future__ import annotations
@@ -21,24 +22,25 @@ from keepalive_py.kernel.nft_table import Listing
 from keepalive_py.net import Family
 from keepalive_py.plan.table import Destination, ServiceKey
 
+# What parsing raises for an element that another program has written.
 NOT_OURS: Final = (ValueError, KeyError, OverflowError, struct.error)
 
 
 @dataclass(slots=True)
 class Contents:
-    """`kinds` are those of the frame; none if it is missing or was changed. `debris` belongs to no
-    service."""
+    """What the table holds. The frame is the chains and sets that all services share (`nft_frame`)."""
 
-    kinds: frozenset[Kind] = frozenset()
-    renews: bool = False  # of the frame
-    has_shortcuts: bool = True  # of the frame
+    kinds: frozenset[Kind] = frozenset()  # that the frame serves; empty if it is missing or was changed
+    renews: bool = False  # the frame renews a client's persistence with each request
+    has_shortcuts: bool = True  # False for the frame of release 0.5.0
     services: dict[ServiceKey, PlacedService] = field(default_factory=dict)
-    group_sets: set[str] = field(default_factory=set)
-    debris: Objects = field(default_factory=Objects)
+    group_sets: set[str] = field(default_factory=set)  # names of the sets that groups of services share
+    debris: Objects = field(default_factory=Objects)  # the objects that belong to no service
 
 
 def contents_of(listing: Listing) -> Contents:
-    """Interpret a listing, which is used up."""
+    """Interpret a listing. The objects of the recognized services are removed from it."""
+    # Find out which variant of the frame the table has.
     kinds = frozenset(kind for kind in KINDS.values() if kind.services in listing.sets)
     renews = listing.has(frame(kinds, True))
     has_shortcuts = listing.has(frame(kinds, renews))
@@ -47,55 +49,79 @@ def contents_of(listing: Listing) -> Contents:
         return Contents()
     groups = {name for name in listing.sets if name.startswith(("slots", "servers"))}
     contents = Contents(kinds, renews and bool(kinds), has_shortcuts, group_sets=groups)
-    for described in list(_described(listing, kinds)):
-        placed = _as_written(described, listing)
+
+    for described in list(_parse_services(listing, kinds)):  # a list, because the loop changes the listing
+        placed = _with_persistence_layout(described, listing)
         with contextlib.suppress(*NOT_OURS):
-            if listing.has(own := services.objects_of(placed)):
-                listing.remove(own)
+            expected = services.objects_of(placed)
+            if listing.has(expected):
+                listing.remove(expected)
                 contents.services[placed.entry.service.key] = placed
-    debris = contents.debris
-    debris.chains = {name: Chain(()) for name in listing.chains if name not in shared.chains}
+
+    # Whatever is left, apart from the frame and the groups' sets, belongs to no service.
+    orphans = contents.debris
+    orphans.chains = {name: Chain(()) for name in listing.chains if name not in shared.chains}
     for name, elements in listing.sets.items():
         if name not in shared.sets and name not in groups:
-            debris.sets[name] = Set(())
+            orphans.sets[name] = Set(())
         elif elements:
-            debris.elements[name] = elements
+            orphans.elements[name] = elements
     _drop_services_with_foreign_slots(contents)
     return contents
 
 
-def _as_written(placed: PlacedService, listing: Listing) -> PlacedService:
-    """Recognize the persistence of earlier releases."""
+def _with_persistence_layout(placed: PlacedService, listing: Listing) -> PlacedService:
+    """Set `has_port_maps` and `renews` by the sets in the table, which an earlier release may have made."""
     if placed.entry.service.key.family is Family.INET6 and f"clients_{placed.number}" in listing.sets:
         placed = placed._replace(has_port_maps=False)
-    return placed._replace(renews=all(f"usable_{each.name}" in listing.sets for each in placed.client_maps()))
+    renews = all(f"usable_{client_map.name}" in listing.sets for client_map in placed.client_maps())
+    return placed._replace(renews=renews)
 
 
-def _described(listing: Listing, kinds: frozenset[Kind]) -> Iterator[PlacedService]:
+def _parse_services(listing: Listing, kinds: frozenset[Kind]) -> Iterator[PlacedService]:
+    """Yield the services that the comments describe, each with its servers in their original order."""
+    servers = _parse_servers(listing)
+    for kind in kinds:
+        for raw_key, (_, comment) in listing.sets[kind.services].items():
+            with contextlib.suppress(*NOT_OURS):
+                parsed = services.parse_service(kind.decode(raw_key), comment)
+                own_servers = servers.get(NUMBER.pack(parsed.number), ())
+                for _position, destination in sorted(own_servers, key=itemgetter(0)):
+                    parsed.entry.destinations[destination.endpoint] = destination
+                yield services.place(parsed.entry, parsed.number, min(parsed.slots, SLOT_RANGE))
+
+
+def _parse_servers(listing: Listing) -> dict[bytes, list[tuple[int, Destination]]]:
+    """Return the servers with their positions, by the packed number of their service."""
     servers: dict[bytes, list[tuple[int, Destination]]] = {}
     for name, elements in listing.sets.items():
+        if not name.startswith("servers"):
+            continue
         family = Family.INET if name.startswith("servers4") else Family.INET6
-        for raw, (_, comment) in elements.items() if name.startswith("servers") else ():
+        for raw_key, (_, comment) in elements.items():
             with contextlib.suppress(*NOT_OURS):
-                server = services.parse_server(decode_endpoint(raw[NUMBER.size :], family), comment)
-                servers.setdefault(raw[: NUMBER.size], []).append(server)
-    for kind in kinds:
-        for raw, (_, comment) in listing.sets[kind.services].items():
-            with contextlib.suppress(*NOT_OURS):
-                entry, number, slots = services.parse_service(kind.decode(raw), comment)[:3]
-                for _, destination in sorted(servers.get(NUMBER.pack(number), ()), key=itemgetter(0)):
-                    entry.destinations[destination.endpoint] = destination
-                yield services.place(entry, number, min(slots, SLOT_RANGE))
+                service_number = raw_key[: NUMBER.size]
+                endpoint = decode_endpoint(raw_key[NUMBER.size :], family)
+                server = services.parse_server(endpoint, comment)
+                servers.setdefault(service_number, []).append(server)
+    return servers
 
 
 def _drop_services_with_foreign_slots(contents: Contents) -> None:
-    """An element in an empty slot would get a share of the connections."""
-    foreign = {
-        (name, NUMBER.unpack(key)[0] // SLOT_RANGE)
-        for name, elements in contents.debris.elements.items()
-        for key in elements
-        if name.startswith("slots") and len(key) == NUMBER.size
-    }
-    for key, placed in list(contents.services.items()) if foreign else ():
-        if any((name, placed.number % GROUP_SIZE) in foreign for name in services.group_sets(placed)):
-            contents.debris.add(services.objects_of(contents.services.pop(key)))
+    """Treat a service as changed if another program has filled one of its empty slots, because that element
+    gets a share of the connections."""
+    foreign = set()  # pairs of a slot map's name and a service's index in its group
+    for name, elements in contents.debris.elements.items():
+        if not name.startswith("slots"):
+            continue
+        for slot_key in elements:
+            if len(slot_key) == NUMBER.size:
+                (slot,) = NUMBER.unpack(slot_key)
+                foreign.add((name, slot // SLOT_RANGE))
+    if not foreign:
+        return
+    for key, placed in list(contents.services.items()):
+        index_in_group = placed.number % GROUP_SIZE
+        if any((name, index_in_group) in foreign for name in services.group_sets(placed)):
+            del contents.services[key]
+            contents.debris.add(services.objects_of(placed))

@@ -1,4 +1,8 @@
-"""A flowtable names its interfaces, and before Linux 6.16 a file that has one fails while any is missing."""
+"""Warns when the host's saved firewall contains our flowtable.
+
+A flowtable names its interfaces. Before Linux 6.16, a ruleset with a flowtable fails to load while one of
+these interfaces is missing, as can happen during a boot.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,9 @@ FILES: Final = ("/etc/nftables.conf", "/etc/sysconfig/nftables.conf", "/etc/nfta
 
 def find_saved() -> Iterator[Problem]:
     """Yield a problem for each file of the host's firewall that has our flowtable. Blocks."""
-    for pattern in FILES if kernel_version() < LATE_DEVICES_SINCE else ():
+    if kernel_version() >= LATE_DEVICES_SINCE:
+        return
+    for pattern in FILES:
         for path in filter(os.path.isfile, glob.glob(pattern)):
             with contextlib.suppress(OSError):
                 if _has_table(path, os.stat(path).st_mtime_ns):
@@ -35,4 +41,5 @@ def find_saved() -> Iterator[Problem]:
 
 @lru_cache(maxsize=64)
 def _has_table(path: str, changed_at: int) -> bool:
+    """Return whether the file has the table. `changed_at` only makes the cache miss after an edit."""
     return f"table inet {FLOW_TABLE} {{".encode() in Path(path).read_bytes()

@@ -1,4 +1,4 @@
-"""The chains and elements of one service. Pure.
+"""Builds the nf_tables chains and elements of one service, and parses their comments. Pure.
 
     set services_tcp4 { 192.0.2.1 . 80 comment "number=1 slots=16 scheduler=wrr ..." }
     map chains_tcp4   { 192.0.2.1 . 80 : jump service_1 }
@@ -6,12 +6,18 @@
     map slots4_0      { 100000 : 10.0.0.1 . 80, 100001 : 10.0.0.2 . 80, ... }
     set servers4_0    { 0x1 . 10.0.0.1 . 80 comment "position=0 method=NAT weight=1", ... }
 
+A service has a number, which names its objects, and a range of slots in a map. Each slot holds a target: the
+encoded address and port of a real server. The service's rule picks a slot with a counter or a hash. A round
+is one cycle of weighted round robin, in which each server occurs according to its weight.
+
 For each new rule the kernel validates all services. So a change of weights or servers changes elements only:
-the round is repeated as often as it fits, and the other slots stay empty. The rule changes when a round needs
-more slots than any before.
+the round is repeated as often as it fits, and the other slots stay empty. The rule changes only when a round
+needs more slots than any before.
 
 Services share their sets in groups. The kernel searches its list of sets for each message, and walks a set
 from the start for each datagram of a dump: neither a set for each service nor one for all would scale.
+
+The rules are byte strings from `nft_expressions`, and `+` joins the expressions of one rule.
 """
 
 from __future__ import annotations
@@ -26,73 +32,101 @@ from keepalive_py.dataplane.nftables.support import HASHING
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs import nftables as nft
 from keepalive_py.kernel.codecs.nft_frame import encode_endpoint, has_port, kind_of, target_fields
-from keepalive_py.kernel.codecs.nft_objects import MEMBER, SET_DYNAMIC, SET_TIMEOUT, SLOT, Chain, Objects, Set
+from keepalive_py.kernel.codecs.nft_objects import (
+    MEMBER,
+    SET_DYNAMIC,
+    SET_TIMEOUT,
+    SLOT,
+    Chain,
+    Elements,
+    Objects,
+    Set,
+)
 from keepalive_py.net import Endpoint, Family
 from keepalive_py.plan import schedule
 from keepalive_py.plan.desired import HOST_NETMASK
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey
 
-GROUP_SIZE: Final = 32  # services
-SLOT_RANGE: Final = 100_000  # keys that belong to one service
+GROUP_SIZE: Final = 32  # services that share their sets
+SLOT_RANGE: Final = 100_000  # keys of a slot map that are reserved for one service
 MIN_SLOTS: Final = 16
-HASH_SLOTS, LARGE_HASH_SLOTS = 1021, 16381  # primes
-LARGE_POOL: Final = 100  # servers
-NUMBER: Final = struct.Struct("=I")
+HASH_SLOTS: Final = 1021  # Maglev hashing needs a prime
+LARGE_HASH_SLOTS: Final = 16381  # a prime too
+LARGE_POOL: Final = 100  # a service with more servers gets LARGE_HASH_SLOTS
+NUMBER: Final = struct.Struct("=I")  # a service's number or a slot, in the key of an element
+PORT_SIZE: Final = 2  # bytes; in a target, padding follows them
 NO_TUNNEL: Final = Tunnel()
 
 
 class ClientMap(NamedTuple):
-    """A map from persistent clients to targets with these fields. An IPv6 address with a port is too long for
-    `remember_in`, so each `port` has a map, whose values are addresses."""
+    """A persistence map, from the addresses of clients to their targets.
+
+    An IPv6 address with a port is too long for `nft_expressions.remember_in`. So an IPv6 service has one map
+    for each port of its servers, and the values of such a map are addresses only.
+    """
 
     name: str
-    target: tuple[rule.Field, ...]
-    port: bytes = b""  # the end of its targets
+    target: tuple[rule.Field, ...]  # the fields of a whole target: the address, and perhaps the port
+    port: bytes = b""  # for a map of one port: the encoded port, which its values omit
 
     def takes(self, target: bytes) -> bool:
+        """Return whether the clients of this target belong in this map."""
         return len(target) == rule.length_of(self.target) and target.endswith(self.port)
 
 
 class PlacedService(NamedTuple):
-    """A service with the number that names its objects, and the count of its slots. Without `renews` its
-    persistence has the rules of earlier releases, which only see the first packet of a connection. Without
-    `has_port_maps` it has their one map for the clients of IPv6."""
+    """A service with its layout in the table."""
 
     entry: ServiceEntry
-    number: int
-    slots: int
-    renews: bool = True
-    has_port_maps: bool = True
+    number: int  # names its objects, and selects its group and its range of slots
+    slots: int  # how many slots its rule picks from
+    # These two are False only for a service that an earlier release has written.
+    renews: bool = True  # False: the rules of persistence see only the first packet of a connection
+    has_port_maps: bool = True  # False: one map holds the IPv6 clients of all ports
 
-    def group_set(self, word: str) -> str:
-        return f"{word}{nft.DIGIT[self.entry.service.key.family]}_{self.number // GROUP_SIZE}"
+    def group_set(self, prefix: str) -> str:
+        """Return the name of a set that the service shares with its group, such as `slots4_0`."""
+        return f"{prefix}{nft.DIGIT[self.entry.service.key.family]}_{self.number // GROUP_SIZE}"
 
     def client_maps(self) -> list[ClientMap]:
         """Return the maps of the persistent clients, in the order in which they are searched."""
-        key, maps = self.entry.service.key, list[ClientMap]()
-        size = nft.LENGTH[key.family]
-        for with_port in reversed(port_modes(self.entry)) if self.entry.service.persistence_timeout else ():
-            name = f"{'clients' if with_port else 'clients_any'}_{self.number}"
+        if not self.entry.service.persistence_timeout:
+            return []
+        key = self.entry.service.key
+        maps = []
+        for with_port in reversed(port_modes(self.entry)):
+            name = f"clients_{self.number}" if with_port else f"clients_any_{self.number}"
             fields = target_fields(key.family, with_port=with_port)
             if with_port and key.family is Family.INET6 and self.has_port_maps:
-                ports = sorted({target_of(key, each)[size:] for each in self.entry.destinations} - {b""})
-                maps += (ClientMap(f"{name}_{int.from_bytes(port[:2])}", fields, port) for port in ports)
+                for port in self._encoded_ports():
+                    maps.append(ClientMap(f"{name}_{int.from_bytes(port[:PORT_SIZE])}", fields, port))
             else:
                 maps.append(ClientMap(name, fields))
         return maps
 
+    def _encoded_ports(self) -> list[bytes]:
+        """Return the distinct ports of the targets."""
+        key = self.entry.service.key
+        address_size = nft.LENGTH[key.family]
+        ports = {target_of(key, server)[address_size:] for server in self.entry.destinations}
+        ports.discard(b"")  # from a target without a port
+        return sorted(ports)
+
 
 def place(entry: ServiceEntry, number: int, slots_before: int = 0) -> PlacedService:
+    """Choose how many slots a service gets. `slots_before` is its count so far, or 0 for a new service."""
     weights = tuple(weight for _, weight in _scheduled(entry))
     if entry.service.scheduler in HASHING:
         is_large = len(entry.destinations) > LARGE_POOL
         return PlacedService(entry, number, LARGE_HASH_SLOTS if is_large else HASH_SLOTS)
-    turns = max(1, len(schedule.round_of(weights)))
-    if not has_port(entry.service.key):  # the frame has no second attempt for it
-        return PlacedService(entry, number, turns)
-    if 0 < slots_before < turns <= schedule.MAX_ROUND // 2:
-        turns *= 2  # weights that have changed once will change again
-    return PlacedService(entry, number, max(MIN_SLOTS, slots_before, 1 << (turns - 1).bit_length()))
+    needed = max(1, len(schedule.round_of(weights)))
+    if not has_port(entry.service.key):
+        # The shared chain tries again after an empty slot only for services with a port, so leave none empty.
+        return PlacedService(entry, number, needed)
+    if 0 < slots_before < needed <= schedule.MAX_ROUND // 2:
+        needed *= 2  # leave room: weights that have changed once will change again
+    next_power_of_two = 1 << (needed - 1).bit_length()
+    return PlacedService(entry, number, max(MIN_SLOTS, slots_before, next_power_of_two))
 
 
 def target_of(key: ServiceKey, server: Endpoint) -> bytes:
@@ -102,32 +136,38 @@ def target_of(key: ServiceKey, server: Endpoint) -> bytes:
 
 
 def targets(placed: PlacedService) -> set[bytes]:
-    """Return the targets of the servers that may have persistent clients."""
-    key, destinations = placed.entry.service.key, placed.entry.destinations.values()
-    return {target_of(key, each.endpoint) for each in destinations if each.weight}
+    """Return the targets of the servers that may have persistent clients: those with a weight above 0."""
+    key = placed.entry.service.key
+    return {target_of(key, server.endpoint) for server in placed.entry.destinations.values() if server.weight}
 
 
 def client_mask(service: Service) -> bytes:
+    """Return the mask of persistence_granularity. `netmask` is a mask for IPv4, a prefix length for IPv6."""
     family = service.key.family
-    bits = service.netmask if family is Family.INET else (1 << 128) - (1 << 128 - service.netmask)
-    return bits.to_bytes(nft.LENGTH[family])
+    if family is Family.INET:
+        mask = service.netmask
+    else:
+        host_bits = 128 - service.netmask
+        mask = (1 << 128) - (1 << host_bits)
+    return mask.to_bytes(nft.LENGTH[family])
 
 
 def _scheduled(entry: ServiceEntry) -> list[tuple[Endpoint, int]]:
     """Return the servers that get new connections, with their shares."""
-    servers = [(each.endpoint, each.weight) for each in entry.destinations.values() if each.weight]
+    servers = [(server.endpoint, server.weight) for server in entry.destinations.values() if server.weight]
     match entry.service.scheduler:
         case "none":
             return []
         case "rr" | "dh":
             return [(endpoint, 1) for endpoint, _ in servers]
-        case "fo":  # of equal weights IPVS takes the server that was added last
+        case "fo":  # only the highest weight; among equal weights IPVS takes the server that was added last
             return sorted(servers, key=lambda server: server[1])[-1:]
     return servers
 
 
 def port_modes(entry: ServiceEntry) -> list[bool]:
-    """Return whether targets have a port. Each of the two answers needs maps and rules of its own."""
+    """Return [False], [True] or [False, True]: whether the service has targets without a port, with a port,
+    or both. Each form needs its own maps and rules."""
     if has_port(entry.service.key):
         return [True]
     return sorted({endpoint.port != 0 for endpoint in entry.destinations})
@@ -147,53 +187,78 @@ def _slots_map(placed: PlacedService, with_port: bool) -> str:
 
 
 def objects_of(placed: PlacedService) -> Objects:
+    """Return the service's own chains and sets, and its elements in the shared sets."""
     service = placed.entry.service
-    kind, chain, prefix = kind_of(service.key), f"service_{placed.number}", NUMBER.pack(placed.number)
+    kind = kind_of(service.key)
     key = kind.encode(service.key)
+    chain_name = f"service_{placed.number}"
+    packed_number = NUMBER.pack(placed.number)
     built = Objects()
+    # The content of an element is its value and its comment.
     built.elements[kind.services] = {key: (b"", _describe_service(placed))}
-    built.elements[kind.chains] = {key: (chain, "")}
-    built.elements[placed.group_set("servers")] = {
-        prefix + encode_endpoint(endpoint.address, endpoint.port): (b"", _describe_server(position, each))
-        for position, (endpoint, each) in enumerate(placed.entry.destinations.items())
-    }
+    built.elements[kind.chains] = {key: (chain_name, "")}
+    servers: Elements = {}
+    for position, (endpoint, server) in enumerate(placed.entry.destinations.items()):
+        server_key = packed_number + encode_endpoint(endpoint.address, endpoint.port)
+        servers[server_key] = (b"", _describe_server(position, server))
+    built.elements[placed.group_set("servers")] = servers
     rules = _add_persistence(placed, built) if service.persistence_timeout else []
-    built.chains[chain] = _chain(service.key, rules + _add_slots(placed, built))
+    rules += _add_slots(placed, built)
+    built.chains[chain_name] = _chain(service.key, rules)
     return built
 
 
 def _chain(key: ServiceKey, rules: Iterable[bytes]) -> Chain:
+    """Return a chain with a copy of each rule for each protocol of the service."""
     protocols = kind_of(key).protocols
-    return Chain(tuple(rule.only(key.family, protocol) + rest for rest in rules for protocol in protocols))
+    return Chain(tuple(rule.only(key.family, protocol) + body for body in rules for protocol in protocols))
 
 
 def _add_slots(placed: PlacedService, built: Objects) -> list[bytes]:
-    """Add the slots, and return the rules that pick one."""
-    service, servers = placed.entry.service, _scheduled(placed.entry)
-    kind, first = kind_of(service.key), placed.number % GROUP_SIZE * SLOT_RANGE
-    targets = tuple(target_of(service.key, endpoint) for endpoint, _ in servers)
+    """Add the slots to `built`, and return the rules that pick one."""
+    service = placed.entry.service
+    kind = kind_of(service.key)
+    servers = _scheduled(placed.entry)
+    server_targets = tuple(target_of(service.key, endpoint) for endpoint, _ in servers)
     weights = tuple(weight for _, weight in servers)
-    contents = [(target, "") for target in targets]
+    contents = [(target, "") for target in server_targets]
+
+    # Pairs of a slot and the index of its server in `servers`.
     if service.scheduler in HASHING:
-        slots = schedule.maglev(targets, weights, placed.slots)
+        slots = schedule.maglev(server_targets, weights, placed.slots)
     else:
         slots = schedule.spread(schedule.round_of(weights), placed.slots)
+
     if kind.with_port and servers:
-        built.elements[kind.fallback] = {kind.encode(service.key): contents[weights.index(max(weights))]}
-    rules, size = [], placed.slots
+        # A connection that hits an empty slot twice goes to the server with the highest weight.
+        heaviest = weights.index(max(weights))
+        built.elements[kind.fallback] = {kind.encode(service.key): contents[heaviest]}
+
+    first_key = placed.number % GROUP_SIZE * SLOT_RANGE
+    slot_count = placed.slots
+    rules = []
     for with_port in port_modes(placed.entry):
-        own, name = slots, _slots_map(placed, with_port)
-        rules.append(_picker(service, size, first) + _translate(name, kind.family, with_port))
-        if not with_port:  # the rule for the targets with a port counts only what this one leaves
-            own = tuple(slot for slot in slots if not servers[slot[1]][0].port)
-            slots = tuple(slot for slot in slots if servers[slot[1]][0].port)
+        map_name = _slots_map(placed, with_port)
+        rules.append(_picker(service, slot_count, first_key) + _translate(map_name, kind.family, with_port))
+        if with_port:
+            in_map = slots
+        else:
+            # This map gets the targets without a port. The other slots are left for the next rule.
+            ports = [endpoint.port for endpoint, _ in servers]
+            in_map = tuple((slot, server) for slot, server in slots if not ports[server])
+            slots = tuple((slot, server) for slot, server in slots if ports[server])
             if service.scheduler not in HASHING:
-                slots, size = tuple(enumerate(server for _, server in slots)), max(1, len(slots))
-        built.elements[name] = {NUMBER.pack(first + slot): contents[server] for slot, server in own}
+                # The next rule's counter sees only the connections that this rule leaves, so close the gaps.
+                slots = tuple(enumerate(server for _, server in slots))
+                slot_count = max(1, len(slots))
+        built.elements[map_name] = {
+            NUMBER.pack(first_key + slot): contents[server] for slot, server in in_map
+        }
     return rules
 
 
 def _picker(service: Service, size: int, first: int) -> bytes:
+    """Return the expression that picks one of `size` slots, whose keys begin at `first`."""
     family = service.key.family
     if service.scheduler not in HASHING:
         return rule.next_number(size, first)
@@ -205,43 +270,60 @@ def _picker(service: Service, size: int, first: int) -> bytes:
 
 @lru_cache(maxsize=16)
 def _translate(name: str, family: Family, with_port: bool) -> bytes:
+    """Return the expressions that look the slot up in the map `name`, and translate to its target."""
     return rule.look_up(name) + rule.translate_destination(family, with_port=with_port)
 
 
 def _add_persistence(placed: PlacedService, built: Objects) -> list[bytes]:
-    """Add the map of the clients and the chain that fills it, and return the rules that use it."""
+    """Add the maps of the clients to `built`, with the chain that fills them. Return the rules that send a
+    known client to its server."""
     service = placed.entry.service
-    kind, family, chain = kind_of(service.key), service.key.family, f"remember_{placed.number}"
-    client = rule.load(rule.SOURCE[family])
+    kind = kind_of(service.key)
+    family = service.key.family
+    load_client = rule.load(rule.SOURCE[family])
     if service.netmask != HOST_NETMASK[family]:
-        client += rule.mask(client_mask(service))
-    recall, remember = [], []
-    maps = placed.client_maps()
-    for clients in maps:
-        name, target, port = clients
-        value, with_port = target[:1] if port else target, len(target) > 1
-        built.sets[name] = Set((rule.SOURCE[family],), value, flags=SET_DYNAMIC | SET_TIMEOUT)
-        server = rule.look_up(name) + (rule.append_port(family, port[:2]) if port else b"")
-        recall.append(client + server + rule.translate_destination(family, with_port=with_port))
-        update = client + rule.remember_in(name, value, service.persistence_timeout)
-        if placed.renews:  # a connection to a server that is drained must not bring its client back
-            usable = f"usable_{name}"
-            built.sets[usable] = Set(target)
-            built.elements[usable] = {each: MEMBER for each in sorted(targets(placed)) if clients.takes(each)}
-            remember.append(rule.load(*target) + rule.is_in(usable) + update)
-        elif len(maps) == 1:
-            remember.append(update)
+        load_client += rule.mask(client_mask(service))
+
+    lookup_rules = []
+    remember_rules = []
+    client_maps = placed.client_maps()
+    for client_map in client_maps:
+        name, target_layout, port = client_map
+        address_field = target_layout[0]
+        with_port = len(target_layout) > 1
+        value_layout = (address_field,) if port else target_layout
+        built.sets[name] = Set((rule.SOURCE[family],), value_layout, flags=SET_DYNAMIC | SET_TIMEOUT)
+
+        look_up_target = rule.look_up(name)
+        if port:
+            look_up_target += rule.append_port(family, port[:PORT_SIZE])
+        translate = rule.translate_destination(family, with_port=with_port)
+        lookup_rules.append(load_client + look_up_target + translate)
+
+        remember = load_client + rule.remember_in(name, value_layout, service.persistence_timeout)
+        if placed.renews:
+            # An open connection to a drained server must not put its client back into the map.
+            usable_set = f"usable_{name}"
+            built.sets[usable_set] = Set(target_layout)
+            usable = filter(client_map.takes, sorted(targets(placed)))
+            built.elements[usable_set] = dict.fromkeys(usable, MEMBER)
+            remember_rules.append(rule.load(*target_layout) + rule.is_in(usable_set) + remember)
+        # The other two forms are those of earlier releases, which `reading` must recognize.
+        elif len(client_maps) == 1:
+            remember_rules.append(remember)
         else:
-            servers = (each for each in placed.entry.destinations if bool(each.port) == with_port)
-            remember += (
-                rule.load(target[0]) + rule.compare(each.address.packed) + update for each in servers
-            )
-    built.chains[chain] = _chain(service.key, remember)
-    built.elements[kind.persistent] = {kind.encode(service.key): (chain, "")}
-    return recall
+            for server in placed.entry.destinations:
+                if bool(server.port) == with_port:
+                    is_to_server = rule.load(address_field) + rule.compare(server.address.packed)
+                    remember_rules.append(is_to_server + remember)
+
+    chain_name = f"remember_{placed.number}"
+    built.chains[chain_name] = _chain(service.key, remember_rules)
+    built.elements[kind.persistent] = {kind.encode(service.key): (chain_name, "")}
+    return lookup_rules
 
 
-# ------------------------------------------------------------------------ comments
+# ------------------------------------------------------------ settings as comments
 
 
 def _describe_service(placed: PlacedService) -> str:
@@ -255,7 +337,8 @@ def _describe_service(placed: PlacedService) -> str:
 def parse_service(key: ServiceKey, comment: str) -> PlacedService:
     """Return a service without its servers. Raises ValueError, KeyError."""
     words = _words(comment)
-    flags, netmask = SchedulerFlag(int(words["flags"])), int(words["netmask"], 16)
+    flags = SchedulerFlag(int(words["flags"]))
+    netmask = int(words["netmask"], 16)
     service = Service(key, words["scheduler"], flags, int(words["persistence"]), netmask)
     return PlacedService(ServiceEntry(service), int(words["number"]), int(words["slots"]))
 
@@ -270,14 +353,17 @@ def _describe_server(position: int, destination: Destination) -> str:
 
 def parse_server(endpoint: Endpoint, comment: str) -> tuple[int, Destination]:
     """Return a server with its position in the service. Raises ValueError, KeyError."""
-    words, tunnel = _words(comment), NO_TUNNEL
+    words = _words(comment)
+    tunnel = NO_TUNNEL
     if "tunnel" in words:
         kind, port, checksum = map(int, words["tunnel"].split(","))
         tunnel = Tunnel(TunnelType(kind), port, TunnelChecksum(checksum))
-    method, weight = Forwarding[words["method"]], abs(int(words["weight"]))
+    method = Forwarding[words["method"]]
+    weight = abs(int(words["weight"]))
     return int(words["position"]), Destination(endpoint, method, weight, tunnel=tunnel)
 
 
 @lru_cache(maxsize=256)
 def _words(comment: str) -> dict[str, str]:
+    """Split a comment of the form `name=value name=value`."""
     return dict(word.split("=") for word in comment.split())

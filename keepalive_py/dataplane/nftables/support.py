@@ -1,4 +1,4 @@
-"""What the nftables dataplane cannot do, and what it does in another way than IPVS. Pure."""
+"""The settings that the nftables dataplane refuses, and those that work differently than with IPVS. Pure."""
 
 from __future__ import annotations
 
