@@ -48,7 +48,6 @@ nav:
       - BGP: bgp.md
       - Session replication: replication.md
       - etcd: etcd.md
-      - Lab: lab.md
   - Operation:
       - Runbook: runbook.md
       - Problems: problems.md
