@@ -1,9 +1,9 @@
 """The probing engine: runs the generators of the checkers, thousands a second, on one epoll set.
 
 `engine` and `jobs` decide when a probe runs and who gets its verdict, `probe` performs the operations of one
-probe, `reactor` has events and deadlines, `ring` opens connections with io_uring. `connection`, `tls`,
-`pings`, `half_open`, `raw_tcp_probe`, `children` and `calculator` do one kind of operation each.
-`subscriptions` connects the engine with the configuration.
+probe, `long_runs` limits its reading, `reactor` has events and deadlines, `ring` opens connections with
+io_uring. `connection`, `tls`, `pings`, `half_open`, `raw_tcp_probe`, `children` and `calculator` do one kind
+of operation each. `subscriptions` connects the engine with the configuration.
 
 The daemon calls the engine from its event loop. `Engine.attach` adds one reader and one timer to that loop; a
 probe needs no task, future, timer or log line.

@@ -96,6 +96,12 @@ class Connection:
         except OSError as error:
             raise local_error(error.errno or 0, "epoll") from None
 
+    def set_muted(self, is_muted: bool) -> None:
+        """Stop or resume the events, so that packets do not wake the process."""
+        if self._fd in self._reactor.handlers:
+            edges = EDGES if self._is_stream else DATAGRAM_EDGES
+            self._reactor.epoll.modify(self._fd, select.EPOLLET if is_muted else edges)
+
     def wait(self) -> Any:
         """Return PENDING. `on_ready` gets the next event."""
         return PENDING

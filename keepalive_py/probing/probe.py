@@ -34,6 +34,7 @@ from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.connection import PENDING, Connection, RingConnection
 from keepalive_py.probing.errno_map import LocalProbeError, local_error
 from keepalive_py.probing.icmp_limits import IcmpLimits
+from keepalive_py.probing.long_runs import FREE_TIME, MAX_TURN_COST, TURN_TIME
 from keepalive_py.probing.own_drops import CONNTRACK_FULL, OWN_DROPS
 from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSockets
 from keepalive_py.probing.packets.pings import PendingEcho, Pings
@@ -45,7 +46,6 @@ from keepalive_py.system import log
 
 __all__ = ["ProbeContext", "ProbeRun", "StartCall", "Task"]
 
-MAX_READS: Final = 16  # in a row, before other probes get their turn
 CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
 CONNECTION: Final = "connection"  # in the text of a timeout
 REPLY: Final = "answer"
@@ -85,6 +85,9 @@ class ProbeRun:
 
     An operation either returns its result at once or PENDING. Then `_operation` is repeated when the
     connection has made progress, or a `Task` reports its result.
+
+    A probe with much to read gives way to the others after TURN_TIME. Once its turns have taken FREE_TIME, it
+    also rests after each of them.
     """
 
     __slots__ = (
@@ -92,8 +95,12 @@ class ProbeRun:
         "_awaited",
         "_end",
         "_generator",
+        "_is_in_backlog",
+        "_is_resting",
         "_on_finished",
         "_operation",
+        "_time_used",
+        "_turn_began",
         "_verdict",
         "address",
         "connection",
@@ -101,10 +108,10 @@ class ProbeRun:
         "datagram_target",
         "deadline",
         "family",
+        "has_read",
         "opening",
         "prepared",
         "reactor",
-        "reads_left",
         "sent_at",
         "slot",
         "target",
@@ -132,7 +139,8 @@ class ProbeRun:
         self._operation: Callable[[], Any] | None = None
         self._awaited = ""
         self._verdict: Verdict | None = None  # known, and TLS is being shut down
-        self.reads_left = MAX_READS
+        self.has_read = self._is_in_backlog = self._is_resting = False
+        self._time_used = self._turn_began = 0.0
         self.deadline = self._end = self._alarm = NO_DEADLINE
 
     def start(self, generator: Probe, max_duration: float) -> None:
@@ -235,11 +243,45 @@ class ProbeRun:
     # Events and deadlines.
 
     def on_progress(self) -> None:
-        """Repeat the pending operation."""
-        self.reads_left = MAX_READS
-        if self._operation is None:
+        """Take a turn, unless the probe waits for a later one."""
+        if self._operation is None or self._is_in_backlog or self._is_resting:
             return
+        began = self._turn_began = self.reactor.clock()
+        self._repeat_operation()
+        if self._operation is not None:
+            self._end_turn(began)
+
+    def gives_way(self) -> bool:
+        """Return whether the turn is over. Then the pending operation is repeated after the other events."""
+        if self.reactor.clock() - self._turn_began < TURN_TIME:
+            return False
+        self._is_in_backlog = True
+        self.reactor.backlog.append(self._leave_backlog)
+        return True
+
+    def _leave_backlog(self) -> None:
+        if self._is_in_backlog:
+            self._is_in_backlog = False
+            self.on_progress()
+
+    def _end_turn(self, began: float) -> None:
+        now = self.reactor.clock()
+        cost = min(now - began, MAX_TURN_COST)
+        self._time_used += cost
+        if self._time_used > FREE_TIME:
+            self._set_resting(True)
+            self._alarm = min(self.reactor.long_runs.next_turn(cost, now), self.deadline)
+            self.reactor.wheel.put(self, self._alarm)
+
+    def _set_resting(self, is_resting: bool) -> None:
+        assert self.connection is not None
+        self._is_resting = is_resting
+        self._is_in_backlog = False
+        self.connection.set_muted(is_resting)
+
+    def _repeat_operation(self) -> None:
         assert self._generator is not None
+        assert self._operation is not None
         try:
             result = self._operation()
         except ProbeFailed as failure:
@@ -270,6 +312,9 @@ class ProbeRun:
     def expire(self, now: float) -> None:
         """Handle the alarm of the wheel. The deadline may have been moved since it was set."""
         self._alarm, failure = NO_DEADLINE, ProbeFailed
+        if self._is_resting:  # what has arrived meanwhile counts, even at the deadline
+            self._set_resting(False)
+            self.on_progress()
         if now >= self.deadline and self._awaited is CONNECTION:
             self._extend_for_reply()
         elif now >= self.deadline and self._awaited is FIRST_DATAGRAM:
@@ -278,7 +323,7 @@ class ProbeRun:
             if not self.context.icmp_limits.note_silence(self.datagram_target, self.sent_at):
                 failure = SilenceInDoubt
         if now < self.deadline:
-            if self.deadline < NO_DEADLINE:
+            if self.deadline < self._alarm:
                 self._set_alarm()
         elif self._awaited is CONNECTION and self._may_be_own_drop():
             self._fail_locally(LocalProbeError(Reason.LOCAL_ERROR, CONNTRACK_FULL))
@@ -371,7 +416,7 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
 def _start_tls(run: ProbeRun, request: StartTls) -> Any:
     assert isinstance(run.connection, Connection)
     files = request.files or run.context.ssl_files
-    tls = TlsConnection(run.connection, request, files)
+    tls = TlsConnection(run.connection, request, files, run.gives_way)
     run.connection = tls
     return _try(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
 
@@ -405,11 +450,10 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     connection = run.connection
     assert connection is not None
     connection.limit = request.limit
-    run.reads_left -= 1
-    if run.reads_left < 0:
-        run.reactor.backlog.append(run.on_progress)
-        return run.wait_for(REPLY, request.timeout, connection.receive)
     awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
+    if run.has_read and run.gives_way():
+        return run.wait_for(awaited, request.timeout, connection.receive)
+    run.has_read = True
     return _try(run, awaited, request.timeout, connection.receive(), connection.receive)
 
 

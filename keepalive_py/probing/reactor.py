@@ -9,6 +9,7 @@ from collections.abc import Callable, Iterator
 from math import ceil
 from typing import Any, Final, Protocol
 
+from keepalive_py.probing.long_runs import LongRuns
 from keepalive_py.probing.pauses import HEARTBEAT, Pauses
 from keepalive_py.probing.ring import Ring
 
@@ -120,6 +121,7 @@ class Reactor:
         self.handlers: dict[int, FdHandler] = {}
         self.backlog = deque[Callable[[], None]]()
         self.pauses = Pauses()
+        self.long_runs = LongRuns()
         self.timed_runs = 0
         self._loop: Loop | None = None
         self._run_once: Callable[[], None] | None = None

@@ -91,15 +91,19 @@ def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 class TlsConnection:
-    """The client side of TLS over a `Connection`, with the same operations."""
+    """The client side of TLS over a `Connection`, with the same operations. It stops reading if
+    `gives_way` says so: a server can send records without end that have no data."""
 
-    __slots__ = ("_connection", "_incoming", "_outgoing", "_tls", "clean_close", "limit")
+    __slots__ = ("_connection", "_gives_way", "_incoming", "_outgoing", "_tls", "clean_close", "limit")
 
-    def __init__(self, connection: Connection, request: StartTls, files: SslFiles | None) -> None:
+    def __init__(
+        self, connection: Connection, request: StartTls, files: SslFiles | None, gives_way: Callable[[], bool]
+    ) -> None:
         server_name = request.server_name
         self.clean_close = request.clean_close
         self.limit = 0
         self._connection = connection
+        self._gives_way = gives_way
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         if not entropy.is_available():
@@ -116,6 +120,9 @@ class TlsConnection:
 
     def local_address(self) -> Any:
         return self._connection.local_address()
+
+    def set_muted(self, is_muted: bool) -> None:
+        self._connection.set_muted(is_muted)
 
     def handshake(self) -> Any:
         return self._exchange(self._tls.do_handshake)
@@ -150,6 +157,7 @@ class TlsConnection:
     def _exchange(self, operation: Callable[[], Any]) -> Any:
         """Move bytes between OpenSSL and the socket until `operation` succeeds or has to wait."""
         self._connection.limit = MAX_RECORD_SIZE
+        has_read = False
         while True:
             try:
                 result = operation()
@@ -160,7 +168,10 @@ class TlsConnection:
             flushed = self.flush()
             if result is not PENDING:
                 return result
-            data = PENDING if flushed is PENDING else self._connection.receive()
+            if flushed is PENDING or (has_read and self._gives_way()):
+                return PENDING
+            data = self._connection.receive()
+            has_read = True
             if data is PENDING:
                 return PENDING
             if data:

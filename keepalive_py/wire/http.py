@@ -21,7 +21,7 @@ from keepalive_py.text import encode_text
 
 __all__ = ["CHUNKED", "HEADER_LIMIT", "ResponseReader", "encode_get", "outline"]
 
-HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, their end included
+HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, with their end and those of interim responses
 MAX_CACHED_HEAD: Final = 4096  # bytes
 SWITCHING_PROTOCOLS: Final = 101  # the only final status below 200
 USER_AGENT: Final = "KeepAliveClient"
@@ -107,6 +107,7 @@ class ResponseReader:
         "_framing",
         "_has_body",
         "_head",
+        "_head_room",
         "_left",
         "complete",
         "empty",
@@ -121,6 +122,7 @@ class ResponseReader:
         self.complete = self.has_interim = False
         self.empty = True
         self._head = b""
+        self._head_room = HEADER_LIMIT
         self.length = self._left = 0
         # Not a bound method: it would refer back to the reader, which only the garbage collector could free.
         self._framing: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
@@ -135,7 +137,7 @@ class ResponseReader:
 
     @property
     def has_too_many_headers(self) -> bool:
-        return self._framing is ResponseReader._headers and len(self._head) > HEADER_LIMIT
+        return self._framing is ResponseReader._headers and len(self._head) > self._head_room
 
     @property
     def missing(self) -> int:
@@ -146,15 +148,16 @@ class ResponseReader:
         head = self._head + piece
         while True:
             end = end_of_headers(head)
-            if not 0 < end <= HEADER_LIMIT:
+            if not 0 < end <= self._head_room:
                 self._head = head
-                self.complete = len(head) > HEADER_LIMIT
+                self.complete = len(head) > self._head_room
                 return b""
             parse = parse_headers if end <= MAX_CACHED_HEAD else parse_headers.__wrapped__
             status, self._left = parse(head[:end])
             if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
                 break
             head, self.has_interim = head[end:], True
+            self._head_room -= end
         if not self._has_body:
             self._left = 0
         self._head, self.status, self.length = b"", status, self._left

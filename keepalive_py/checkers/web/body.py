@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from keepalive_py.checkers.web.http import Sequence, Url
 
 WINDOW: Final = 1 << 20  # bytes of a body that are searched before more is read
+FREE_WINDOWS: Final = 4  # the searches of further ones share a quarter of a processor with the slow ones
 CONTEXT: Final = 4096  # bytes that stay in front of the next search, for assertions that look behind
 MAX_MATCH_LENGTH: Final = 16 << 20  # bytes
 # Short searches run in the event loop, others in the thread for calculations. Only small bodies count as
@@ -37,7 +38,7 @@ class Body:
     `kept` is the part that the regex has yet to search, from offset `first` to `last` in it. It is None when
     the search has ended; `failure` is its result then."""
 
-    __slots__ = ("_limit", "digest", "failure", "first", "kept", "last", "url")
+    __slots__ = ("_limit", "digest", "failure", "first", "kept", "last", "url", "windows")
 
     def __init__(self, url: Url) -> None:
         self.url = url
@@ -45,7 +46,13 @@ class Body:
         self.kept = None if url.regex is None else bytearray()
         self.first, self.last = url.regex_min_offset, url.regex_max_offset
         self.failure: Failed | Unknown | None = None
+        self.windows = 0  # that were searched to their end
         self._limit = WINDOW
+
+    @property
+    def is_needed(self) -> bool:
+        """Whether the rest of the body can change the verdict."""
+        return self.digest is not None or self.kept is not None
 
     def take(self, piece: bytes) -> bool:
         """Return whether to search before more is read."""
@@ -58,6 +65,7 @@ class Body:
 
     def continue_at(self, offset: int) -> None:
         assert self.kept is not None
+        self.windows += 1
         dropped = max(0, min(offset, len(self.kept)) - CONTEXT)
         del self.kept[:dropped]
         self.first, self.last = offset - dropped, None if self.last is None else self.last - dropped
@@ -88,8 +96,9 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
     if found is None:
         text = bytes(body.kept)  # `regex` releases the GIL only for what cannot change
         run = partial(pattern.search, text, body.first, body.last, SEARCH_TIMEOUT, is_whole=is_whole)
+        penalty = memory.timeouts + int(body.windows >= FREE_WINDOWS)
         try:
-            found = yield Calculate(run, penalty=memory.timeouts)
+            found = yield Calculate(run, penalty)
         except TooSlow:
             return body.end(_timed_out(memory))
     if not isinstance(found, bool):

@@ -7,6 +7,8 @@ results in a `partial` verdict.
 
 `connect_timeout` applies to the connection and to every read. A run may last `delay_loop` or three
 times `connect_timeout`, whichever is longer, which limits servers that send a byte now and then.
+
+Of a body that no digest or regex needs, MAX_UNUSED_BYTES are read; then the response counts as complete.
 """
 
 from __future__ import annotations
@@ -66,6 +68,7 @@ from keepalive_py.net import Endpoint
 from keepalive_py.wire.http import CHUNKED, HEADER_LIMIT, ResponseReader, encode_get
 
 CHUNK_SIZE: Final = 65536
+MAX_UNUSED_BYTES: Final = 1 << 20
 OFFSET: Final = Integer(0)
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 
@@ -418,13 +421,16 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
         body = None if url.digest is None and url.regex is None else Body(url)
         piece = reader.feed(reply)
         is_whole = reader.complete and not reader.has_interim
+        unused_bytes = 0
         while True:
-            if body is not None and body.take(piece):
+            if body is None or not body.is_needed:
+                unused_bytes += len(piece)
+            elif body.take(piece):
                 yield from search(body, memory, is_whole=False)
-            if reader.complete:
+            if reader.complete or unused_bytes > MAX_UNUSED_BYTES:
                 break
             piece = reader.feed((yield request.next_read))
-        if reader.missing:
+        if reader.complete and reader.missing:
             yield Warn(config.target, f"{url.path} lacks {reader.missing} of its {reader.length} bytes")
         failed: Failed | Unknown | None = evaluate(url, reader, body)
         if failed is None and body is not None and url.regex is not None:

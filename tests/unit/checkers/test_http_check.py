@@ -11,9 +11,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from keepalive_py.checkers.operations import Calculate, Connect, ProbeFailed, Receive, Warn
-from keepalive_py.checkers.web.body import INLINE_BODY_LENGTH, WINDOW
+from keepalive_py.checkers.web.body import FREE_WINDOWS, INLINE_BODY_LENGTH, WINDOW
 from keepalive_py.checkers.web.http import (
     CHECKER,
+    MAX_UNUSED_BYTES,
     HttpGet,
     Sequence,
     Url,
@@ -23,6 +24,7 @@ from keepalive_py.checkers.web.http import (
 from keepalive_py.checkers.web.regex import TooSlow
 from keepalive_py.health.verdict import Failed, Passed, Reason, Unknown, Verdict
 from keepalive_py.net import Endpoint, parse_address
+from keepalive_py.wire.http import HEADER_LIMIT
 
 TARGET = Endpoint(parse_address("192.0.2.1"), 8080)
 OK = b"HTTP/1.0 200 OK\r\n\r\n"
@@ -64,6 +66,64 @@ def test_it_connects_asks_and_reads_to_the_end() -> None:
     assert [wish.timeout for wish in wishes] == [2.0] * 4
     assert wishes[0].target == TARGET
     assert found == Passed("HTTP status code", part="/")
+
+
+CHUNKED = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+PIECE_SIZE = 60_000
+
+
+@pytest.mark.parametrize(
+    ("head", "line"),
+    [
+        (OK, b"x"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 99999999999\r\n\r\n", b"x"),
+        (CHUNKED, b"a\r\n0123456789\r\n"),
+        (CHUNKED + b"0\r\n", b"Trailer: x\r\n"),
+    ],
+    ids=["until closed", "counted", "chunks", "trailers"],
+)
+def test_an_endless_body_that_nothing_needs_is_read_up_to_a_limit(head, line):
+    wishes, found = run(check(), head, *[line * (PIECE_SIZE // len(line))] * 100)
+
+    assert isinstance(found, Passed)
+    assert MAX_UNUSED_BYTES < (len(wishes) - 2) * PIECE_SIZE <= MAX_UNUSED_BYTES + PIECE_SIZE
+
+
+def test_the_status_of_an_endless_body_counts():
+    found = verdict(check(), b"HTTP/1.0 503 Busy\r\n\r\n", *[bytes(PIECE_SIZE)] * 100)
+
+    assert found.reason is Reason.STATUS
+
+
+def test_the_limit_begins_where_the_search_ends():
+    first_window = [OK + b"ready" + bytes(WINDOW), None]
+    wishes, found = run(check(Url(path="/", regex="ready")), *first_window, *[bytes(PIECE_SIZE)] * 100)
+
+    assert isinstance(found, Passed)
+    assert (len(wishes) - 3) * PIECE_SIZE <= MAX_UNUSED_BYTES + PIECE_SIZE
+
+
+def test_a_digest_covers_more_than_the_limit():
+    pieces = [bytes(PIECE_SIZE)] * 100
+    url = Url(path="/", digest=hashlib.md5(b"".join(pieces)).digest())
+
+    assert isinstance(verdict(check(url), OK, *pieces, b""), Passed)
+
+
+def test_endless_interim_responses_count_as_headers():
+    interim = b"HTTP/1.1 103 Early Hints\r\n\r\n" * 1000
+    wishes, found = run(check(), *[interim] * 100, OK, b"")
+
+    assert found == Failed(Reason.STATUS, "the headers of the response have more than 256 kB")
+    assert (len(wishes) - 2) * len(interim) <= HEADER_LIMIT
+
+
+def test_the_searches_of_a_very_long_body_give_way_to_others():
+    windows = [bytes(WINDOW), None] * (FREE_WINDOWS + 2)
+    wishes, _ = run(check(Url(path="/", regex="ready")), OK, *windows, b"")
+
+    penalties = [wish.penalty for wish in wishes if isinstance(wish, Calculate)]
+    assert penalties[: FREE_WINDOWS + 2] == [0] * FREE_WINDOWS + [1, 1]
 
 
 def test_a_length_makes_it_stop_reading() -> None:

@@ -279,6 +279,7 @@ def test_one_with_much_to_read_leaves_the_others_their_turn(virtual: Virtual) ->
         yield Connect(target, 10.0)
         while len(got) < 1000:
             got.append((yield Receive(1, 10.0)))
+            v.loop.now += 0.00005
         return PASSED
 
     v = virtual()
@@ -291,7 +292,7 @@ def test_one_with_much_to_read_leaves_the_others_their_turn(virtual: Virtual) ->
             connection.sendall(bytes(1000))
             v.engine.run_once()
             assert 0 < len(got) < 50
-            v.loop.run(0.0)
+            v.loop.run(1.0)
 
     assert len(got) == 1000
     assert v.verdicts() == [PASSED]
