@@ -7,7 +7,7 @@ import errno
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from ipaddress import ip_address
 from itertools import islice
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
@@ -26,6 +26,7 @@ from keepalive_py.diagnosis.blockers import Conditions
 from keepalive_py.diagnosis.config_checks import repaired_settings
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.dpvs_watch import DpvsWatch
+from keepalive_py.diagnosis.expired_syns import ExpiredSyns
 from keepalive_py.diagnosis.half_open import MIN_STUCK, UNPROVEN, HalfOpenTracker, read_sample, traffic_stamp
 from keepalive_py.diagnosis.handshake_counts import HandshakeCounter, Result
 from keepalive_py.diagnosis.handshakes import Handshakes, RecentClients
@@ -45,7 +46,7 @@ from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
-from keepalive_py.sessions.owners import Owners
+from keepalive_py.sessions.owners import Member, Owners
 from keepalive_py.system import keeper
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
@@ -102,6 +103,7 @@ class Diagnosis(Component):
         self._next_batch = 0
         self._served: Served | None = None  # from the first suspicion on
         self._tracker, self._clients = HalfOpenTracker(), RecentClients()
+        self._expired_syns = ExpiredSyns()
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
         self._refusals = Refusals(self._dataplane.name)
@@ -298,6 +300,7 @@ class Diagnosis(Component):
 
         def sample() -> tuple[Owners, Counter[tuple[ServiceKey, Result]]]:
             owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
+            self._expired_syns.keep_only(lambda session: _gets_clients(table, owners.members(session)))
             return owners, self._sample_connections(owners)
 
         (owners, results), cost = await self._in_thread(sample)
@@ -339,7 +342,8 @@ class Diagnosis(Component):
         results = Counter[tuple[ServiceKey, Result]]()
         stamp = traffic_stamp(self._dataplane.name)
         if not stamp or stamp != self._stamp or self._tracker.has_half_open:
-            self._tracker.update(sample := read_sample(self._dataplane.name))
+            sample = self._expired_syns.add_to(read_sample(self._dataplane.name), time.monotonic())
+            self._tracker.update(sample)
             self._clients.update(sample, time.monotonic())
             for session, result in self._handshake_counter.update(sample, time.monotonic()):
                 if keys := owners.find(session):
@@ -398,6 +402,11 @@ def _inspect(config: Config, start: int, dataplane: str, served: Collection[str]
             )
             if not (is_suspicion(problem) and problem.where in served)
         )
+
+
+def _gets_clients(table: Table, members: Iterable[Member]) -> bool:
+    destinations = (table[key].destinations.get(server) for key, server in members)
+    return any(destination is not None and destination.weight for destination in destinations)
 
 
 def _tcp_key(address: bytes, port: int) -> ServiceKey:

@@ -27,12 +27,14 @@ from keepalive_py.diagnosis.config_checks import repaired_settings, virtual_serv
 from keepalive_py.diagnosis.coverage import Coverage
 from keepalive_py.diagnosis.differences import Differences
 from keepalive_py.diagnosis.evidence import Evidence, weigh
+from keepalive_py.diagnosis.expired_syns import ExpiredSyns
 from keepalive_py.diagnosis.half_open import (
     HALF_OPEN,
     MIN_STUCK,
     SAMPLE_SIZE,
     UNPROVEN,
     HalfOpenTracker,
+    connection_of,
     read_sample,
     target_of,
 )
@@ -120,6 +122,7 @@ class Doctor:
         self._result = Examination()
         self._earlier: set[object] | None = None  # the connections from before this run; None: too many
         self._tracker, self._sampled_at = HalfOpenTracker(), 0.0
+        self._expired_syns = ExpiredSyns()
         self._completed: dict[object, Session] = {}  # in any sample of this run, or known to the daemon
         self._new: dict[object, Session] = {}  # those of them that have begun during this run
         self._stuck: list[Session] = []
@@ -210,8 +213,12 @@ class Doctor:
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
             if self._table and _fits_in_sample(self._dataplane):
-                self._earlier = {each[:5] for each in read_sample(self._dataplane, copies_too=True)}
-        self._unordered = {each[:5] for each in self._observe(is_baseline=True) if each.state in HALF_OPEN}
+                self._earlier = {
+                    connection_of(each) for each in read_sample(self._dataplane, copies_too=True)
+                }
+        self._unordered = {
+            connection_of(each) for each in self._observe(is_baseline=True) if each.state in HALF_OPEN
+        }
         sightings = self._watch(checks, examined)
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
@@ -236,7 +243,9 @@ class Doctor:
         # A completed connection may be the later one.
         working = set(map(target_of, self._completed.values()))
         half_open = [
-            each for each in self._stuck if each[:5] not in self._unordered or target_of(each) not in working
+            each
+            for each in self._stuck
+            if connection_of(each) not in self._unordered or target_of(each) not in working
         ]
         for service, report in examined:
             address, seen = service.address, sightings.get(service.key, [])
@@ -451,11 +460,13 @@ class Doctor:
     def _observe(self, *, is_baseline: bool = False) -> list[Session]:
         """Return a sample, and keep what it proves."""
         sample, self._sampled_at = self._sample(), time.monotonic()
-        self._tracker.update(sample, is_baseline=is_baseline)
+        self._tracker.update(self._expired_syns.add_to(sample, self._sampled_at), is_baseline=is_baseline)
         found = [each for each in sample if each.state not in UNPROVEN]
         if self._earlier is not None:  # an older connection says nothing about the rules and routes of now
-            self._new.update((each[:5], each) for each in found if each[:5] not in self._earlier)
-        self._completed.update((each[:5], each) for each in found)
+            self._new.update(
+                (connection_of(each), each) for each in found if connection_of(each) not in self._earlier
+            )
+        self._completed.update((connection_of(each), each) for each in found)
         return sample
 
     def _observe_if_due(self) -> None:
@@ -466,10 +477,20 @@ class Doctor:
         """Only the daemon knows who was served before this run, and in which order connections came."""
         if reply := self._daemon and self._daemon.handshakes():
             known = Handshakes.from_json(reply)
-            overtaken = {each[:5] for each in known.overtaken}
-            self._completed.update((each[:5], each) for each in known.completed)
-            self._stuck = [each for each in self._stuck if each[:5] not in overtaken]
-            self._unordered -= {each[:5] for each in known.stuck}
+            overtaken = {connection_of(each) for each in known.overtaken}
+            self._completed.update((connection_of(each), each) for each in known.completed)
+            self._stuck = [each for each in self._stuck if connection_of(each) not in overtaken]
+            self._unordered -= {connection_of(each) for each in known.stuck}
+            self._stuck += self._expired_before_this_run(known.stuck)
+
+    def _expired_before_this_run(self, stuck: Iterable[Session]) -> list[Session]:
+        """Return the unanswered SYNs that only the daemon remembers, unless their servers work by now."""
+        seen = {*map(connection_of, self._stuck), *self._completed}
+        working = set(map(target_of, self._new.values()))
+        unseen = [session for session in stuck if connection_of(session) not in seen]
+        return [
+            session for session in unseen if session.state == "SYN_SENT" and target_of(session) not in working
+        ]
 
     def _sessions_of(self, service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
         """Yield the connections of a service, each with its server."""

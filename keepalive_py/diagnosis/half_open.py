@@ -44,6 +44,11 @@ def traffic_stamp(dataplane: str) -> str:
     return ""
 
 
+def connection_of(session: Session) -> Connection:
+    """Return the name of an entry. A client that is redispatched has another entry with each server."""
+    return (*session[:5], session.server, session.server_port)
+
+
 def target_of(session: Session) -> Target:
     return session.virtual, session.virtual_port, session.server, session.server_port
 
@@ -72,7 +77,7 @@ class HalfOpenTracker:
 
     def update(self, sample: Iterable[Session], *, is_baseline: bool = False) -> None:
         """`is_baseline`: the age of the completed connections in this sample is unknown."""
-        sessions, before = {session[:5]: session for session in sample}, self._was_half_open
+        sessions, before = {connection_of(session): session for session in sample}, self._was_half_open
         half_open = {name: each for name, each in sessions.items() if each.state in HALF_OPEN}
         others = {name: target_of(each) for name, each in sessions.items() if each.state not in UNPROVEN}
         new = [each for name, each in sessions.items() if before.get(name, True)]
@@ -87,7 +92,7 @@ class HalfOpenTracker:
         self.stuck = [
             each for name, each in half_open.items() if before.get(name) and name not in self._excused
         ]
-        overtaken = {each[:5] for each in self.overtaken}
+        overtaken = set(map(connection_of, self.overtaken))
         self.overtaken = [
             each
             for name, each in half_open.items()

@@ -6,7 +6,7 @@ import enum
 from collections.abc import Sequence
 from typing import Final
 
-from keepalive_py.diagnosis.half_open import HALF_OPEN, SAMPLE_SIZE, UNPROVEN
+from keepalive_py.diagnosis.half_open import HALF_OPEN, SAMPLE_SIZE, UNPROVEN, connection_of
 from keepalive_py.sessions.model import Session
 
 __all__ = ["HandshakeCounter", "Result"]
@@ -35,13 +35,13 @@ class HandshakeCounter:
     def update(self, sample: Sequence[Session], now: float) -> list[tuple[Session, Result]]:
         """Return the results that are new with this sample."""
         earlier = self._present
-        self._present = {session[:5] for session in sample}
+        self._present = set(map(connection_of, sample))
         if earlier is None:
             return []
         results = []
         waiting_since: dict[object, float] = {}
         for index, session in enumerate(sample):
-            connection = session[:5]
+            connection = connection_of(session)
             since = self._waiting_since.get(connection)
             if connection not in earlier and index < STEADY_PART:
                 since = now

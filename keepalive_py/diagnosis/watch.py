@@ -191,23 +191,38 @@ def is_held_back(trace: Trace) -> bool:
 
 
 def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:
+    """Sort the packets by connection. A client that is redispatched has one with each server."""
+    attempts: list[Connection] = []
     by_ends: dict[tuple[Endpoint, Endpoint], Connection] = {}
     by_answer: dict[tuple[Endpoint | None, Endpoint], Connection] = {}
     for trace in traces:
         source, target = trace.first.source, trace.first.target
         if trace.places == ["first_ingress"] and not trace.is_ended_by_rule:
             continue  # a bridge, a VLAN or a flowtable has taken it
-        if connection := by_ends.get((source, target)):
+        if (connection := by_ends.get((source, target))) and _is_redispatched(trace, connection):
+            connection = by_ends[source, target] = Connection(connection.service, [trace])
+            attempts.append(connection)
+        elif connection:
             connection.requests.append(trace)
         elif connection := by_answer.get((source, target)) or by_answer.get((None, target)):
             connection.answers.append(trace)
             continue
         elif service := next((each for each in services if _begins(trace, each)), None):
             connection = by_ends[source, target] = Connection(service, [trace])
+            attempts.append(connection)
         else:
             continue
         by_answer[None, source] = by_answer[trace.last.target, trace.last.source] = connection
-    return list(by_ends.values())
+    return attempts
+
+
+def _is_redispatched(trace: Trace, connection: Connection) -> bool:
+    """Return whether a repeated SYN has left for another server, after the first one has not answered."""
+    if trace.first.flags & (SYN | ACK) != SYN or not trace.has_left or connection.answers:
+        return False
+    return any(
+        earlier.has_left and earlier.last.target != trace.last.target for earlier in connection.requests
+    )
 
 
 def _begins(trace: Trace, service: Service) -> bool:

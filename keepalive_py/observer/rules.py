@@ -58,7 +58,6 @@ IS_PLAIN: Final = (
     + rule.compare(bytes(4))
 )
 CONSTANT: Final = rule.next_number(1, 0)
-ACKNOWLEDGEMENT: Final = rule.payload(rule.TRANSPORT_HEADER, 8, 4)
 ICMP_TYPE, ICMP_CODE = (rule.payload(rule.TRANSPORT_HEADER, offset, 1) for offset in (0, 1))
 UNREACHABLE: Final = {Family.INET: (probes.ICMP, 3), Family.INET6: (probes.ICMP6, 1)}
 NEEDS_FRAGMENTS: Final = 4  # a code of ICMP
@@ -219,7 +218,7 @@ class _Rules:
             yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete(packet)) + ACCEPT
         elif step == "begin" and self._options.has_syn_proxy and self._options.redispatches:
             # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
-            is_proxied = load(ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
+            is_proxied = load(rule.ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
             actions.append(is_proxied + self._keep("passing", connection, PASS_TIME))
         for suffix, is_ours, _ in self._servers(packet):
             rules = before + actions

@@ -121,6 +121,12 @@ def test_a_rack_of_most_servers_costs_no_connection():
     assert min(off) > 0
 
 
+def test_a_stopped_daemon_and_a_slow_pool_cost_no_more_than_without_the_keyword():
+    faults = Fault(1, 4, "silent", (0,)), Fault(5, 4, "slow", tuple(range(7)))
+    off, on = compare(real.play, History(tuple(range(7)), 10, 8, faults, stops=((0.5, 8),)))
+    assert max(on) < min(off)
+
+
 @pytest.mark.parametrize("end", [signal.SIGKILL, signal.SIGSTOP])
 def test_nothing_is_held_back_without_a_running_daemon(make_pool, end):
     pool = make_pool()

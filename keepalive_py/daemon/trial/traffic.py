@@ -6,14 +6,15 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from ipaddress import ip_address
 from typing import Final, TypeVar
 
 from keepalive_py.daemon.trial.connections import ConnectionReader
 from keepalive_py.daemon.trial.services import ConfiguredServices
 from keepalive_py.daemon.trial.views import MAX_COUNTED
-from keepalive_py.diagnosis.half_open import HALF_OPEN, UNPROVEN
+from keepalive_py.diagnosis.expired_syns import ExpiredSyns
+from keepalive_py.diagnosis.half_open import HALF_OPEN, UNPROVEN, connection_of
 from keepalive_py.diagnosis.handshake_counts import STUCK_TIME
 from keepalive_py.diagnosis.handshakes import Handshakes
 from keepalive_py.diagnosis.server_probes import ProbeResult, probe_servers
@@ -54,6 +55,7 @@ class Traffic:
             self.blind_spot = f"the packets of the dataplane {dataplane} do not pass this kernel"
         self._dataplane = dataplane
         self._reader = ConnectionReader(dataplane)
+        self._expired_syns = ExpiredSyns()
         self._cost = 0.0  # s of a processor, of the last work
         # Connections by their hash, because there can be very many:
         self._older: set[int] | None = None
@@ -104,7 +106,7 @@ class Traffic:
         if self._older is None:
             connections = self._reader.read(services, members)
             self._older = await self._read(
-                services, lambda: {hash(session[:5]) for _, session in connections}
+                services, lambda: {hash(connection_of(session)) for _, session in connections}
             )
         elif members:
             older = self._older
@@ -122,26 +124,34 @@ class Traffic:
     ) -> tuple[Counter[Member], Counter[Member]]:
         """Return the completed handshakes and the stuck ones."""
         completed = Counter[Member]()
-        stuck = Counter[Member]()
-        half_open_since = {}
+        new = []
         with contextlib.closing(self._reader.read(services, members)) as connections:
             for member, session in connections:
-                connection = hash(session[:5])
-                if connection in older:
+                if hash(connection_of(session)) in older:
                     continue
+                new.append(session)
                 if _is_answered(session):
                     completed[member] += 1
                     self._reader.skip(session)
                     if len(completed) == len(members):
                         break
-                elif session.state in HALF_OPEN or (
-                    session.state == "UNANSWERED" and member[0] in self.answering
-                ):
-                    now = time.monotonic()
-                    half_open_since[connection] = self._half_open_since.get(connection, now)
-                    stuck[member] += now - half_open_since[connection] >= STUCK_TIME
+        return completed, self._count_stuck(services, new)
+
+    def _count_stuck(self, services: ConfiguredServices, new: Sequence[Session]) -> Counter[Member]:
+        now = time.monotonic()
+        stuck = Counter[Member]()
+        half_open_since = {}
+        for session in self._expired_syns.add_to(new, now):
+            if session.state not in HALF_OPEN and session.state != "UNANSWERED":
+                continue
+            member = services.member_of(session)
+            if member is None or (session.state == "UNANSWERED" and member[0] not in self.answering):
+                continue
+            connection = hash(connection_of(session))
+            half_open_since[connection] = self._half_open_since.get(connection, now)
+            stuck[member] += now - half_open_since[connection] >= STUCK_TIME
         self._half_open_since = half_open_since
-        return completed, stuck
+        return stuck
 
     async def probe(self, services: ConfiguredServices, members: Collection[Member]) -> None:
         servers = [services.servers[key][endpoint] for key, endpoint in members]

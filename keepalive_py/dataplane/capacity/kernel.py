@@ -21,7 +21,7 @@ from keepalive_py.dataplane.capacity.entries import (
 )
 from keepalive_py.dataplane.capacity.relief import PRESSURE_RATIO, Relief
 from keepalive_py.dataplane.capacity.usage import Usage
-from keepalive_py.dataplane.session_rules import timeouts
+from keepalive_py.dataplane.session_rules import syn_timeouts, timeouts
 from keepalive_py.dataplane.session_rules.wanted import policies
 from keepalive_py.dataplane.session_rules.writer import read_tcp_settings
 from keepalive_py.errors import KeepaliveError
@@ -125,6 +125,8 @@ def read_possible_timeouts(
         possible[Protocol.TCP, TCP_STATES[state]] = {
             min(policy[state], policy[cause]) for policy in tcp_policies for cause in causes
         }
+    if any(map(syn_timeouts.is_wanted, config.virtual_servers)):
+        possible[Protocol.TCP, "SYN_SENT"] |= {syn_timeouts.FIRST_TIMEOUT, syn_timeouts.SECOND_TIMEOUT}
     if copy_time := sessions.copy_time():  # the copy of another node's connection is not idle
         possible[Protocol.TCP, "ESTABLISHED"].add(copy_time)
     return {key: sorted({*seconds, *earlier.get(key, ())}) for key, seconds in possible.items()}

@@ -4,6 +4,7 @@
 |---|---|
 | `shared_servers` | replies of a real server that several services have, on IPVS; pure |
 | `timeouts` | conntrack keeps a session as long as IPVS does, a closed one for a minute; pure |
+| `syn_timeouts` | with `redispatch`, an unanswered SYN expires before the client repeats it; pure |
 | `timeout_table` | changes that table without taking the timeouts from open connections |
 | `unknown_packets` | packets for a routed local address that belong to no session; pure |
 | `syn_proxy` | SYN cookies above a rate; pure |

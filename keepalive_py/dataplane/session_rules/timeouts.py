@@ -4,7 +4,8 @@ A translated session must last as long as in IPVS, which deletes the tracked con
 A closed connection keeps its entry, and with it its local port, for as long as its server remembers it.
 
 Each service jumps to the chain `usual`, or under pressure to one with shorter timeouts. Only that element of
-a map changes then, and a connection keeps the timeouts that it got with its first packet.
+a map changes then, and a connection keeps the timeouts that it got with its first packet. Each chain
+has a twin for the services whose unanswered SYNs expire early (see `syn_timeouts`).
 
 With FULLNAT, IPVS leaves the connections of all services in conntrack. That sees no reply of DR and TUN, so
 the packets after the SYN would be invalid for a firewall. If the entry of the SYN expires at once, they are
@@ -13,10 +14,11 @@ new, as they are without FULLNAT; with `notrack` a firewall that accepts new con
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from typing import Final
 
 from keepalive_py.config.model import LvsTimeouts
+from keepalive_py.dataplane.session_rules import syn_timeouts
 from keepalive_py.dataplane.session_rules.service_sets import add_service_sets
 from keepalive_py.kernel.codecs import nft_expressions as rule
 from keepalive_py.kernel.codecs.nft_frame import KINDS, kind_of
@@ -73,13 +75,15 @@ def table(
     policies: Sequence[Timeouts],
     direct: Iterable[ServiceKey],
     limits: Mapping[ServiceKey, int],
+    redispatched: Collection[ServiceKey] = (),
 ) -> Objects:
-    """Return the table. `limits` has one of SHORT_TIMEOUTS for each service that is under pressure."""
+    """Return the table. `limits` has one of SHORT_TIMEOUTS for each service that is under pressure. The
+    unanswered SYNs of the `redispatched` services expire early."""
     built = Objects()
     protocols = [policy.protocol for policy in policies]
     keys = [key for key in translated if key.protocol is None or key.protocol in protocols]
     if keys:
-        _add_translated(built, keys, policies, limits)
+        _add_translated(built, keys, policies, limits, redispatched)
     _add_direct(built, keys, direct)
     return built
 
@@ -92,7 +96,11 @@ def apply(built: Objects, policy: Timeouts) -> bytes:
 
 
 def _add_translated(
-    built: Objects, keys: Sequence[ServiceKey], policies: Sequence[Timeouts], limits: Mapping[ServiceKey, int]
+    built: Objects,
+    keys: Sequence[ServiceKey],
+    policies: Sequence[Timeouts],
+    limits: Mapping[ServiceKey, int],
+    redispatched: Collection[ServiceKey],
 ) -> None:
     chains = {"usual": list(policies)}
     for limit in SHORT_TIMEOUTS:
@@ -100,10 +108,14 @@ def _add_translated(
     for name, of_chain in chains.items():
         rules = [rule.of_protocol(policy.protocol) + apply(built, policy) for policy in of_chain]
         built.chains[name] = Chain(tuple(rules))
+        if redispatched:
+            built.chains[f"redispatch_{name}"] = Chain((*_early_expiry_rules(built, of_chain), *rules))
 
     for key in keys:
         kind = kind_of(key)
         chain = f"within_{limits[key]}s" if key in limits else "usual"
+        if key in redispatched:
+            chain = f"redispatch_{chain}"
         built.elements.setdefault(f"timeouts_{kind.name}", {})[kind.encode(key)] = (chain, "")
     rules = []
     for kind in KINDS.values():
@@ -113,6 +125,19 @@ def _add_translated(
             service = rule.load(*kind.in_connection) + rule.dispatch(name)
             rules += [rule.only(kind.family, protocol) + service for protocol in kind.protocols]
     built.chains["translated"] = Chain(tuple(rules), Hooks.SET_TIMEOUTS)
+
+
+def _early_expiry_rules(built: Objects, policies: Sequence[Timeouts]) -> list[bytes]:
+    (tcp,) = (policy for policy in policies if policy.protocol == Protocol.TCP)
+    first = apply(built, _with_syn_timeout(tcp, syn_timeouts.FIRST_TIMEOUT))
+    second = apply(built, _with_syn_timeout(tcp, syn_timeouts.SECOND_TIMEOUT))
+    return syn_timeouts.add_rules(built, first, second)
+
+
+def _with_syn_timeout(policy: Timeouts, timeout: int) -> Timeouts:
+    seconds = dict(policy.seconds)
+    seconds[SYN_SENT] = timeout
+    return policy._replace(seconds=tuple(seconds.items()))
 
 
 def _add_direct(built: Objects, translated: Iterable[ServiceKey], direct: Iterable[ServiceKey]) -> None:

@@ -12,6 +12,7 @@ from keepalive_py.dataplane.session_rules import (
     shared_servers,
     stray_segments,
     syn_proxy,
+    syn_timeouts,
     timeouts,
     unknown_packets,
 )
@@ -39,9 +40,10 @@ def policies(
 
 def server_inputs(
     config: Config, maybe_shared: Container[bytes], *, in_ipvs: bool
-) -> list[set[tuple[Forwarding, Endpoint | None]]]:
+) -> list[tuple[set[tuple[Forwarding, Endpoint | None]], bool]]:
     """Return what `Needs` reads of the real servers of each virtual server: their methods, and the endpoints
-    that can be in a set. With IPVS those are the shared servers, and with nftables those of plain NAT."""
+    that can be in a set. With IPVS those are the shared servers, and with nftables those of plain NAT.
+    Their number matters only for whether the kernel redispatches."""
     inputs = []
     for vs in config.virtual_servers:
         is_plain = not local_addresses(vs, config)
@@ -49,7 +51,7 @@ def server_inputs(
         for rs in vs.real_servers:
             is_named = rs.endpoint.address.packed in maybe_shared if in_ipvs else is_plain
             servers.add((rs.forwarding, rs.endpoint if is_named else None))
-        inputs.append(servers)
+        inputs.append((servers, not in_ipvs and syn_timeouts.is_wanted(vs)))
     return inputs
 
 
@@ -60,6 +62,7 @@ class Needs:
         self._config, self._in_ipvs = config, in_ipvs
         self.translated: list[ServiceKey] = []
         self.direct: list[ServiceKey] = []
+        self.redispatched: set[ServiceKey] = set()  # by the kernel alone
         self.proxied: list[ServiceKey] = []
         self.not_proxied: list[ServiceKey] = []  # in spite of `syn_proxy`
         self.routed: set[Address] = set()
@@ -89,6 +92,8 @@ class Needs:
             self.direct += keys
         elif methods:
             self._by_ipvs_nat += (key for key in keys if key.protocol in (Protocol.TCP, None))
+        if not self._in_ipvs and syn_timeouts.is_wanted(vs):
+            self.redispatched.update(key for key in keys if key.protocol in (Protocol.TCP, None))
         if is_fullnat and vs.local_address_group not in self._groups:
             local = local_addresses(vs, self._config)
             self._groups[vs.local_address_group] = {
@@ -147,7 +152,7 @@ class Needs:
     ) -> Objects:
         """`limits` has the shorter timeouts of the services that are under pressure."""
         usual = policies(self._config, ipvs if self._in_ipvs else None, tcp_settings)
-        return timeouts.table(self.translated, usual, self.direct, limits)
+        return timeouts.table(self.translated, usual, self.direct, limits, self.redispatched)
 
     def syn_proxy_table(self) -> Objects:
         return syn_proxy.table(self.proxied, self._config.global_defs, in_ipvs=self._in_ipvs)

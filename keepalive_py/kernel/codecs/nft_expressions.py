@@ -77,6 +77,7 @@ ENDS: Final = {
     family: (SOURCE[family], SOURCE_PORT, DESTINATION[family], DESTINATION_PORT) for family in Family
 }
 SEQUENCE, TCP_FLAGS = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER), payload(TRANSPORT_HEADER, 13, 1)
+ACKNOWLEDGEMENT: Final = payload(TRANSPORT_HEADER, 8, 4)
 MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
 PRIORITY: Final = _keyed("meta", 2)
 INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) for key in (4, 5))

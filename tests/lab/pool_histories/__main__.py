@@ -6,7 +6,7 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 
 from lab.pool_histories import real, simulated
-from lab.pool_histories.history import generate
+from lab.pool_histories.history import generate, with_slow_servers_and_stops
 
 
 def compare(play, history):
@@ -33,6 +33,8 @@ def main():
     rows = []
     for seed in range(chosen.first, chosen.first + chosen.count):
         history = generate(seed, chosen.rate)
+        if chosen.dataplane and seed % 2:
+            history = with_slow_servers_and_stops(history)
         off, on = compare(play, history)
         rows.append((len(history.arrivals()), *off, *on, worse := is_worse(off, on)))
         if chosen.dataplane or worse:

@@ -12,7 +12,8 @@ CLIENTS = 2000
 
 class Fault(NamedTuple):
     """With "crash" the servers refuse SYNs, with "silent" they drop them, with "bars" they refuse only those
-    of clients, and with "stall" they stop working, so that their backlog fills."""
+    of clients, and with "stall" they stop working, so that their backlog fills. With "slow" they answer each
+    SYN after 1.5 s."""
 
     at: float
     lasts: float
@@ -22,7 +23,8 @@ class Fault(NamedTuple):
 
 class History(NamedTuple):
     """`order` has the servers as the file lists them. Each serves `capacity` connections a second, and has a
-    backlog of half as many. `half_open` clients a second never finish their handshake."""
+    backlog of half as many. `half_open` clients a second never finish their handshake. `stops` has the start
+    and the end of each time in which the daemon is stopped."""
 
     order: tuple[int, ...]
     rate: float
@@ -34,6 +36,7 @@ class History(NamedTuple):
     half_open: float = 0
     ports: int = 1
     seed: int = 0
+    stops: tuple[tuple[float, float], ...] = ()
 
     @property
     def backlog(self):
@@ -93,3 +96,18 @@ def generate(seed, max_rate=100):
         reloads=tuple(sorted(chance.uniform(1, at) for _ in range(chance.choice((0, 0, 1, 3))))),
         is_persistent=chance.random() < 0.3, half_open=chance.choice((0, 0, 5)), seed=seed,
     )  # fmt: skip
+
+
+def with_slow_servers_and_stops(history):
+    """Add what only real packets can play: a pool that answers late, or a stopped daemon, or both."""
+    chance = random.Random(f"slow {history.seed}")
+    is_slow, is_stopped = chance.choice(((True, False), (False, True), (True, True)))
+    if is_slow:
+        at = chance.uniform(0, history.seconds - 3)
+        # It comes last, so the other faults go before it.
+        slow = Fault(at, chance.uniform(3, 10), "slow", history.order)
+        history = history._replace(faults=(*history.faults, slow))
+    if is_stopped:
+        at = chance.uniform(0, history.seconds - 3)
+        history = history._replace(stops=((at, min(at + chance.uniform(3, 12), history.seconds)),))
+    return history

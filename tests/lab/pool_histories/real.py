@@ -14,6 +14,7 @@ from pathlib import Path
 from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint
 from keepalive_py.wire import probes, tcp
+from lab import slow_handshakes
 from lab.deaths import PORT, Pool, set_rules
 from lab.pool_histories.history import TIMEOUT, address_of
 from lab.topology import VIP
@@ -29,6 +30,7 @@ class Farm(Pool):
     def __init__(self, directory, dataplane, history):
         self.history, self.free_at, self.workers = history, dict.fromkeys(history.order, 0.0), []
         super().__init__(directory, dataplane, servers=1)
+        self.slow = slow_handshakes.SlowHandshakes(self.hosts[0])
         self.client.ip("route add local 10.7.0.0/16 dev lo")
         self.client.output(["sysctl", "-qe", "net.ipv4.tcp_syn_linear_timeouts=0"])
         self.node.ip(*(f"route add 10.{net}.0.0/16 via 10.1.0.2" for net in (7, 8)))
@@ -61,9 +63,9 @@ class Farm(Pool):
 
     def apply_faults(self, at):
         faults = {address_of(each): self.history.fault_of(each, at + 1e-6) for each in self.history.order}
-        set_rules(
-            self.hosts[0], *(f"ip daddr {to} {RULES[how]}" for to, how in faults.items() if how in RULES)
-        )
+        rules = [f"ip daddr {to} {RULES[how]}" for to, how in faults.items() if how in RULES]
+        self.slow.addresses = {to for to, how in faults.items() if how == "slow"}
+        set_rules(self.hosts[0], *rules, *map(slow_handshakes.rule_for, self.slow.addresses))
 
     def reload(self, text):
         (new := self.daemon.config.with_suffix(".new")).write_text(text)
@@ -94,9 +96,10 @@ class Farm(Pool):
         last = PORT + history.ports - 1
         eventually(lambda: self.ask(timeout=1, port=last).startswith("rs"), within=60, what="the service")
         steps = [(each.at, bind(self.stall, each)) for each in history.faults if each.kind == "stall"]
-        changes = {
-            at for each in history.faults if each.kind in RULES for at in (each.at, each.at + each.lasts)
-        }
+        changes = {at for each in history.faults for at in (each.at, each.at + each.lasts)}
+        for start, end in history.stops:
+            steps.append((start, bind(os.kill, self.daemon.pid, signal.SIGSTOP)))
+            steps.append((end, bind(os.kill, self.daemon.pid, signal.SIGCONT)))
         steps += [(at, bind(self.apply_faults, at)) for at in changes if at < history.seconds]
         steps += [
             (at, bind(self.reload, history.text(keyword, n))) for n, at in enumerate(history.reloads, 1)
@@ -115,6 +118,7 @@ class Farm(Pool):
             await asyncio.wait(self.workers)
 
         self.hosts[0].run(stop())
+        self.slow.close()
         super().close()
 
 

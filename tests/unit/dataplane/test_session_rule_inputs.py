@@ -23,6 +23,7 @@ SERVICE = """
 virtual_server {head} {{
     protocol TCP
     lvs_sched rr
+    redispatch
     lvs_method {method}
     laddr_group_name local
     sorry_server 10.0.0.1 80
@@ -50,7 +51,7 @@ def test_equal_inputs_give_equal_tables(in_ipvs):
     uses = count_uses(config)
     spared = 0
     for _ in range(100):
-        pools[chance.choice(list(pools))] = chance.sample(range(1, 30), 2)
+        pools[chance.choice(list(pools))] = chance.sample(range(1, 30), chance.choice((1, 2, 2, 2)))
         change = PoolChange.between(config, config_of(pools))
         maybe_shared = follow_uses(uses, change)
         assert dict(uses) == dict(count_uses(change.config))

@@ -1,0 +1,57 @@
+"""Remember the unanswered SYNs whose entries the kernel lets expire early. Pure.
+
+The diagnosis and trials recognize a broken path by an entry that stays in the state SYN_SENT. With
+`redispatch`, the nftables dataplane gives such an entry only a second or two, and the client then connects to
+another server (`session_rules.syn_timeouts`). An answered entry lasts much longer. So a short-lived entry
+that is missing from the next sample has got no answer.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from keepalive_py.dataplane.session_rules.syn_timeouts import SECOND_TIMEOUT
+from keepalive_py.diagnosis.half_open import SAMPLE_SIZE, Connection, connection_of
+from keepalive_py.diagnosis.handshake_counts import STEADY_PART
+from keepalive_py.sessions.model import Session
+
+MEMORY_TIME: Final = 120.0  # s; the kernel's default for an unanswered SYN
+
+
+class ExpiredSyns:
+    """Completes each sample of connections, as if unanswered entries had the usual timeout."""
+
+    def __init__(self) -> None:
+        self._previous_sample: set[Connection] = set()
+        # The short-lived entries that no sample has shown as answered, each with the time of its last sample.
+        self._unanswered: dict[Connection, tuple[Session, float]] = {}
+
+    def add_to(self, sample: Sequence[Session], now: float) -> list[Session]:
+        """Return the sample, followed by the unanswered entries that have expired since earlier samples."""
+        present = set(map(connection_of, sample))
+        expired = {}
+        for connection, (session, seen_at) in self._unanswered.items():
+            if connection not in present and now - seen_at < MEMORY_TIME:
+                expired[connection] = (session, seen_at)
+        newest = list(expired.items())[-SAMPLE_SIZE:]
+
+        unanswered = dict(newest)
+        for session in sample[:STEADY_PART]:
+            if session.state == "SYN_SENT" and self._is_short_lived(session):
+                unanswered[connection_of(session)] = (session, now)
+        self._unanswered = unanswered
+        self._previous_sample = present
+        return [*sample, *(session for _, (session, _) in newest)]
+
+    def keep_only(self, matters: Callable[[Session], bool]) -> None:
+        """Forget the other entries, such as those of a server that gets no more clients."""
+        self._unanswered = {
+            connection: entry for connection, entry in self._unanswered.items() if matters(entry[0])
+        }
+
+    def _is_short_lived(self, session: Session) -> bool:
+        """An entry with the usual timeout has as little time left at its end, but we have seen it before."""
+        connection = connection_of(session)
+        is_new = connection not in self._previous_sample
+        return session.timeout <= SECOND_TIMEOUT and (is_new or connection in self._unanswered)

@@ -1,0 +1,152 @@
+"""With nftables, the clients of a silent server get another one without the daemon, and nobody is harmed."""
+
+import asyncio
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from lab import slow_handshakes
+from lab.death_cases import NO_CHECKS, make_pool, require_loadable  # noqa: F401
+from lab.deaths import PORT, set_rules
+from lab.site import doctor
+from lab.topology import VIP
+from lab.visitors import request, visiting
+
+from keepalive_py.diagnosis.half_open import read_sample
+from keepalive_py.lab.waiting import eventually
+
+# ruff: noqa: F811  # the fixture make_pool is imported
+
+
+@pytest.fixture
+def dataplane():
+    return "nftables"
+
+
+@contextlib.contextmanager
+def stopped(daemon):
+    os.kill(daemon.child.pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(daemon.child.pid, signal.SIGCONT)
+
+
+def ask_together(pool, count, timeout):
+    async def ask():
+        return await asyncio.gather(*(pool.request(timeout) for _ in range(count)))
+
+    return pool.client.run(ask())
+
+
+def syn_timeouts(pool):
+    """Return the seconds that each unanswered entry has left."""
+    sample = pool.node.call(read_sample, "nftables")
+    return [session.timeout for session in sample if session.state == "SYN_SENT"]
+
+
+@pytest.mark.parametrize(("method", "version", "linear_timeouts"), [("NAT", 4, 0), ("FNAT", 6, 4)])
+def test_a_stopped_daemon_costs_the_clients_of_a_silent_server_nothing(
+    make_pool, method, version, linear_timeouts
+):
+    pool = make_pool(method, version)
+    pool.client.output(["sysctl", "-qe", f"net.ipv4.tcp_syn_linear_timeouts={linear_timeouts}"])
+    answers = {}
+    for keyword in ("observe_clients", "redispatch"):
+        pool.recover(pool.hosts[0])
+        pool.run(pool.text(keyword, NO_CHECKS))
+        eventually(lambda: pool.ask() == "rs1", within=20, what="the first server")
+        with stopped(pool.daemon):
+            pool.fail(pool.hosts[0], "silent")
+            answers[keyword] = sorted(pool.ask(timeout=4) for _ in range(2))
+    assert answers == {"observe_clients": ["TimeoutError", "rs2"], "redispatch": ["rs2", "rs2"]}
+    require_loadable(pool)
+
+
+@pytest.mark.parametrize("method", ["NAT", "FNAT"])
+def test_a_slow_pool_serves_every_client_within_its_limit(make_pool, method):
+    """A client that is scheduled again takes no second slot of `max_connections`."""
+    pool = make_pool(method, servers=3)
+    pool.client.output(["sysctl", "-qe", "net.ipv4.tcp_syn_linear_timeouts=0"])
+    pool.run(pool.text("redispatch", NO_CHECKS, "max_connections 20"))
+    with contextlib.ExitStack() as stack:
+        for host in pool.hosts:
+            slow = stack.enter_context(contextlib.closing(slow_handshakes.SlowHandshakes(host)))
+            slow.addresses.add(pool.address(host))
+            set_rules(host, slow_handshakes.rule_for(pool.address(host)))
+        results = ask_together(pool, 20, timeout=10)
+    assert [result for result in results if result.has_failed] == []
+    assert min(result.took for result in results) >= slow_handshakes.DELAY
+
+
+def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    with stopped(pool.daemon):
+        for host in pool.hosts:
+            pool.fail(host, "silent")
+        asyncio.run_coroutine_threadsafe(pool.request(timeout=9), pool.client.loop)
+        eventually(lambda: any(left > 100 for left in syn_timeouts(pool)), within=20, what="a lasting entry")
+
+
+@pytest.mark.parametrize("lines", ["syn_proxy", "persistence_timeout 60", "lvs_sched mh"])
+def test_a_syn_that_cannot_get_another_server_keeps_its_timeout(make_pool, lines):
+    pool = make_pool("FNAT")
+    text = pool.text("redispatch", NO_CHECKS, lines)
+    if "lvs_sched" in lines:
+        text = text.replace("lvs_sched rr", "")
+    pool.run("global_defs {\nsyn_proxy_rate 0\n}\n" + text)
+    with stopped(pool.daemon):
+        for host in pool.hosts:
+            pool.fail(host, "silent")
+        pool.ask(timeout=0.5)
+        (left,) = syn_timeouts(pool)
+    assert left > 100
+
+
+def cut_return_route(host):
+    host.ip("route add blackhole 10.1.0.0/24")
+
+
+def test_status_and_the_doctor_find_one_server_without_a_return_route(make_pool):
+    """Each client has a new address, so that the observer knows none and does not eject the server."""
+    pool = make_pool(servers=3)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    cut_return_route(pool.hosts[1])
+    control = ("--control", str(pool.daemon.control))
+    for number in range(130, 139):
+        assert pool.ask(source=f"10.1.0.{number}") != "rs2"
+    eventually(lambda: "10.2.0.12" in pool.problems().get("half_open", ""), within=50, what=pool.daemon.tail)
+    assert syn_timeouts(pool) == []
+    cause = doctor(pool.node, *control)["cause"]
+    assert (cause["kind"], cause["where"].split(":")[0]) == ("no_return_route", "10.2.0.12")
+
+
+def test_the_doctor_names_the_server_that_a_watched_client_has_left(make_pool):
+    pool = make_pool()
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    cut_return_route(pool.hosts[1])
+    with stopped(pool.daemon), visiting(lambda: pool.ask(timeout=5).startswith("rs")):
+        result = doctor(pool.node, "--control", "/nonexistent", "-f", str(pool.daemon.config), "--wait", "30")
+    assert result["state"] == "critical"
+    assert "10.2.0.12" in result["cause"]["where"]
+
+
+def test_a_trial_rejects_one_new_server_without_a_return_route(make_pool):
+    pool = make_pool(servers=3)
+    cut_return_route(pool.hosts[2])
+    text = pool.text("redispatch", NO_CHECKS)
+    pool.run(text[: text.index("real_server 10.2.0.13")] + "}\n")
+    assert request(pool.client, VIP[4], PORT)
+    pool.daemon.config.write_text(text)
+    sources = (f"10.1.0.{130 + number % 120}" for number in range(10_000))
+    program = Path(sys.executable).with_name("keepalive-ctl")
+    command = [program, "--control", pool.daemon.control, "reload", "--trial", "8"]
+    with visiting(lambda: pool.ask(timeout=5, source=next(sources)).startswith("rs")):
+        trial = subprocess.run(command, capture_output=True, text=True, timeout=90)
+    assert trial.returncode != 0
+    assert "handshakes with 10.2.0.13" in trial.stdout + trial.stderr
