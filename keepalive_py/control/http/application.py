@@ -25,6 +25,7 @@ from keepalive_py.control.http.connection_limits import (
 from keepalive_py.control.http.errors import ApiError, ErrorFunction, bad_request
 from keepalive_py.control.http.fields import checked_body, checked_query
 from keepalive_py.control.http.guesses import REFUSAL_DELAY, UnknownToken
+from keepalive_py.control.http.lanes import CHANGE_COST, Account
 from keepalive_py.control.http.resource import (
     JSON_TYPE,
     Call,
@@ -65,6 +66,10 @@ class HttpApplication:
         """Answer a request whose caller may use the resource. Raises ApiError."""
         raise NotImplementedError
 
+    def account_of(self, caller: Caller) -> Account:
+        """Return the account for the processor time of a caller's requests. This one has no limit."""
+        return Account(caller, (), ())
+
     def aiohttp_application(self) -> web.Application:
         """Return an application without routes: aiohttp decodes paths before it compares them, so the
         middleware uses `Router` and never calls aiohttp's handler."""
@@ -75,8 +80,10 @@ class HttpApplication:
             try:
                 route = self.router.find(request.method, request.raw_path)
                 caller = self.identify(request)
+                account = self.account_of(caller)
+                await account.admit()
                 check_role(route.resource, caller, self.token_hint)
-                return await self.respond(request, route, caller)
+                return await account.pay_for(self.respond(request, route, caller))
             except UnknownToken as error:
                 self.set_phase(request, ConnectionPhase.WAITING, HEAD_TIMEOUT)
                 await asyncio.sleep(REFUSAL_DELAY)
@@ -116,6 +123,11 @@ class Api(HttpApplication):
         super().__init__(resources, identify, internal_error)
         self.host = host
 
+    def account_of(self, caller: Caller) -> Account:
+        if self.host is None:  # the agent of a real server
+            return super().account_of(caller)
+        return self.host.response_cache.account_of(caller)
+
     async def respond(self, request: web.Request, route: Route, caller: Caller) -> web.StreamResponse:
         resource = route.resource
         host = self.host
@@ -144,6 +156,7 @@ class Api(HttpApplication):
                 return aliased(resource, await resource.handler(call))
             finally:
                 if resource.method != "GET":
+                    self.account_of(call.caller).charge(CHANGE_COST)
                     self.host.response_cache.clear(forgives=call.caller.operates_node)
         anonymous = dataclasses.replace(NOBODY, services=call.caller.services)
         impersonal = dataclasses.replace(call, caller=anonymous, header={})
@@ -163,9 +176,11 @@ class Api(HttpApplication):
         await response.prepare(request)
         if request.method == "HEAD":
             return response
+        account = self.account_of(caller)
         try:
             async with contextlib.aclosing(stream.chunks) as chunks:
                 async for chunk in chunks:
+                    await account.wait_for_credit()
                     if not self._is_still(request, caller):
                         break
                     await asyncio.wait_for(response.write(chunk), CHUNK_TIMEOUT)

@@ -5,6 +5,8 @@ being computed share it. It is kept afterwards, for longer if it took longer. Fo
 computed at a time, and each caller has a share of one processor: after a response that took t seconds, its
 next one starts t / `CALLER_SHARE` seconds later, apart from a small reserve. Operators never wait for
 readers.
+
+The rest of each request of a token is charged to the same shares, see `ResponseCache.account_of`.
 """
 
 from __future__ import annotations
@@ -14,8 +16,8 @@ import time
 from collections.abc import Awaitable, Callable, Hashable
 from typing import TYPE_CHECKING, Final
 
-from keepalive_py.control.http.caller import Caller
-from keepalive_py.control.http.errors import unavailable
+from keepalive_py.control.http.caller import Caller, Role
+from keepalive_py.control.http.lanes import MAX_WAIT, Account, Lane, over_limit
 from keepalive_py.dataclasses import dataclass
 
 if TYPE_CHECKING:  # `resource` imports `backend`, which imports this module
@@ -27,12 +29,12 @@ __all__ = ["ResponseCache"]
 
 CALLER_SHARE: Final = 0.1  # of one processor, for the responses to one read-only token
 READERS_SHARE: Final = 0.25  # of one processor, for the responses to all readers
+REQUESTS_SHARE: Final = 0.15  # the part of that which the requests themselves may take
 RESERVE: Final = 1.0  # seconds of processor time that can be saved up
+REQUESTS_RESERVE: Final = 0.25  # the same for the requests themselves
 MIN_COST: Final = 0.002  # seconds of processor time below which a response is not kept
 MIN_LIFETIME: Final = 0.5  # seconds that any other response is kept
 MAX_RESPONSES: Final = 8  # kept at a time; on a large balancer they have many megabytes
-ROUNDING: Final = 1e-6  # seconds; waiting for less might not advance a floating-point clock
-MAX_WAIT: Final = 20.0  # seconds until the computation starts
 
 
 @dataclass(slots=True)
@@ -42,40 +44,6 @@ class Entry:
     number: int
     task: asyncio.Task[RawResponse]
     expires_at: float = float("inf")
-
-
-class Lane:
-    """A queue that computes one response at a time, within its share of a processor."""
-
-    def __init__(self, share: float) -> None:
-        self.lock = asyncio.Lock()
-        self.running: asyncio.Task[RawResponse] | None = None
-        self._share = share
-        self._credit = RESERVE  # seconds of processor time
-        self._counted = asyncio.get_running_loop().time()
-
-    def charge(self, seconds: float) -> None:
-        """Take processor time from the credit."""
-        now = asyncio.get_running_loop().time()
-        self._credit = min(RESERVE, self._credit + (now - self._counted) * self._share) - seconds
-        self._counted = now
-
-    def forgive(self) -> None:
-        self.charge(0.0)
-        self._credit = max(0.0, self._credit)
-
-    async def wait_for_credit(self) -> None:
-        """Wait until no response is being computed and the credit is not negative."""
-        await self.wait_for_end()
-        self.charge(0.0)
-        while self._credit < -ROUNDING:
-            await asyncio.sleep(-self._credit / self._share)
-            self.charge(0.0)
-
-    async def wait_for_end(self) -> None:
-        """Wait until no response is being computed, including those whose clients have left."""
-        while self.running is not None and not self.running.done():
-            await asyncio.wait((self.running,))
 
 
 class ResponseCache:
@@ -102,13 +70,22 @@ class ResponseCache:
                 async with asyncio.timeout(MAX_WAIT):
                     entry = await self._start_in_turn(key, caller, compute, after)
             except TimeoutError:
-                raise unavailable(
-                    f"{caller.name} exceeds the processor time of its token", "send fewer requests"
-                ) from None
+                raise over_limit(caller) from None
         await asyncio.wait((entry.task,))
         async with self._sending:  # a hundred responses in one iteration of the loop would delay checks
             await asyncio.sleep(0)
         return entry.task.result()
+
+    def account_of(self, caller: Caller) -> Account:
+        """Return the account for the requests of a caller. Operators and callers without a token pay nothing.
+
+        Requests count towards the shares of the computed responses, but wait only for other requests. So an
+        expensive response delays neither a team's drain nor a response that is kept."""
+        if caller.operates_node or caller.role is Role.NOBODY:
+            return Account(caller, (), ())
+        own = self._lane(f"requests of {caller.name}", CALLER_SHARE, REQUESTS_RESERVE)
+        requests = own, self._lane("requests", REQUESTS_SHARE, REQUESTS_RESERVE)
+        return Account(caller, requests, (*requests, *self._reader_lanes(caller)))
 
     def clear(self, *, forgives: bool = False) -> None:
         """Discard all responses after a change. Those being computed still reach their callers.
@@ -127,15 +104,18 @@ class ResponseCache:
             return None
         return entry
 
-    def _lane(self, name: str, share: float) -> Lane:
+    def _lane(self, name: str, share: float, reserve: float = RESERVE) -> Lane:
         if name not in self._lanes:
-            self._lanes[name] = Lane(share)
+            self._lanes[name] = Lane(share, reserve)
         return self._lanes[name]
+
+    def _reader_lanes(self, caller: Caller) -> tuple[Lane, Lane]:
+        return self._lane("readers", READERS_SHARE), self._lane(f"reader {caller.name}", CALLER_SHARE)
 
     async def _start_in_turn(self, key: Hashable, caller: Caller, compute: Compute, after: int) -> Entry:
         if caller.operates_node:
             return await self._start_next(self._lane("operators", 1.0), key, compute, after)
-        readers, own = self._lane("readers", READERS_SHARE), self._lane(f"reader {caller.name}", CALLER_SHARE)
+        readers, own = self._reader_lanes(caller)
         async with own.lock:
             if self._find(key, after) is None:
                 await own.wait_for_credit()

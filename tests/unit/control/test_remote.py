@@ -79,6 +79,23 @@ async def test_roles(away: Away) -> None:
     assert (answer.status, answer.json["by"]) == (200, "alice")
 
 
+@pytest.mark.parametrize(
+    ("method", "resource", "status"),
+    [("GET", "/v1/caller", 200), ("POST", "/v1/overrides", 403)],
+)
+async def test_each_request_of_a_reader_is_charged(away, monkeypatch, method, resource, status):
+    monkeypatch.setattr("keepalive_py.control.http.lanes.REQUEST_COST", 100.0)
+    assert (await away.ask(method, resource, READER)).status == status
+
+    monkeypatch.setattr("keepalive_py.control.http.lanes.MAX_WAIT", 0.01)
+    refused = await away.ask("GET", "/v1/caller", READER)
+
+    assert refused.status == 503
+    assert "grafana exceeds the processor time" in refused.error["message"]
+    assert (await away.ask("GET", "/v1/status", OPERATOR)).status == 200
+    assert (await away.ask("GET", "/v1/live")).status == 200
+
+
 async def test_strangers_learn_nothing_of_parameters(away: Away) -> None:
     """Who is not known is told so before anything of the request is looked at."""
     assert (await away.ask("GET", "/v1/status?nonsense=1")).error["code"] == "unauthorized"

@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import time
 from collections import Counter
 from collections.abc import AsyncIterator, Hashable
 
 import pytest
 
-from keepalive_py.control.http.caller import Caller, Role
+from keepalive_py.control.http.caller import NOBODY, Caller, Role
 from keepalive_py.control.http.errors import ApiError
+from keepalive_py.control.http.lanes import OVERHEAD_FACTOR, Account
 from keepalive_py.control.http.resource import RawResponse
 from keepalive_py.control.http.response_cache import (
     CALLER_SHARE,
     MAX_RESPONSES,
     READERS_SHARE,
+    REQUESTS_RESERVE,
+    REQUESTS_SHARE,
     RESERVE,
     ResponseCache,
 )
@@ -224,3 +228,84 @@ async def test_many_answers_at_once_leave_the_loop_time_for_probes(expensive: Ex
         await asyncio.sleep(0)
     assert turns.total() == 100
     assert max(turns.values()) <= 2
+
+
+REQUEST_TIME = 0.01
+
+
+async def send_requests(expensive, caller, sent):
+    account = expensive.cache.account_of(caller)
+    while True:
+        await account.admit()
+        account.charge(REQUEST_TIME)
+        sent[caller.name] += REQUEST_TIME
+        await asyncio.sleep(0.001)
+
+
+def hammer_with_requests(expensive, teams):
+    sent = Counter()
+    for number in range(teams):
+        caller = Caller(f"team {number}", Role.OPERATOR, frozenset({"shop"}))
+        expensive.hammering += [asyncio.create_task(send_requests(expensive, caller, sent)) for _ in range(4)]
+    return sent
+
+
+@pytest.mark.parametrize(("teams", "share"), [(1, CALLER_SHARE), (5, REQUESTS_SHARE)])
+async def test_requests_keep_to_the_shares_of_tokens(expensive, clock, teams, share):
+    sent = hammer_with_requests(expensive, teams)
+    await clock.advance(30)
+    assert 0.9 * 30 * share < sent.total() < 30 * share + REQUESTS_RESERVE
+    assert min(sent.values()) > 0.5 * max(sent.values())
+
+
+async def test_requests_and_responses_have_one_limit_and_both_go_on(expensive, clock):
+    expensive.cost = 0.1
+    sent = hammer_with_requests(expensive, 5)
+    for reader in (GRAFANA, PROMETHEUS):
+        expensive.hammer(reader)
+    await clock.advance(60)
+    assert expensive.used > 0.9 * 60 * (READERS_SHARE - REQUESTS_SHARE)
+    assert expensive.used + sent.total() < 60 * READERS_SHARE + RESERVE + expensive.cost
+
+
+async def test_an_expensive_response_delays_no_request(expensive, clock):
+    expensive.cost = 10.0
+    await clock.run(expensive.ask("a"))
+    began = clock.elapsed
+    await clock.run(expensive.cache.account_of(GRAFANA).admit())
+    assert clock.elapsed == began
+
+
+@pytest.mark.parametrize("caller", [OPERATOR, NOBODY])
+async def test_operators_and_strangers_neither_wait_nor_use_up_a_share(expensive, clock, caller):
+    expensive.cache.account_of(caller).charge(100.0)
+    await clock.run(expensive.cache.account_of(GRAFANA).admit())
+    expensive.cache.account_of(GRAFANA).charge(100.0)
+    await clock.run(expensive.cache.account_of(caller).admit())
+    assert clock.elapsed == 0
+
+
+async def test_a_request_pays_for_its_own_steps_even_if_it_is_cancelled(monkeypatch):
+    used, charges = [], []
+    monkeypatch.setattr(time, "thread_time", lambda: sum(used))
+    account = Account(GRAFANA, (), ())
+    monkeypatch.setattr(account, "charge", charges.append)
+
+    async def handle():
+        used.append(1)
+        try:
+            await asyncio.Event().wait()
+        finally:
+            used.append(2)
+
+    async def request():
+        await account.pay_for(handle())
+
+    task = asyncio.create_task(request())
+    await asyncio.sleep(0)
+    used.append(100)  # by a check
+    task.cancel()
+    await asyncio.wait([task])
+
+    assert task.cancelled()
+    assert sum(charges) == 3 * OVERHEAD_FACTOR
