@@ -4,7 +4,7 @@
 |---|---|
 | `interface` | the interface of all dataplanes: read the table, apply steps, count, flush |
 | `capabilities`, `table_limits` | what this kernel and dataplane can do |
-| `ipvs`, `ipvs_socket` | IPVS, over generic netlink |
+| `ipvs`, `ipvs_reader`, `ipvs_socket` | IPVS, over generic netlink |
 | `fullnat` | IPVS with source NAT by nf_tables for services with local addresses; the addresses themselves |
 | `fwmark`, `fwmark_table` | a `layer` around `fullnat.snat`: groups served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |

@@ -18,8 +18,8 @@ from collections.abc import Callable, Collection, Sequence
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.fullnat.snat import SnatDataplane
 from keepalive_py.dataplane.fwmark_table import FwmarkTable, Marked
-from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
-from keepalive_py.dataplane.layer import Layer, counters_of
+from keepalive_py.dataplane.interface import Dataplane, LetPass, ServiceCounters, StepError, nothing_passes
+from keepalive_py.dataplane.layer import Layer, counters_of, read_in_slices
 from keepalive_py.errors import KernelError
 from keepalive_py.net import Family
 from keepalive_py.plan.fwmarks import Coverage, FwmarkSettings
@@ -94,10 +94,13 @@ class FwmarkDataplane(Layer):
         self.inner.watch(changed)
 
     async def read(self) -> Table:
+        return await self.read_in_slices(nothing_passes)
+
+    async def read_in_slices(self, let_pass: LetPass) -> Table:
         """Return the table of `inner` with the ranges. If these cannot be read, the last known ones are used,
         so that IPVS is still maintained."""
+        table = await read_in_slices(self.inner, let_pass)
         async with self._lock:
-            table = await self.inner.read()
             for marks in self._tables:
                 with contextlib.suppress(KernelError, OSError):
                     marks.read()

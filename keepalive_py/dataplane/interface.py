@@ -10,7 +10,7 @@ is edited, one that is missing need not be deleted, and editing a missing entry 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
@@ -18,6 +18,12 @@ from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.net import Endpoint
 from keepalive_py.plan.steps import Step
 from keepalive_py.plan.table import ServiceKey, Table
+
+LetPass = Callable[[], Awaitable[object]]  # applies the changes that must not wait for a reading
+
+
+async def nothing_passes() -> None:
+    """The LetPass of a reader that has no changes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +66,9 @@ class ServiceCounters:
 class Dataplane(Protocol):
     """A table of services and real servers that forwards traffic.
 
-    One for which each call of `apply` is expensive has `min_batch`: the services that it wants at once."""
+    One for which each call of `apply` is expensive has `min_batch`: the services that it wants at once.
+    One that can be changed during a reading has `read_in_slices(let_pass)`. That calls `let_pass` between two
+    slices, and returns the table with the changes that it has made."""
 
     name: str
 

@@ -14,23 +14,21 @@ import asyncio
 import contextlib
 import errno
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from functools import partial
-from struct import Struct
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
-from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane import step_errors
 from keepalive_py.dataplane.hints import COMMAND_HINTS
-from keepalive_py.dataplane.interface import Counters, ServiceCounters, StepError
-from keepalive_py.dataplane.ipvs_socket import MAX_DUMP_ATTEMPTS, IpvsSocket
+from keepalive_py.dataplane.interface import LetPass, ServiceCounters, StepError, nothing_passes
+from keepalive_py.dataplane.ipvs_reader import TableReader
+from keepalive_py.dataplane.ipvs_socket import IpvsSocket
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import ipvs as wire
 from keepalive_py.kernel.codecs.ipvs import Command, Flavour, Inexpressible, OutOfRange
 from keepalive_py.kernel.codecs.netlink import Outcome
 from keepalive_py.kernel.generic_netlink import Request
 from keepalive_py.kernel.netlink import QUEUE_BYTES, ReceiveOverflow
-from keepalive_py.net import IPVS, Endpoint, Family
+from keepalive_py.net import IPVS
 from keepalive_py.plan.steps import (
     AddDestination,
     AddLocalAddress,
@@ -42,12 +40,10 @@ from keepalive_py.plan.steps import (
     EditService,
     Step,
 )
-from keepalive_py.plan.table import Service, ServiceEntry, ServiceKey, Table
+from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.system.switch_interval import TimeSlice
 
 CHUNK_SIZE: Final = 512  # messages of one send; larger ones are not faster
-
-T = TypeVar("T")
 
 
 class IpvsDataplane:
@@ -67,7 +63,7 @@ class IpvsDataplane:
         self._socket = IpvsSocket(namespace, buffer)
         self._lock = asyncio.Lock()
         self._time_slice = TimeSlice()
-        self._reader = TableReader(self._socket, self._time_slice)
+        self._reader = TableReader(self._socket, self._lock, self._time_slice)
         self._mainline = mainline
         self.flavour = mainline
 
@@ -92,6 +88,7 @@ class IpvsDataplane:
         refusals: list[StepError] = []
         async with self._lock:
             for chunk in _chunks(steps):
+                self._reader.note_steps(chunk)
                 refusals += await self._apply_chunk(chunk)
                 await self._time_slice.checkpoint()
         return refusals
@@ -154,49 +151,21 @@ class IpvsDataplane:
     # ------------------------------------------------------------ reading
 
     async def read(self) -> Table:
-        async with self._lock:
-            table = await self._reader.read_table(self.flavour)
-        if self.flavour.local_addresses:
-            for key, entry in table.items():
-                local = tuple(entry.address for entry in await self.local_addresses(key))
-                table[key] = replace(entry, local_addresses=local)
-        return table
+        return await self.read_in_slices(nothing_passes)
+
+    async def read_in_slices(self, let_pass: LetPass) -> Table:
+        return await self._reader.read_table(self.flavour, let_pass)
 
     async def local_addresses(self, key: ServiceKey) -> list[wire.LocalAddress]:
         """Return the local addresses of a service with their use. Only FULLNAT kernels have any."""
-
-        def decode(payload: memoryview) -> wire.LocalAddress:
-            return wire.decode_local_address(payload, key.family)
-
-        async with self._lock:
-            return await self._dump(Command.GET_LOCAL, wire.encode_key(key), decode)
+        return await self._reader.read_local_addresses(key)
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
-        """Changes of the table pass between two services, so that a failed server need not wait."""
-        async with self._lock:
-            totals = await self._reader.read_totals()
-        if not servers:
-            return {key: ServiceCounters(total, {}) for key, total in totals.items()}
-        counters = {}
-        for key, total in totals.items():
-            async with self._lock:
-                counters[key] = ServiceCounters(total, await self._reader.read_server_counters(key))
-        return counters
+        return await self._reader.read_counters(servers=servers)
 
     async def counters_of(self, keys: Collection[ServiceKey]) -> dict[ServiceKey, ServiceCounters]:
         """Read only these services, as far as they exist."""
-        counters = {}
-        async with self._lock:
-            await self._socket.rebind_family()
-        for key in keys:
-            async with self._lock:
-                if answer := self._socket.find(Command.GET_SERVICE, wire.encode_key(key)):
-                    _, total = _decode_service_counters(answer)
-                    counters[key] = ServiceCounters(total, await self._reader.read_server_counters(key))
-        return counters
-
-    async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
-        return await self._socket.dump(command, payload, decode, self._time_slice)
+        return await self._reader.read_counters_of(keys)
 
     # ------------------------------------------------------------ timeouts and sync daemons
 
@@ -233,7 +202,7 @@ class IpvsDataplane:
             raise KernelError(f"stop the {_role(master)} sync daemon", number, text)
 
     async def _running_daemons(self) -> list[tuple[LvsSyncDaemon, bool]]:
-        return await self._dump(Command.GET_DAEMON, b"", wire.decode_daemon)
+        return await self._socket.dump(Command.GET_DAEMON, b"", wire.decode_daemon, self._time_slice)
 
 
 def _role(master: bool) -> str:
@@ -288,67 +257,6 @@ def _inexpressible(error: Inexpressible) -> Outcome:
     return Outcome(errno.EINVAL if isinstance(error, OutOfRange) else errno.EOPNOTSUPP, "")
 
 
-class TableReader:
-    """Reads all services with their destinations. Calls must not interleave.
-
-    A service whose settings are those of the last reading is the same object again. To compare the bytes
-    takes a tenth of the time of decoding them, and `diff` skips the same object."""
-
-    def __init__(self, socket: IpvsSocket, time_slice: TimeSlice) -> None:
-        self._socket = socket
-        self._time_slice = time_slice
-        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}  # with a hash of the destinations
-        self._layouts: dict[int, Struct] = {}  # by the length of a message
-
-    async def read_table(self, flavour: Flavour) -> dict[ServiceKey, ServiceEntry]:
-        services = await self._read_services(partial(_decode_service, flavour=flavour))
-        self._known = {key: await self._read_entry(service, flavour) for key, service in services.items()}
-        return {key: entry for key, (_, entry) in self._known.items()}
-
-    async def _read_entry(self, service: Service, flavour: Flavour) -> tuple[int, ServiceEntry]:
-        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(service.key), bytes)
-        digest = hash(tuple(map(self._strip_counters, latest_first)))
-        known = self._known.get(service.key)
-        if known is not None and known[0] == digest and known[1].service == service:
-            return known
-        destinations = {}
-        for message in reversed(latest_first):
-            with contextlib.suppress(wire.Foreign):  # as `IpvsSocket.dump` does
-                server = wire.decode_destination(memoryview(message), service.key.family, flavour)
-                destinations[server.endpoint] = server
-            await self._time_slice.checkpoint()
-        return digest, ServiceEntry(service, destinations)
-
-    def _strip_counters(self, message: bytes) -> tuple[bytes, ...]:
-        if len(message) not in self._layouts:
-            self._layouts[len(message)] = wire.settings_layout(memoryview(message))
-        return self._layouts[len(message)].unpack(message)
-
-    async def read_totals(self) -> dict[ServiceKey, Counters]:
-        return await self._read_services(_decode_service_counters)
-
-    async def read_server_counters(self, key: ServiceKey) -> dict[Endpoint, Counters]:
-        decode = partial(_decode_destination_counters, family=key.family)
-        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
-        return dict(reversed(latest_first))
-
-    async def _read_services(
-        self, decode: Callable[[memoryview], tuple[ServiceKey, T]]
-    ) -> dict[ServiceKey, T]:
-        """Linux 7.2 reorders its services when their table grows, and does not mark a dump as interrupted.
-        Such a dump lacks some services and has others twice, so it is repeated."""
-        await self._socket.rebind_family()
-        for _ in range(MAX_DUMP_ATTEMPTS):
-            answers = await self._dump(Command.GET_SERVICE, b"", decode)
-            services = dict(answers)
-            if len(services) == len(answers):
-                return services
-        raise KernelError("read IPVS", errno.EAGAIN, "its services change their order during each reading")
-
-    async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
-        return await self._socket.dump(command, payload, decode, self._time_slice)
-
-
 def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
     """Cut the steps into chunks of at most CHUNK_SIZE.
 
@@ -382,20 +290,3 @@ def _positions_to_repeat(steps: Sequence[Step], outcomes: Mapping[int, Outcome])
     if not since:
         return []
     return [at for at, step in enumerate(steps) if at >= since.get(step_errors.service_of(step), len(steps))]
-
-
-# ---------------------------------------------------------------- messages to values
-
-
-def _decode_service(payload: memoryview, flavour: Flavour) -> tuple[ServiceKey, Service]:
-    service = wire.decode_service(payload, flavour)
-    return service.key, service
-
-
-def _decode_service_counters(payload: memoryview) -> tuple[ServiceKey, Counters]:
-    return wire.decode_key(payload), Counters(*wire.decode_service_traffic(payload))
-
-
-def _decode_destination_counters(payload: memoryview, family: Family) -> tuple[Endpoint, Counters]:
-    traffic, active, inactive, persistent = wire.decode_destination_traffic(payload)
-    return wire.decode_endpoint(payload, family), Counters(*traffic, active, inactive, persistent)

@@ -149,7 +149,8 @@ class IpvsSocket:
                     decoded.append(decode(answer))
                 except Foreign:
                     continue
-                await time_slice.checkpoint()
+                await time_slice.after_small_step()
+        await time_slice.checkpoint()
         return decoded
 
 

@@ -5,8 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from keepalive_py.config.model import LvsSyncDaemon, LvsTimeouts
-from keepalive_py.dataplane.interface import Dataplane, ServiceCounters
-from keepalive_py.plan.table import ServiceKey
+from keepalive_py.dataplane.interface import Dataplane, LetPass, ServiceCounters
+from keepalive_py.plan.table import ServiceKey, Table
+
+
+async def read_in_slices(dataplane: Dataplane, let_pass: LetPass) -> Table:
+    """Return the table. A dataplane that can be changed during a reading calls `let_pass` meanwhile."""
+    read = getattr(dataplane, "read_in_slices", None)
+    table: Table = await (read(let_pass) if read else dataplane.read())
+    return table
 
 
 async def counters_of(

@@ -7,7 +7,8 @@ and only then lets the notifications out.
 The table is read again after a refusal and at an interval. Changes that other programs made to our services
 are logged and repaired, refused steps are repeated, and services that are not ours are left alone, unless the
 block `reconcile` says otherwise. If nothing is to be repaired, the mirror keeps the table as we wrote it: a
-change of health is then still one step, and the foreign changes stay.
+change of health is then still one step, and the foreign changes stay. Changes of health do not wait for a
+reading of IPVS: they are written between two of its services.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Final
 from keepalive_py.config.blocks.reconcile import DriftPolicy, ForeignPolicy, Reconcile
 from keepalive_py.dataplane.drift import Drift, ReportDrift
 from keepalive_py.dataplane.interface import Dataplane
+from keepalive_py.dataplane.layer import read_in_slices
 from keepalive_py.dataplane.step_error_log import StepErrorLog
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.events import Event
@@ -294,7 +296,11 @@ class TableWriter:
         """Return the steps that would undo what others changed since we wrote the table. Raises
         KeepaliveError, OSError."""
         async with self._lock:
-            present = await self.dataplane.read()
+            try:
+                present = await self._read()
+            except (KeepaliveError, OSError):
+                self.schedule_read()  # a change that was to pass may have failed
+                raise
             return diff(self.mirror.owned_part(self.mirror.entries), self.mirror.owned_part(present))
 
     # ------------------------------------------------------------ the task
@@ -357,9 +363,11 @@ class TableWriter:
             self.refused += refused
             self.read_timer.start_retry()
 
-    async def _sync_all(self, *, is_routine: bool = False, is_urgent: bool = False) -> None:
+    async def _sync_all(
+        self, *, is_routine: bool = False, is_reload: bool = False, is_urgent: bool = False
+    ) -> None:
         """Compare the whole table, in parts, so that the probes go on. Changes of health pass a routine
-        comparison, which expects to find nothing."""
+        comparison and that of a reload, which expect to find little."""
         if not is_routine:
             self.all_dirty = False
             self.dirty.clear()
@@ -378,7 +386,7 @@ class TableWriter:
                 refused += await self.mirror.sync(batch)
                 batch = {}
             await time_slice.checkpoint()
-            if is_routine:
+            if is_routine or (is_reload and not batch):
                 refused += await self._let_changes_pass()
         refused += await self.mirror.sync(batch)
         if not self.all_dirty:  # otherwise the configuration changed meanwhile, and all of it is repeated
@@ -401,6 +409,19 @@ class TableWriter:
             await self._sync_dirty()
         return self.refused - refused_before
 
+    async def _read(self) -> Table:
+        """Read the table, and write the changes of health that come meanwhile."""
+
+        async def let_pass() -> None:
+            if self.error or not (self.dirty or self._wake.is_set()):
+                return
+            if self.read_requested or self.all_dirty:  # who waits for these must go on waiting
+                await self._sync_dirty()
+            else:
+                await self._let_changes_pass()
+
+        return await read_in_slices(self.dataplane, let_pass)
+
     @contextlib.contextmanager
     def _pass(self) -> Iterator[None]:
         """Release those who `wait_written` now, after the body."""
@@ -417,7 +438,13 @@ class TableWriter:
         is_reload = self.repair_requested
         repairing = is_reload or self.policy.drift is DriftPolicy.REPAIR
         self.repair_requested = False
-        present = await self.dataplane.read()
+        this_pass = self._latest_pass
+        # The changes of a reload wait for the reading: their service may be missing.
+        waiting: set[int] = set()
+        if is_reload:
+            waiting, self.dirty = self.dirty, set()
+        present = await self._read()
+        self.dirty |= waiting
         differences = self.mirror.compare(present, repairing=repairing)
         # The lasting refusal of one service must not hold up the others at each retry.
         has_work = self.all_dirty or differences or self.refused >= LARGE_REPAIR
@@ -432,10 +459,11 @@ class TableWriter:
             await self._sync_dirty()
         elif is_routine:
             await self._sync_dirty()
-            self._latest_pass.set()  # the pending changes are written, so nobody waits for the comparison
+            this_pass.set()  # the pending changes are written, so nobody waits for the comparison
             await self._sync_all(is_routine=True)
         else:
-            await self._sync_all(is_urgent=repairing and len(differences) >= LARGE_REPAIR)
+            is_urgent = repairing and len(differences) >= LARGE_REPAIR
+            await self._sync_all(is_reload=is_reload, is_urgent=is_urgent)
         await self._handle_foreign_services(present)
         self.read_timer.start()
 

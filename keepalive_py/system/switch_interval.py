@@ -16,6 +16,7 @@ from typing import Final
 
 SHORT_INTERVAL: Final = 0.0005  # seconds
 SLICE_TIME: Final = 0.003  # s that one task may work until others run
+SMALL_STEPS: Final = 32  # between two looks at the clock
 
 _previous_intervals: list[float] = []  # one for each caller; the first is the normal interval
 
@@ -39,6 +40,12 @@ class TimeSlice:
 
     def __init__(self) -> None:
         self._end = time.perf_counter() + SLICE_TIME
+        self._steps = 0
+
+    async def after_small_step(self) -> bool:
+        """Like `checkpoint`, for steps of microseconds. On some kernels the clock costs more than those."""
+        self._steps += 1
+        return self._steps % SMALL_STEPS == 0 and await self.checkpoint()
 
     async def checkpoint(self) -> bool:
         """Let other tasks run if the slice is over, and return whether it was."""

@@ -261,7 +261,8 @@ async def test_a_read_that_is_given_up_leaves_the_dataplane_usable(plane: IpvsDa
     assert len((await plane.read())[KEY].destinations) == 1000
 
 
-async def test_other_tasks_run_while_a_large_table_is_applied_and_read(plane: IpvsDataplane) -> None:
+async def test_other_tasks_run_while_a_large_table_is_applied_and_read(plane, monkeypatch) -> None:
+    monkeypatch.setattr("keepalive_py.system.switch_interval.SLICE_TIME", 0)
     wanted = large_table(200, 10)
     turns = 0
 

@@ -26,9 +26,9 @@ from keepalive_py.dataplane.fullnat.moved_connections import recounted
 from keepalive_py.dataplane.fullnat.older_flows import OlderFlows
 from keepalive_py.dataplane.fullnat.snat_table import Contents, LocalStep, Pools, SnatTable
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
-from keepalive_py.dataplane.interface import Dataplane, ServiceCounters, StepError
+from keepalive_py.dataplane.interface import Dataplane, LetPass, ServiceCounters, StepError, nothing_passes
 from keepalive_py.dataplane.ipvs import IpvsDataplane
-from keepalive_py.dataplane.layer import Layer
+from keepalive_py.dataplane.layer import Layer, read_in_slices
 from keepalive_py.dataplane.step_errors import service_of
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel.codecs.ipvs import TRANSLATED
@@ -138,13 +138,16 @@ class SnatDataplane(Layer):
     # ------------------------------------------------------------ the table
 
     async def read(self) -> Table:
+        return await self.read_in_slices(nothing_passes)
+
+    async def read_in_slices(self, let_pass: LetPass) -> Table:
+        if self.other_tables and not self.in_kernel:  # watch them from their first reading on
+            with contextlib.suppress(FeatureMissing, KernelError, OSError):
+                self._opened()
+        table = await read_in_slices(self.inner, let_pass)
+        if self.in_kernel:
+            return table
         async with self._lock:
-            if self.other_tables and not self.in_kernel:  # watch them from their first reading on
-                with contextlib.suppress(FeatureMissing, KernelError, OSError):
-                    self._opened()
-            table = await self.inner.read()
-            if self.in_kernel:
-                return table
             self._contents = await self._read_contents()
             lacking = self._sysctls.prepare({key.family for key in self._contents.services})
         time_slice = TimeSlice()

@@ -13,7 +13,8 @@ from __future__ import annotations
 import enum
 import struct
 from collections.abc import Collection, Mapping
-from ipaddress import IPv4Address, IPv6Address
+from ipaddress import IPv4Address, IPv6Address, ip_address
+from operator import attrgetter
 from socket import htonl, htons, ntohl
 from typing import Final, NamedTuple
 
@@ -284,6 +285,9 @@ _DESTINATION = struct.Struct("=HH HH16s HHHxx HHHxx HHI HHi HHI HHI")
 _TUNNEL = struct.Struct("=HHBxxx HHHxx HHHxx")
 _ENDPOINT = struct.Struct("=HH HH16s HHHxx HHHxx")
 _PLAIN = Tunnel()
+# How all known kernels begin a NEW_DEST message: two headers, then the address and the port with theirs.
+_DUMPED_ENDPOINT = struct.Struct(">8x 4s16s 4sHxx")
+_ENDPOINT_HEADERS = (ATTRIBUTE.pack(20, DEST_ADDR), ATTRIBUTE.pack(6, DEST_PORT))
 
 
 def encode_destination(destination: Destination, flavour: Flavour = MAINLINE) -> bytes:
@@ -359,6 +363,44 @@ def settings_layout(payload: memoryview) -> struct.Struct:
             end = offset + length
         offset += aligned(length)
     return struct.Struct(f"{layout}{len(payload) - end}s")
+
+
+Expected = Mapping[tuple[bytes, int], Destination]  # by the packed address and the port
+
+
+class DestinationDecoder:
+    """Decodes many NEW_DEST messages. Most differ only in their address and port, so the rest of those is
+    decoded once. It remembers each such rest, and is made for one reading."""
+
+    def __init__(self, flavour: Flavour) -> None:
+        self.flavour = flavour
+        self._samples: dict[tuple[object, ...], Destination] = {}
+
+    def decode(
+        self, message: bytes, settings: tuple[bytes, ...], family: Family, expected: Expected
+    ) -> Destination:
+        """Like `decode_destination`, but return the expected object if the message agrees with it.
+
+        `settings` is what the message's `settings_layout` has unpacked."""
+        head = settings[0].ljust(_DUMPED_ENDPOINT.size, b"\0")
+        address_header, address, port_header, port = _DUMPED_ENDPOINT.unpack_from(head)
+        if (address_header, port_header) != _ENDPOINT_HEADERS:
+            return decode_destination(memoryview(message), family, self.flavour)
+        rest = (family, head[_DUMPED_ENDPOINT.size :], settings[1:])
+        sample = self._samples.get(rest)
+        if sample is None:
+            sample = self._samples[rest] = decode_destination(memoryview(message), family, self.flavour)
+        if sample.endpoint.address.version == 4:
+            address = address[:4]
+        known = expected.get((address, port))
+        if known is None:
+            return Destination(Endpoint(ip_address(address), port), *_settings_of(sample))
+        if _settings_of(known) != _settings_of(sample):
+            return Destination(known.endpoint, *_settings_of(sample))
+        return known
+
+
+_settings_of = attrgetter("forwarding", "weight", "u_threshold", "l_threshold", "tunnel", "local")
 
 
 def decode_endpoint(payload: memoryview, family: Family) -> Endpoint:

@@ -1,0 +1,199 @@
+"""Reads the table of IPVS and its counters.
+
+The socket is held for one service at a time, so a change of the table never waits for a whole reading.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
+from itertools import chain
+from struct import Struct
+from typing import TypeVar
+
+from keepalive_py.dataclasses import replace
+from keepalive_py.dataplane.interface import Counters, LetPass, ServiceCounters, nothing_passes
+from keepalive_py.dataplane.ipvs_socket import MAX_DUMP_ATTEMPTS, IpvsSocket
+from keepalive_py.dataplane.step_errors import service_of
+from keepalive_py.errors import KernelError
+from keepalive_py.kernel.codecs import ipvs as wire
+from keepalive_py.kernel.codecs.ipvs import Command, DestinationDecoder, Flavour
+from keepalive_py.net import Endpoint, Family
+from keepalive_py.plan.steps import AddDestination, DeleteDestination, DeleteService, EditDestination, Step
+from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey, Table
+from keepalive_py.system.switch_interval import TimeSlice
+
+T = TypeVar("T")
+
+
+class TableReader:
+    """Reads services with their destinations. Whoever else uses the socket holds `lock`.
+
+    A service whose settings are those of the last reading is the same object again. To compare the bytes
+    takes a tenth of the time of decoding them, and `diff` skips the same object. A server that the kernel
+    has as it was written is the object that was written."""
+
+    def __init__(self, socket: IpvsSocket, lock: asyncio.Lock, time_slice: TimeSlice) -> None:
+        self._socket = socket
+        self._lock = lock
+        self._time_slice = time_slice
+        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}  # with a hash of the destinations
+        # Since the last reading of each service. The kernel may have refused them.
+        self._written: dict[ServiceKey, dict[Endpoint, Destination]] = defaultdict(dict)
+        self._layouts: dict[int, Struct] = {}  # by the length of a message
+        self._changed: dict[object, set[ServiceKey]] = {}  # since the start of each reading that is under way
+
+    def note_steps(self, steps: Sequence[Step]) -> None:
+        """Expect the effect of these steps. Readings that are under way read their services again."""
+        for changed in self._changed.values():
+            changed.update(map(service_of, steps))
+        for step in steps:
+            if isinstance(step, AddDestination | EditDestination):
+                self._written[step.key][step.destination.endpoint] = step.destination
+            elif isinstance(step, DeleteDestination):
+                self._written[step.key].pop(step.endpoint, None)
+            elif isinstance(step, DeleteService):
+                self._written.pop(step.key, None)
+
+    async def read_table(self, flavour: Flavour, let_pass: LetPass) -> Table:
+        """Return the table with all changes that this process has made until the return."""
+        reading = object()
+        changed = self._changed[reading] = set()
+        decoder = DestinationDecoder(flavour)
+        try:
+            services = await self._read_services(partial(_decode_service, flavour=flavour), let_pass)
+            table = {}
+            for key, service in services.items():
+                async with self._lock:
+                    table[key] = await self._read_entry(service, decoder)
+                await let_pass()
+            async with self._lock:
+                for key in changed:
+                    if current := self._find_service(key, flavour):
+                        table[key] = await self._read_entry(current, decoder)
+                    else:
+                        table.pop(key, None)
+        finally:
+            del self._changed[reading]
+        for key in self._known.keys() - table.keys():
+            del self._known[key]
+        return table
+
+    def _find_service(self, key: ServiceKey, flavour: Flavour) -> Service | None:
+        try:
+            answer = self._socket.find(Command.GET_SERVICE, wire.encode_key(key))
+        except wire.Inexpressible:
+            return None
+        return wire.decode_service(answer, flavour) if answer else None
+
+    async def _read_entry(self, service: Service, decoder: DestinationDecoder) -> ServiceEntry:
+        entry = await self._read_destinations(service, decoder)
+        if not decoder.flavour.local_addresses:
+            return entry
+        local = await self._read_local_addresses(service.key)
+        return replace(entry, local_addresses=tuple(each.address for each in local))
+
+    async def _read_destinations(self, service: Service, decoder: DestinationDecoder) -> ServiceEntry:
+        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(service.key), bytes)
+        settings = tuple(map(self._strip_counters, latest_first))
+        digest = hash(settings)
+        known = self._known.get(service.key)
+        written = self._written.pop(service.key, {})
+        if known is not None and known[0] == digest and known[1].service == service:
+            return known[1]
+        before = known[1].destinations if known else {}
+        expected = {
+            (server.endpoint.address.packed, server.endpoint.port): server
+            for server in chain(before.values(), written.values())
+        }
+        destinations = {}
+        for at in reversed(range(len(settings))):
+            try:
+                server = decoder.decode(latest_first[at], settings[at], service.key.family, expected)
+            except wire.Foreign:  # as `IpvsSocket.dump` does
+                continue
+            destinations[server.endpoint] = server
+            await self._time_slice.after_small_step()
+        entry = ServiceEntry(service, destinations)
+        self._known[service.key] = digest, entry
+        return entry
+
+    def _strip_counters(self, message: bytes) -> tuple[bytes, ...]:
+        if len(message) not in self._layouts:
+            self._layouts[len(message)] = wire.settings_layout(memoryview(message))
+        return self._layouts[len(message)].unpack(message)
+
+    async def read_local_addresses(self, key: ServiceKey) -> list[wire.LocalAddress]:
+        async with self._lock:
+            return await self._read_local_addresses(key)
+
+    async def _read_local_addresses(self, key: ServiceKey) -> list[wire.LocalAddress]:
+        decode = partial(wire.decode_local_address, family=key.family)
+        return await self._dump(Command.GET_LOCAL, wire.encode_key(key), decode)
+
+    async def read_counters(self, *, servers: bool) -> dict[ServiceKey, ServiceCounters]:
+        totals = await self._read_services(_decode_service_counters, nothing_passes)
+        if not servers:
+            return {key: ServiceCounters(total, {}) for key, total in totals.items()}
+        counters = {}
+        for key, total in totals.items():
+            async with self._lock:
+                counters[key] = ServiceCounters(total, await self._read_server_counters(key))
+        return counters
+
+    async def read_counters_of(self, keys: Iterable[ServiceKey]) -> dict[ServiceKey, ServiceCounters]:
+        counters = {}
+        async with self._lock:
+            await self._socket.rebind_family()
+        for key in keys:
+            async with self._lock:
+                if answer := self._socket.find(Command.GET_SERVICE, wire.encode_key(key)):
+                    _, total = _decode_service_counters(answer)
+                    counters[key] = ServiceCounters(total, await self._read_server_counters(key))
+        return counters
+
+    async def _read_server_counters(self, key: ServiceKey) -> dict[Endpoint, Counters]:
+        decode = partial(_decode_destination_counters, family=key.family)
+        latest_first = await self._dump(Command.GET_DEST, wire.encode_key(key), decode)
+        return dict(reversed(latest_first))
+
+    async def _read_services(
+        self, decode: Callable[[memoryview], tuple[ServiceKey, T]], let_pass: LetPass
+    ) -> dict[ServiceKey, T]:
+        """Linux 7.2 reorders its services when their table grows, and does not mark a dump as interrupted.
+        Such a dump lacks some services and has others twice, so it is repeated."""
+        for _ in range(MAX_DUMP_ATTEMPTS):
+            async with self._lock:
+                await self._socket.rebind_family()
+                messages = await self._dump(Command.GET_SERVICE, b"", bytes)
+            answers = []
+            for message in messages:
+                with contextlib.suppress(wire.Foreign):  # as `IpvsSocket.dump` does
+                    answers.append(decode(memoryview(message)))
+                if await self._time_slice.after_small_step():
+                    await let_pass()
+            services = dict(answers)
+            if len(services) == len(answers):
+                return services
+        raise KernelError("read IPVS", errno.EAGAIN, "its services change their order during each reading")
+
+    async def _dump(self, command: Command, payload: bytes, decode: Callable[[memoryview], T]) -> list[T]:
+        return await self._socket.dump(command, payload, decode, self._time_slice)
+
+
+def _decode_service(payload: memoryview, flavour: Flavour) -> tuple[ServiceKey, Service]:
+    service = wire.decode_service(payload, flavour)
+    return service.key, service
+
+
+def _decode_service_counters(payload: memoryview) -> tuple[ServiceKey, Counters]:
+    return wire.decode_key(payload), Counters(*wire.decode_service_traffic(payload))
+
+
+def _decode_destination_counters(payload: memoryview, family: Family) -> tuple[Endpoint, Counters]:
+    traffic, active, inactive, persistent = wire.decode_destination_traffic(payload)
+    return wire.decode_endpoint(payload, family), Counters(*traffic, active, inactive, persistent)
