@@ -1,7 +1,7 @@
 """Read the kernel's tables of connections.
 
 100,000 entries take about a second, so call these functions from a thread where the event loop must not wait.
-They read the tables of the thread's network namespace.
+They read the tables of the thread's network namespace. When the process ends, they raise KernelError.
 """
 
 from __future__ import annotations
@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import itertools
+import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
@@ -26,6 +27,7 @@ from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.nftables import read_services
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS
 from keepalive_py.sessions.proc import Services, parse, parse_services, parse_with_origin
+from keepalive_py.system.interruption import PROCESS_END
 
 # Below `namespaces.thread_net`.
 CONNECTIONS, SERVICES = Path("ip_vs_conn"), Path("ip_vs")
@@ -43,6 +45,26 @@ BE_LIBERAL, ESTABLISHED_TIMEOUT = (
 )
 TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
 PORT_RANGE = tuple(TRACKED.with_name(f"fullnat_lport_{end}") for end in ("min", "max"))
+CLOCK_INTERVAL = 32  # lines between two looks at the clock
+
+Shorten = Callable[[Iterable[str]], Iterable[str]]  # passes on the lines of IPVS's table that are to be read
+
+
+class TimeLimit:
+    """Ends a reading of IPVS's table after so many seconds of processor time. The cost of that table grows
+    with the square of its length: 60,000 connections take seconds, and a million many minutes."""
+
+    def __init__(self, seconds: float) -> None:
+        self._seconds = seconds
+        self.is_exceeded = False
+
+    def shorten(self, lines: Iterable[str]) -> Iterator[str]:
+        end = time.thread_time() + self._seconds
+        for count, line in enumerate(lines, 1):
+            if count % CLOCK_INTERVAL == 0 and time.thread_time() >= end:
+                self.is_exceeded = True
+                return
+            yield line
 
 
 def has_kernel_fullnat() -> bool:
@@ -72,7 +94,7 @@ def services() -> Services:
         raise FeatureMissing("the session table", needs) from None
 
 
-def read() -> Iterator[Session]:
+def read(shorten: Shorten = iter) -> Iterator[Session]:
     """Yield every session of IPVS. Raises FeatureMissing.
 
     NAT and FULLNAT sessions come from conntrack, which has all four ends and returns 100,000 of them in half
@@ -85,26 +107,39 @@ def read() -> Iterator[Session]:
     if not balanced.in_ipvs:
         yield from _tracked(balanced, ())
         return
-    with (namespaces.thread_net() / CONNECTIONS).open() as lines:
+    with contextlib.closing(_lines_of(CONNECTIONS)) as lines:
         heading = next(lines, "")
         if "LocalIP" in heading or not _are_tracked():
-            yield from parse(itertools.chain([heading], lines))
+            yield from parse(itertools.chain([heading], shorten(lines)))
         else:
-            yield from _tracked(balanced, () if balanced.only_nat else lines)
+            yield from _tracked(balanced, () if balanced.only_nat else shorten(lines))
 
 
-def read_ipvs(shorten: Callable[[Iterable[str]], Iterable[str]], *, synced_too: bool) -> Iterator[Session]:
+def read_with_local_addresses() -> Iterator[Session]:
+    """Yield at least the sessions that have a local address. IPVS's own table shows those only in a kernel
+    with FULLNAT. Raises FeatureMissing."""
+    return read(iter if has_kernel_fullnat() else lambda lines: ())
+
+
+def read_ipvs(shorten: Shorten, *, synced_too: bool) -> Iterator[Session]:
     """Yield the sessions in those lines of IPVS's table that `shorten` leaves, with or without the ones that
     `synced` yields. Raises OSError."""
-    with (namespaces.thread_net() / (CONNECTIONS if synced_too else ORIGINS)).open() as file:
-        lines = shorten(file)
+    with contextlib.closing(_lines_of(CONNECTIONS if synced_too else ORIGINS)) as all_lines:
+        lines = shorten(all_lines)
         yield from parse(lines) if synced_too else parse_with_origin(lines, "LOCAL")
 
 
-def synced() -> Iterator[Session]:
+def synced(shorten: Shorten = iter) -> Iterator[Session]:
     """Yield the sessions of IPVS that `lvs_sync_daemon` has received from another node. Raises OSError."""
-    with (namespaces.thread_net() / ORIGINS).open() as lines:
-        yield from parse_with_origin(lines, "SYNC")
+    with contextlib.closing(_lines_of(ORIGINS)) as lines:
+        yield from parse_with_origin(shorten(lines), "SYNC")
+
+
+def _lines_of(name: Path) -> Generator[str, None, None]:
+    with (namespaces.thread_net() / name).open() as lines:
+        for line in lines:
+            PROCESS_END.check()
+            yield line
 
 
 def _are_tracked() -> bool:
@@ -243,6 +278,7 @@ def entries(
                 if answer.type in (NLMSG_DONE, NLMSG_ERROR):
                     _raise_if_refused(outcome(answer).errno)
                     return
+                PROCESS_END.check()
                 yield answer.payload[NETFILTER.size :]
         except ReceiveOverflow:
             _raise_if_refused(errno.ENOBUFS)

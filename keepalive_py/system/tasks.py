@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
 from keepalive_py.system import keeper, log
+from keepalive_py.system.interruption import PROCESS_END
 
 RETRY_INTERVAL: Final = 0.05  # s
 RESTART_PAUSE: Final = 1.0  # s
@@ -72,6 +73,11 @@ class LookupLoop(asyncio.SelectorEventLoop):
     and cannot be cancelled. In the usual thread pool it would delay other work, such as a reload, and the end
     of the daemon.
     """
+
+    async def shutdown_default_executor(self, *timeout: Any) -> None:
+        """Nobody waits for the results of the threads any more, so their readings need not be finished."""
+        with PROCESS_END.active():
+            await super().shutdown_default_executor(*timeout)
 
     async def getaddrinfo(self, host: Any, port: Any, **options: Any) -> Any:
         future: asyncio.Future[Any] = self.create_future()

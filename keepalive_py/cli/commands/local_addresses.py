@@ -43,7 +43,9 @@ def _percent(text: str) -> float:
 def run(args: argparse.Namespace) -> int:
     """Return 2 if an address reaches the threshold."""
     note_dpvs("`dpip addr show -s`")
-    usage = run_in(args.namespace, lambda: address_usage(kernel.read(), kernel.local_ports()))
+    usage = run_in(
+        args.namespace, lambda: address_usage(kernel.read_with_local_addresses(), kernel.local_ports())
+    )
     errors = run_in(args.namespace, conntrack.read_failures)
     if args.json:
         print_json(aliases.LOCAL_ADDRESSES.with_former(as_json(usage, errors)))

@@ -40,6 +40,12 @@ from keepalive_py.sessions.model import (
     show_end,
 )
 
+PATIENCE = 1.0  # s
+SLOW_LISTING = (
+    "This will take long: the kernel needs seconds to list 50,000 connections of IPVS, and minutes for "
+    "200,000. `keepalive-ctl table` shows their numbers at once."
+)
+
 T = TypeVar("T")
 
 COLUMNS = "%-5s %-24s %-24s %-24s %-24s %-12s %7s"
@@ -164,12 +170,24 @@ def run(args: argparse.Namespace) -> int:
 
 def read(args: argparse.Namespace) -> Iterator[Session]:
     if args.namespace is None:
-        return filter_of(args).select(kernel.read())
+        return filter_of(args).select(kernel.read(_with_note_if_slow))
     # This import takes longer than reading a hundred thousand sessions.
     from keepalive_py.kernel.namespaces import run_in
 
     wanted = filter_of(args)
-    return iter(run_in(args.namespace, lambda: list(wanted.select(kernel.read()))))
+    return iter(run_in(args.namespace, lambda: list(wanted.select(kernel.read(_with_note_if_slow)))))
+
+
+def _with_note_if_slow(lines: Iterable[str]) -> Iterator[str]:
+    """Yield all lines of IPVS's table, and tell the user why that takes long if it does."""
+    remaining = iter(lines)
+    slow_from = time.monotonic() + PATIENCE
+    for line in remaining:
+        yield line
+        if time.monotonic() >= slow_from:
+            print(SLOW_LISTING, file=sys.stderr, flush=True)
+            break
+    yield from remaining
 
 
 def filter_of(args: argparse.Namespace) -> Filter:

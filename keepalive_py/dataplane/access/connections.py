@@ -5,22 +5,20 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable, Mapping
 from functools import cache
-from itertools import islice
 from typing import Final
 
 from keepalive_py.dataplane.access.policy import OPEN, Policy
 from keepalive_py.dataplane.access.rules import ClientSets
 from keepalive_py.kernel.codecs import conntrack
 from keepalive_py.kernel.codecs.nftables import LENGTH
-from keepalive_py.kernel.namespaces import thread_net
 from keepalive_py.net import Family
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.sessions import kernel, proc
+from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Owners
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
-MAX_LINES: Final = 50_000  # of IPVS's list, whose cost grows with the square of its length
+MAX_READING_TIME: Final = 2.0  # s of a processor for IPVS's list
 READINGS: Final = 3  # of that list, which skips a line when a connection before it ends meanwhile
 MIN_PAUSE: Final = 5.0  # s between two searches
 SHARE: Final = 0.01  # of a processor
@@ -52,13 +50,12 @@ class BarredConnections:
 
     def _in_ipvs(self, timeout: int) -> bool:
         for _ in range(READINGS):
-            with (thread_net() / kernel.CONNECTIONS).open() as file:
-                lines = list(islice(file, MAX_LINES))
-            if len(lines) == MAX_LINES:
+            limit = kernel.TimeLimit(MAX_READING_TIME)
+            if self._has_barred(kernel.read_ipvs(limit.shorten, synced_too=True)):
+                return True
+            if limit.is_exceeded:
                 # A connection expires without its client's packets. Its server can put that off for a while.
                 return time.monotonic() - self._began < 2 * timeout
-            if self._has_barred(proc.parse(lines)):
-                return True
         return False
 
     def _has_barred(self, connections: Iterable[conntrack.Flow | Session]) -> bool:

@@ -183,7 +183,7 @@ async def test_sessions_are_selected_by_name_and_by_spelling(rig, ask, monkeypat
         )
 
     sessions = [session(f"10.0.0.{last}", 80) for last in (1, 2, 3)] + [session("10.0.1.6", 25)]
-    monkeypatch.setattr(kernel, "read", lambda: iter(sessions))
+    monkeypatch.setattr(kernel, "read", lambda shorten: iter(sessions))
 
     async def selected(service):
         return [

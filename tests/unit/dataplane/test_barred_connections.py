@@ -52,7 +52,7 @@ def at_port(port):
 @pytest.fixture
 def listed(tmp_path, monkeypatch):
     """Returns a function that sets IPVS's connections, each a client and a port of 192.0.2.1."""
-    monkeypatch.setattr(connections, "thread_net", lambda: tmp_path)
+    monkeypatch.setattr(connections.kernel.namespaces, "thread_net", lambda: tmp_path)
     monkeypatch.setattr(connections.Pace, "is_due", True)
 
     def write(*ends):
@@ -88,9 +88,9 @@ def test_a_connection_counts_if_its_service_bars_its_client(listed, policies, cl
 
 
 def test_connections_that_are_too_many_to_read_have_to_expire(listed, monkeypatch):
-    monkeypatch.setattr(connections, "MAX_LINES", 3)
+    monkeypatch.setattr(connections, "MAX_READING_TIME", 0)
     barred = connections.BarredConnections({at_port(80): DENYING}, client_sets([], EVERYBODY.values()))
-    listed(*[("10.1.0.1", 81)] * 3)
+    listed(*[("10.1.0.1", 81)] * 100)
     barred.search(TIMEOUT)
     assert barred.may_exist
     barred.search(0)

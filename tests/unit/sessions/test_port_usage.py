@@ -51,7 +51,7 @@ def test_sessions_without_a_local_address_are_not_counted() -> None:
 
 @pytest.fixture
 def tables(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kernel, "read", lambda: SESSIONS)
+    monkeypatch.setattr(kernel, "read", lambda shorten: SESSIONS)
     monkeypatch.setattr(conntrack, "read_failures", lambda: FAILURES)
 
 

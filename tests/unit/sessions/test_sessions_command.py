@@ -29,7 +29,7 @@ SESSIONS = [session(3, 1), session(1, 1), session(2, 2, "10.200.0.2", "TIME_WAIT
 
 @pytest.fixture(autouse=True)
 def _made_up(monkeypatch: pytest.MonkeyPatch) -> None:
-    def read() -> Iterator[Session]:
+    def read(shorten) -> Iterator[Session]:
         yield from SESSIONS
 
     monkeypatch.setattr(kernel, "read", read)
@@ -112,7 +112,7 @@ def test_a_live_view_in_json_is_a_document_a_line(
 def test_no_session_is_an_empty_document(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(kernel, "read", lambda: iter(()))
+    monkeypatch.setattr(kernel, "read", lambda shorten: iter(()))
 
     assert json.loads(said(capsys, "--json")) == []
     assert said(capsys).splitlines()[-1] == "0 of 0 sessions"
@@ -123,3 +123,13 @@ def test_an_invalid_address_is_a_usage_error(capsys: pytest.CaptureFixture[str])
         main(["sessions", "--client", "somebody"])
     assert ended.value.code == 2
     assert "expected ADDRESS" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("patience", "notes"), [(0, 1), (3600, 0)])
+def test_it_says_once_that_the_list_of_ipvs_takes_long(capsys, monkeypatch, patience, notes) -> None:
+    monkeypatch.setattr("keepalive_py.cli.commands.sessions.PATIENCE", patience)
+    monkeypatch.setattr(kernel, "read", lambda shorten: shorten(SESSIONS))
+    assert main(["sessions", "--json"]) == 0
+    printed = capsys.readouterr()
+    assert len(json.loads(printed.out)) == len(SESSIONS)
+    assert printed.err.count("This will take long") == notes
