@@ -35,6 +35,7 @@ class Finding(NamedTuple):
     stale_unplaced: set[bytes]
     unplaced: set[bytes]  # whose connections it has
     is_above_limit: bool
+    is_complete: bool  # otherwise not all connections were read, and no place counts as stale
 
 
 class Auditor:
@@ -51,18 +52,20 @@ class Auditor:
         self._suspects: set[int] = set()
         self._urgent_pace = Pace(FOLLOW_UP, share=0.1, interval=0)
         self._routine_pace = Pace(FOLLOW_UP, share=0.01, interval=1.0)
-        self._urgent_due = 0.0
-        self._routine_due = 0.0
+        self.is_incomplete = False  # the last audit could not read all connections
 
     def suspect(self, numbers: Iterable[int]) -> None:
         self._suspects.update(numbers)
 
     async def audit_if_due(self, connections: OpenConnections) -> None:
         """Raises KeepaliveError, OSError."""
-        now = time.monotonic()
         suspects = set(self._suspects)
-        is_routine = now >= self._routine_due
-        if now < self._urgent_due or not (suspects or is_routine):
+        is_routine = self._routine_pace.is_due
+        if not self._urgent_pace.is_due:
+            return
+        if not suspects:
+            self.is_incomplete = False  # no client has missed a place during the pause
+        if not (suspects or is_routine):
             return
         services = [
             service
@@ -72,16 +75,16 @@ class Auditor:
         ]
         cost = await self._audit(connections, services) if services else 0.0
         self._suspects -= suspects
-        now = time.monotonic()
         if suspects:
-            self._urgent_due = now + self._urgent_pace.after(cost)
+            self._urgent_pace.after(cost)
         if is_routine:
-            self._routine_due = now + self._routine_pace.after(cost)
+            self._routine_pace.after(cost)
 
     async def _audit(self, connections: OpenConnections, services: Sequence[LimitedService]) -> float:
         """Return the processor time that it took."""
         with short_switch_interval():
             findings, cost = await asyncio.to_thread(_examine, connections, services)
+        self.is_incomplete = not all(finding.is_complete for finding in findings)
         for number in await self._table.use(partial(_free_stale, findings)):
             self._crowding.forget(number)
         if above := [finding for finding in findings if finding.is_above_limit]:
@@ -107,17 +110,20 @@ def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -
         places = {name: table.keys(name) for name in owners}
         all_unplaced = Unplaced(table)
     findings = []
-    for name, in_kernel in connections.unfinished(owners).items():
+    reading = connections.unfinished(owners)
+    for name, in_kernel in reading.sets.items():
+        is_complete = owners[name].number not in reading.incomplete
         unplaced = all_unplaced.beside(places[name])
         clients = (places[name] | unplaced) & in_kernel
         finding = Finding(
             service=owners[name],
             open_set=name,
             unplaced_set=unplaced_sets[name],
-            stale_places=places[name] - in_kernel,
-            stale_unplaced=unplaced - in_kernel,
+            stale_places=places[name] - in_kernel if is_complete else set(),
+            stale_unplaced=unplaced - in_kernel if is_complete else set(),
             unplaced=unplaced & in_kernel,
             is_above_limit=len(clients) > owners[name].vs.max_connections,
+            is_complete=is_complete,
         )
         findings.append(finding)
     return findings, time.thread_time() - began

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Any, Final
 
 from keepalive_py.component import Component
@@ -32,19 +32,30 @@ from keepalive_py.kernel_resources import LIMITS_TABLE
 from keepalive_py.net import IPVS, Protocol
 from keepalive_py.plan.desired import marked_servers, slots
 from keepalive_py.plan.table import ServiceKey
-from keepalive_py.problem import Problem
+from keepalive_py.problem import Problem, merged
 from keepalive_py.sessions.owners import Owners
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.interruption import Interruption
 
 READ_INTERVAL: Final = 0.25  # s between two readings of the counters; a client repeats its SYN after 1 s
 AUDIT_INTERVAL: Final = 0.5  # s between two looks whether a routine audit is due
 WARNING_TIME: Final = 60.0  # s after the last drop
-RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of IPVS takes longer
+RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of conntrack takes longer
 TCP_IDLE_TIME: Final = 900  # s, the default of IPVS
 NOT_IN_FORCE: Final = Problem(
     LIMITS.kind, "a limit of connections is not in force", remedy="mend that, or remove the limit"
 )
 NOT_AUDITED: Final = replace(NOT_IN_FORCE, what="the places of ended connections cannot be freed")
+TOO_MANY: Final = "IPVS has too many connections to list them"
+PARTLY_AUDITED: Final = replace(
+    NOT_AUDITED, evidence=TOO_MANY, remedy="raise the limit, or use `lvs_method FNAT` for that service"
+)
+LEARNING: Final = Problem(
+    LIMITS.kind,
+    "a limit for UDP is not in force until the open flows are known",
+    evidence=TOO_MANY,
+    remedy="wait for the UDP time of `lvs_timeouts`, by default 5 minutes",
+)
 INSTALLING: Final = Problem(LIMITS.kind, "the limits are still being installed", remedy="wait a few seconds")
 KEPT_PLACES: Final = Problem(
     LIMITS.kind,
@@ -86,6 +97,7 @@ class ServiceLimits(Component):
         self._wanted = Objects()
         self._wanted_for: tuple[list[LimitedService], rules.IdleTimes] | None = None
         self._attempted = asyncio.Event()
+        self._interruption = Interruption()
         # These three are by the number of the service, and the keyword.
         self._in_kernel: dict[tuple[int, str], int] = {}
         self._dropped = Counter[tuple[int, str]]()
@@ -101,7 +113,7 @@ class ServiceLimits(Component):
         if not self._in_ipvs or not _has_sync_daemon(config):
             return []
         services = find_limited(config, in_ipvs=True)
-        return [service for service in services if service.has(Protocol.UDP) and not service.is_tracked]
+        return [service for service in services if service.has_flow_sets]
 
     async def configure(self, config: Config) -> None:
         await self._condition.pause()
@@ -160,7 +172,8 @@ class ServiceLimits(Component):
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
         await self._audits.end()
-        await self._table.close(keep_table=keep_table)
+        with self._interruption.active():  # a thread may hold the table while it reads all connections
+            await self._table.close(keep_table=keep_table)
 
     def describe(self, vs: VirtualServer) -> Mapping[str, Any]:
         """Return each limit of a virtual server by its keyword, with the packets that it has dropped."""
@@ -190,20 +203,26 @@ class ServiceLimits(Component):
             await self._write()
         finally:
             self._attempted.set()
+        learning: set[int] = set()
         if isinstance(self._wanted, LimitObjects) and self._wanted.connections is not None:
-            dropped, lately_full = await self._table.use(_read_drops)
+            dropped, lately_full, learning = await self._table.use(_read_drops)
             self._count(dropped)
             if lately_full:
                 self._auditor.suspect(lately_full)
                 self._audits.wake()
             await self._counter.count_if_due(self._wanted.connections, lately_full)
-        return [*self._impossible, *self._warnings()]
+        return [*self._impossible, *self._not_in_force(learning), *self._warnings()]
+
+    def _not_in_force(self, learning: Collection[int]) -> list[Problem]:
+        services = [service for service in self._services if service.number in learning] if learning else []
+        keys = [service.keys[0] for service in services if service.has_flow_sets]
+        return merged(replace(LEARNING, where=str(key)) for key in keys)
 
     async def _audit(self) -> list[Problem]:
         wanted = self._wanted
         if self._attempted.is_set() and isinstance(wanted, LimitObjects) and wanted.connections is not None:
             await self._auditor.audit_if_due(wanted.connections)
-        return []
+        return [PARTLY_AUDITED] if self._auditor.is_incomplete else []
 
     async def _write(self) -> None:
         config = self._config
@@ -213,7 +232,7 @@ class ServiceLimits(Component):
         idle = rules.IdleTimes((timeouts and timeouts.tcp) or TCP_IDLE_TIME, udp_timeout(config, ipvs))
         if self._wanted_for is None or self._wanted_for[0] is not services or self._wanted_for[1] != idle:
             self._wanted = await asyncio.to_thread(
-                _build, config, services, idle, self._wanted, in_ipvs=self._in_ipvs
+                _build, config, services, idle, self._wanted, self._interruption, in_ipvs=self._in_ipvs
             )
             self._wanted_for = (services, idle)
         await self._table.write(self._wanted, config.global_defs.net_namespace_ipvs)
@@ -265,7 +284,13 @@ def _limits_of(services: list[LimitedService]) -> dict[tuple[int, str], int]:
 
 
 def _build(
-    config: Config, services: list[LimitedService], idle: rules.IdleTimes, former: Objects, *, in_ipvs: bool
+    config: Config,
+    services: list[LimitedService],
+    idle: rules.IdleTimes,
+    former: Objects,
+    interruption: Interruption,
+    *,
+    in_ipvs: bool,
 ) -> Objects:
     """The `former` rules stay if their inputs are equal: those of a thousand services take a second."""
     if not services:
@@ -275,7 +300,7 @@ def _build(
     namespace = config.global_defs.net_namespace_ipvs
     is_replicated = session_replication_of(config.extensions) is not None
     is_synced = in_ipvs and _has_sync_daemon(config)
-    connections = OpenConnections(services, owners, idle, namespace, is_replicated, is_synced)
+    connections = OpenConnections(services, owners, idle, namespace, is_replicated, is_synced, interruption)
     inputs = ([service.rule_inputs() for service in services], exempt, idle)
     wanted = LimitObjects(connections=connections, inputs=inputs)
     is_known = isinstance(former, LimitObjects) and former.inputs == inputs
@@ -283,6 +308,6 @@ def _build(
     return wanted
 
 
-def _read_drops(table: NamedTable) -> tuple[dict[tuple[int, str], int], list[int]]:
+def _read_drops(table: NamedTable) -> tuple[dict[tuple[int, str], int], list[int], set[int]]:
     assert isinstance(table, LimitTable)
-    return table.dropped(), table.lately_full()
+    return table.dropped(), table.lately_full(), table.learning()

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Final
+from typing import Final, Generic, TypeVar
 
-from keepalive_py.dataclasses import dataclass
+from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.rules import IdleTimes
 from keepalive_py.dataplane.limits.services import LimitedService
@@ -15,12 +15,27 @@ from keepalive_py.net import Family, Protocol
 from keepalive_py.sessions import kernel
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Owners
+from keepalive_py.system.interruption import Interruption
 
 HALF_OPEN: Final = ("SYN_SENT", "SYN_RECV")
 UNFINISHED: Final = ("ESTABLISHED", *HALF_OPEN)
 PORT: Final = struct.Struct(">H2x")
+# Seconds of a processor for the list of IPVS.
+MAX_FILLING_TIME: Final = 1.0  # a new limit waits for it
+MAX_AUDIT_TIME: Final = 10.0
 
 Members = dict[bytes, tuple[int, int]]  # by key: the seconds that it may be idle, and those that are left
+
+T = TypeVar("T")
+
+
+@dataclass(slots=True)
+class Reading(Generic[T]):
+    """What was found for each set. `incomplete` has the numbers of the services that may have more, because
+    the list of IPVS was too long."""
+
+    sets: dict[str, T]
+    incomplete: set[int] = field(default_factory=set)
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,45 +52,49 @@ class OpenConnections:
     namespace: str | None
     is_replicated: bool = False
     is_synced: bool = False
+    interruption: Interruption = field(default_factory=Interruption)
 
-    def read(self, names: Collection[str]) -> dict[str, Members]:
+    def read(self, names: Collection[str]) -> Reading[Members]:
         return run_in(self.namespace, lambda: self._sort(names))
 
-    def unfinished(self, sets: Mapping[str, LimitedService]) -> dict[str, set[bytes]]:
+    def unfinished(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
         """Return the keys of all connections that may keep a place in each set."""
         return run_in(self.namespace, lambda: self._keys(sets))
 
-    def _sort(self, names: Collection[str]) -> dict[str, Members]:
-        members: dict[str, Members] = {name: {} for name in names}
-        for service, session, left, is_certain in self._unfinished(self.services):
+    def _sort(self, names: Collection[str]) -> Reading[Members]:
+        reading = Reading[Members]({name: {} for name in names})
+        found = self._unfinished(self.services, MAX_FILLING_TIME, reading.incomplete)
+        for service, session, left, is_certain in found:
             if session.state not in HALF_OPEN:
                 for name in self._sets(service, session, is_certain=is_certain):
-                    if name in members:
-                        members[name][_encode(session)] = (self.idle.of(session.protocol), left)
-        return members
+                    if name in reading.sets:
+                        reading.sets[name][_encode(session)] = (self.idle.of(session.protocol), left)
+        return reading
 
-    def _keys(self, sets: Mapping[str, LimitedService]) -> dict[str, set[bytes]]:
-        keys: dict[str, set[bytes]] = {name: set() for name in sets}
-        for service, session, _, _ in self._unfinished(sets.values()):
+    def _keys(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
+        reading = Reading[set[bytes]]({name: set() for name in sets})
+        for service, session, _, _ in self._unfinished(sets.values(), MAX_AUDIT_TIME, reading.incomplete):
             name = rules.open_set(service, _family(session), self.idle)
-            if name in keys:
-                keys[name].add(_encode(session))
-        return keys
+            if name in reading.sets:
+                reading.sets[name].add(_encode(session))
+        return reading
 
     def _unfinished(
-        self, services: Collection[LimitedService]
+        self, services: Collection[LimitedService], seconds: float, incomplete: set[int]
     ) -> Iterator[tuple[LimitedService, Session, int, bool]]:
         """Yield each open or half-open session with its service, the seconds for which it still counts, and
-        whether no other service can have it.
+        whether it is certainly this node's and no other service's. A list of IPVS is read for so many
+        `seconds`, and `incomplete` gets the services for which that was too short.
 
         Conntrack is asked where it knows the service: IPVS does not learn of an end on another node."""
-        copies = {_encode(session) for session in kernel.synced()} if self.is_synced else set()
+        copies_limit = kernel.TimeLimit(seconds)
+        copies = set(map(_encode, kernel.synced(copies_limit.shorten))) if self.is_synced else set()
         established_time = kernel.established_time()
         for is_tracked in {service.is_tracked for service in services}:
             alike = [service for service in services if service.is_tracked == is_tracked]
             by_key = {key: service for service in alike for key in service.keys}
-            sessions = kernel.tracked() if is_tracked else kernel.read()
-            for session in sessions:
+            for session in kernel.tracked() if is_tracked else _read_ipvs(alike, seconds, incomplete):
+                self.interruption.check()
                 if session.protocol != Protocol.UDP and session.state not in UNFINISHED:
                     continue
                 left = self._time_left(session, established_time)
@@ -83,7 +102,7 @@ class OpenConnections:
                     continue
                 keys = self.owners.find(session)
                 for key in by_key.keys() & keys:
-                    yield by_key[key], session, left, len(keys) == 1
+                    yield by_key[key], session, left, len(keys) == 1 and not copies_limit.is_exceeded
 
     def _time_left(self, session: Session, established_time: int) -> int:
         """Return the seconds for which the session still counts. Conntrack keeps one of TCP for longer than
@@ -102,6 +121,19 @@ class OpenConnections:
             yield rules.open_set(service, family, self.idle)
         if session.protocol == Protocol.UDP:
             yield rules.flow_set(service, family, self.idle)
+
+
+def _read_ipvs(services: Sequence[LimitedService], seconds: float, incomplete: set[int]) -> Iterator[Session]:
+    """The list is not read for services in which IPVS counts no connection."""
+    in_kernel = kernel.services()
+    unused = in_kernel.servers.keys() - in_kernel.in_use
+    numbers = {service.number for service in services if not unused.issuperset(service.keys)}
+    if not numbers:
+        return
+    limit = kernel.TimeLimit(seconds)
+    yield from kernel.read(limit.shorten)
+    if limit.is_exceeded:
+        incomplete.update(numbers)
 
 
 def _encode(session: Session) -> bytes:

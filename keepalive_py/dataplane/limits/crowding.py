@@ -60,12 +60,11 @@ class CrowdCounter:
         self._crowding = crowding
         self._crowded: set[int] = set()
         self._pace = Pace(FOLLOW_UP, share=0.1, interval=0)
-        self._due = 0.0
 
     async def count_if_due(self, connections: OpenConnections, lately_full: Iterable[int]) -> None:
         """Raises KeepaliveError, OSError."""
         numbers = self._crowded.union(lately_full)
-        if not numbers or time.monotonic() < self._due:
+        if not numbers or not self._pace.is_due:
             return
 
         def count(table: NamedTable) -> tuple[dict[int, float], float]:
@@ -81,7 +80,7 @@ class CrowdCounter:
 
         await self._table.use(write)
         self._crowded = crowded
-        self._due = time.monotonic() + self._pace.after(cost)
+        self._pace.after(cost)
 
 
 def _read_shares(

@@ -25,6 +25,7 @@ These sets have the numbers of services:
 | CROWDED | `crowding`, near the limit | No client passes without a place. |
 | RESERVED | `audit`, above the limit | New clients are dropped, so unplaced ones get the free places. |
 | DROPPING | a drop behind the proxy | SYNs are dropped for a moment, and so stay away from the servers. |
+| LEARNING | `table`, while `flows` may lack a flow | Each datagram passes, and its flow is noted. |
 
 Apart from that ACK, only a packet that opens a connection is dropped. With the nftables dataplane that is
 the first packet of an entry of conntrack. With IPVS it is a SYN, or a datagram of an unknown flow. IPVS needs
@@ -66,6 +67,7 @@ CHURNING: Final = tuple(f"churning{level}" for level in range(len(CHURN_SHARES))
 CROWDED: Final = "crowded"
 RESERVED: Final = "reserved"
 DROPPING: Final = {"max_connections": "dropping_connections", "max_connection_rate": "dropping_rate"}
+LEARNING: Final = "learning"
 LATELY_FULL: Final = "lately_full"
 EXPIRING: Final = SET_DYNAMIC | SET_TIMEOUT
 # The sets that count the dropped packets of each service, by keyword.
@@ -107,7 +109,7 @@ def table(
     """Return the table. The packets of `exempt` services pass, even if a limited service matches them too."""
     built = Objects()
     built.sets.update(dict.fromkeys(COUNTERS.values(), Set((SLOT,), flags=SET_DYNAMIC)))
-    for name in (LATELY_FULL, *CHURNING, CROWDED, RESERVED, *DROPPING.values()):
+    for name in (LATELY_FULL, *CHURNING, CROWDED, RESERVED, LEARNING, *DROPPING.values()):
         built.sets[name] = Set((SLOT,), flags=EXPIRING)
     built.chains[UNLIMITED] = Chain((ACCEPT,))
     admit: dict[ServiceKey, str] = {}
@@ -225,7 +227,7 @@ class _ServiceChains:
         self._in_ipvs = in_ipvs
         self._size = service.vs.max_connections
         self._unswept_time = unswept_time(self._size)
-        self._has_flows = service.has(Protocol.UDP) and not service.is_tracked
+        self._has_flows = service.has_flow_sets
         self._number = rule.next_number(1, service.number)
         self._add_sets()
         self.ended = ""
@@ -419,6 +421,7 @@ class _ServiceChains:
         """An open flow passes, also if the set has no place for it."""
         is_open = rule.only(family, Protocol.UDP)
         if self._has_flows:
+            yield is_open + self._number + rule.is_in(LEARNING) + self._note_flow(family)
             is_open += (
                 rule.load(*rule.ENDS[family]) + rule.is_in(self._flows(family)) + self._note_flow(family)
             )

@@ -36,6 +36,11 @@ class LimitedService(NamedTuple):
     def is_proxied(self) -> bool:
         return self.vs.syn_proxy and _is_fullnat(self.vs) and self.has(Protocol.TCP) and not self.has_mark
 
+    @property
+    def has_flow_sets(self) -> bool:
+        """Whether the rules need sets of their own to tell a new flow of UDP from an open one."""
+        return self.has(Protocol.UDP) and not self.is_tracked
+
     def rule_inputs(self) -> object:
         """Return all that its rules can follow from: every keyword of the virtual server, and of its real
         servers only what their methods decide."""

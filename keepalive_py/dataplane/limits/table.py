@@ -2,6 +2,9 @@
 
 The table changes in place, so a reload leaves the counts of other services alone. A new set, as for another
 limit, first gets the connections that the kernel has, and only then do the rules use it.
+
+A flow of UDP that the set `flows` lacks would be dropped as a new one. So its service is in LEARNING until a
+complete reading has filled that set, or else until IPVS has forgotten each flow that was silent all the time.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Final, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.dataplane.limits import rules
-from keepalive_py.dataplane.limits.connections import Members, OpenConnections
+from keepalive_py.dataplane.limits.connections import Members, OpenConnections, Reading
 from keepalive_py.dataplane.session_rules.timeout_table import TimeoutTable
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs.nft_expressions import length_of
@@ -45,6 +48,7 @@ class LimitTable(TimeoutTable):
     def __init__(self, name: str, namespace: str | None = None) -> None:
         super().__init__(name, namespace)
         self._filled: set[str] = set()
+        self._may_be_learning = False
         # The sets always have private names. A saved ruleset would fail if it added to a set that is full.
         self._was_flushed = True
 
@@ -58,21 +62,39 @@ class LimitTable(TimeoutTable):
         self._filled &= set() if present is None else present.sets.keys()
         expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
         new_sets = expiring - self._filled
-        before = wanted.connections.read(new_sets) if new_sets else {}
+        connections = wanted.connections
+        before = connections.read(new_sets) if new_sets else Reading[Members]({})
         if present is None:
             self.transact(self.replacement())
             present = Objects()
         self._create({name: declared for name, declared in wanted.sets.items() if name not in present.sets})
-        for name, members in before.items():
+        learners = _with_flow_sets(connections, new_sets)
+        self._begin_learning(learners, connections.idle.udp)
+        for name, members in before.sets.items():
             self._add(name, dict(islice(members.items(), wanted.sets[name].size)))
         has_changed = super().repair()
         if new_sets:
-            for name, members in wanted.connections.read(new_sets).items():
-                self._catch_up(
-                    name, before[name], members, is_quota=wanted.sets[name].size != rules.MAX_FLOWS
-                )
+            after = connections.read(new_sets)
+            unread = _place_sets(connections, after.incomplete)
+            for name in new_sets - unread:
+                is_quota = wanted.sets[name].size != rules.MAX_FLOWS
+                self._catch_up(name, before.sets[name], after.sets[name], is_quota=is_quota)
+            self.free(rules.LEARNING, set(map(NUMBER.pack, learners - after.incomplete)))
         self._filled = expiring
         return has_changed
+
+    def _begin_learning(self, numbers: Collection[int], seconds: int) -> None:
+        if numbers:
+            self._may_be_learning = True
+            keys = set(map(NUMBER.pack, numbers))
+            self.free(rules.LEARNING, keys)  # an element would keep its earlier timeout
+            self._add(rules.LEARNING, dict.fromkeys(keys, (seconds, seconds)))
+
+    def learning(self) -> set[int]:
+        """Return the numbers of the services whose datagrams all pass."""
+        keys = self.keys(rules.LEARNING) if self._may_be_learning else set()
+        self._may_be_learning = bool(keys)
+        return {NUMBER.unpack(key)[0] for key in keys}
 
     def _create(self, sets: Mapping[str, Set]) -> None:
         """The kernel gives a new set a hash table for its whole size, and shrinks that only when an element
@@ -165,3 +187,23 @@ class LimitTable(TimeoutTable):
     def lately_full(self) -> list[int]:
         """Return the numbers of the services in which a client has just found no place."""
         return [NUMBER.unpack(key)[0] for key in self.keys(rules.LATELY_FULL)]
+
+
+def _with_flow_sets(connections: OpenConnections, names: Collection[str]) -> set[int]:
+    """Return the numbers of the services that have one of these sets for their flows."""
+    return {
+        service.number
+        for service in connections.services
+        for family in service.families
+        if rules.flow_set(service, family, connections.idle) in names
+    }
+
+
+def _place_sets(connections: OpenConnections, numbers: Collection[int]) -> set[str]:
+    """Return the names of the sets with the places of these services."""
+    return {
+        rules.open_set(service, family, connections.idle)
+        for service in connections.services
+        if service.number in numbers
+        for family in service.families
+    }

@@ -9,6 +9,7 @@ from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.component import _build
 from keepalive_py.dataplane.limits.services import find_limited
 from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.system.interruption import Interruption
 
 IDLE = rules.IdleTimes(900, 300)
 TEXT = """
@@ -36,7 +37,7 @@ def test_former_rules_stay_only_if_they_are_right(in_ipvs):
         built = Objects()
         for config in pair:
             services = find_limited(config, in_ipvs=in_ipvs)
-            built = _build(config, services, IDLE, built, in_ipvs=in_ipvs)
+            built = _build(config, services, IDLE, built, Interruption(), in_ipvs=in_ipvs)
         assert Objects(built.chains, built.sets, built.elements) == rules.table(
             services, [], IDLE, in_ipvs=in_ipvs
         )
