@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import Callable, Collection, Iterator, Mapping
-from ipaddress import ip_address
+from functools import partial
 from typing import Any, Final
 
 from keepalive_py.component import Component
@@ -26,6 +26,7 @@ from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.kernel.address_placement import AddressPlacement, Outcome
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL
 from keepalive_py.kernel.links import Listener, Rtnetlink
+from keepalive_py.kernel.timed_thread import timed_in_thread
 from keepalive_py.net import KERNEL_DATAPLANES, Address
 from keepalive_py.plan.desired import local_addresses
 from keepalive_py.problem import Problem
@@ -33,9 +34,11 @@ from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.log import LogOnce
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 FILE: Final = "local_addresses.json"
 REMOVAL_INTERVAL: Final = 5.0  # s between two attempts to remove addresses that had sessions
+SEARCH_SHARE: Final = 0.02  # of a processor, for finding their sessions
 SETTLE_TIME: Final = 0.2  # s in which further changes are collected before the addresses are read
 
 
@@ -59,12 +62,18 @@ def routed_addresses(config: Config) -> set[Address]:
     }
 
 
-def addresses_in_use() -> set[Address]:
-    """Return the local addresses that have sessions. Blocks. Raises KeepaliveError, OSError."""
-    try:
-        return {ip_address(packed) for packed in {session.local for session in sessions.read()} if packed}
-    except FeatureMissing:  # the table of the nftables dataplane has gone with its last service
+def addresses_in_use(among: Collection[Address]) -> set[Address]:
+    """Return those of these local addresses that have a session. The reading ends when each has shown one.
+    Blocks. Raises KeepaliveError, OSError."""
+    unseen = {address.packed for address in among}
+    if not unseen:
         return set()
+    with contextlib.suppress(FeatureMissing):  # the table of nftables has gone with its last service
+        for session in sessions.read_with_local_addresses():
+            unseen.discard(session.local)
+            if not unseen:
+                break
+    return {address for address in among if address.packed not in unseen}
 
 
 class LocalAddresses(Component):
@@ -75,7 +84,11 @@ class LocalAddresses(Component):
     name = "local addresses"
 
     def __init__(
-        self, dataplane: str, directory: str, *, in_use: Callable[[], set[Address]] = addresses_in_use
+        self,
+        dataplane: str,
+        directory: str,
+        *,
+        in_use: Callable[[Collection[Address]], set[Address]] = addresses_in_use,
     ) -> None:
         self.active = dataplane in KERNEL_DATAPLANES
         self.ownership = Ownership(directory, FILE)
@@ -168,6 +181,7 @@ class LocalAddressTask:
         self.checking: asyncio.Task[None] | None = None
         self.removal_timer: asyncio.TimerHandle | None = None
         self.removing: asyncio.Task[None] | None = None
+        self.pace = Pace(FOLLOW_UP, share=SEARCH_SHARE, interval=REMOVAL_INTERVAL)
 
     async def place(self, used: Collection[Address] | None = None) -> None:
         """Add the configured addresses, and remove those of ours that are neither configured nor in `used`
@@ -229,16 +243,25 @@ class LocalAddressTask:
 
     def schedule_removal(self) -> None:
         if self.removal_timer is None and self.leaving:
-            self.removal_timer = self.loop.call_later(REMOVAL_INTERVAL, self._start_removal)
+            pause = max(REMOVAL_INTERVAL, self.pace.remaining)
+            self.removal_timer = self.loop.call_later(pause, self._start_removal)
 
     def _start_removal(self) -> None:
-        self.removal_timer = None
         self.removing = self.loop.create_task(self._remove_unused(), name="local addresses")
 
     async def _remove_unused(self) -> None:
-        with self.owner.log_errors():
-            used = await asyncio.to_thread(self.owner.in_use)  # there may be 100,000 sessions
-            await self.place(used - self.routed)
+        candidates = set(self.leaving)
+        asked = candidates - self.routed
+        configured = set(self.configured)
+        try:
+            with self.owner.log_errors():
+                used, cost = await timed_in_thread(None, partial(self.owner.in_use, asked))
+                self.pace.after(cost)
+                # An address that a reload has removed meanwhile was not searched for.
+                unasked = configured.union(self.leaving) - candidates
+                await self.place(used | unasked)
+        finally:
+            self.removal_timer = None  # only now, so that a reload starts no second search
         self.schedule_removal()
 
     def close(self) -> None:

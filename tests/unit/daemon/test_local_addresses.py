@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator
 from ipaddress import ip_address
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -54,7 +56,7 @@ def warned(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 
 def daemon(directory: Path, used: Callable[[], set[Address]] = set) -> LocalAddresses:
-    return LocalAddresses("ipvs", str(directory), in_use=used)
+    return LocalAddresses("ipvs", str(directory), in_use=lambda among: used() & set(among))
 
 
 def test_only_addresses_with_an_interface_are_added() -> None:
@@ -143,3 +145,38 @@ def test_sessions_are_only_read_when_a_server_has_very_many() -> None:
     assert not may_be_crowded(services)
     services.connections[b"\x0a\x02\x00\x02", 80] = 60_000
     assert may_be_crowded(services)
+
+
+def test_the_search_for_sessions_ends_when_each_leaving_address_has_shown_one(monkeypatch) -> None:
+    found = iter([SimpleNamespace(local=each.packed) for each in (TWO, ONE, TWO, ONE)])
+    monkeypatch.setattr(room.sessions, "read", lambda shorten: found)
+    assert room.addresses_in_use({ONE}) == {ONE}
+    assert len(list(found)) == 2
+    assert room.addresses_in_use({ONE}) == set()
+
+
+async def test_a_long_search_for_sessions_is_followed_by_a_long_pause(kernel, tmp_path, monkeypatch) -> None:
+    async def one_second(namespace, work):
+        return work(), 1.0
+
+    monkeypatch.setattr(room, "timed_in_thread", one_second)
+    ours = daemon(tmp_path, lambda: {ONE})
+    await ours.prepare(config("10.200.0.1 back"))
+    await ours.prepare(config("10.200.0.2 back"))
+    await ours.task._remove_unused()
+    assert ours.task.removal_timer.when() - asyncio.get_running_loop().time() > 40
+    await ours.close(keep_table=True)
+
+
+async def test_an_address_that_leaves_during_a_search_stays(kernel, tmp_path, monkeypatch) -> None:
+    async def with_a_reload(namespace, work):
+        await ours.prepare(config("10.200.0.3 back"))
+        return work(), 0.0
+
+    monkeypatch.setattr(room, "timed_in_thread", with_a_reload)
+    ours = daemon(tmp_path, lambda: {TWO})
+    await ours.prepare(config("10.200.0.1 back"))
+    await ours.prepare(config("10.200.0.2 back"))
+    await ours.task._remove_unused()
+    assert ours.status()["leaving"] == {str(TWO): "back"}
+    await ours.close(keep_table=True)
