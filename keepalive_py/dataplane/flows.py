@@ -15,13 +15,14 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Member, Owners, Path, is_translated, path_of, persistent_in
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 MAX_REQUESTS: Final = 500  # of one send
 LOOKUPS_AT_ONCE: Final = 64  # their answers must fit into the queue of the socket
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
-SCAN_PAUSE: Final = 20  # times its duration
+SCAN_SHARE: Final = 0.05  # of a processor
 SAMPLE_SIZE: Final = 10_000  # entries
-QUICK_SAMPLE, SAMPLE_PAUSE = 0.03, 100  # the same for a sample
+QUICK_SAMPLE, SAMPLE_SHARE = 0.03, 0.01  # the same for a sample
 
 Attempt = tuple[bytes, int, bytes, int]  # a client's address and port, and those to which it connects
 
@@ -56,18 +57,18 @@ class ConnectionCounts:
     def __init__(self, *, is_exact: bool = True) -> None:
         self._sample_size = 0 if is_exact else SAMPLE_SIZE
         self._counts = Counter[tuple[Member, bool]]()
-        self._due = 0.0
+        self._quick = QUICK_SCAN if is_exact else QUICK_SAMPLE
+        self._pace = Pace(FOLLOW_UP, share=SCAN_SHARE if is_exact else SAMPLE_SHARE, interval=0)
         self._table: Table = {}
 
     def update(self, table: Table) -> None:
         """A count from before a change is not used: a drain would end too early."""
-        if time.monotonic() < self._due and table == self._table:
+        if not self._pace.is_due and table == self._table:
             return
         began = time.thread_time()
         self._counts, self._table = count(table, self._sample_size), table
         cost = time.thread_time() - began
-        quick, pause = (QUICK_SAMPLE, SAMPLE_PAUSE) if self._sample_size else (QUICK_SCAN, SCAN_PAUSE)
-        self._due = time.monotonic() + pause * cost if cost > quick else 0.0
+        self._pace.after(cost if cost > self._quick else 0.0)
 
     def of(self, member: Member) -> tuple[int, int]:
         """Return the active and the inactive connections."""

@@ -13,7 +13,6 @@ import asyncio
 import contextlib
 import errno
 import threading
-import time
 from collections.abc import Callable, Collection, Sequence
 from typing import Final, TypeVar
 
@@ -44,7 +43,7 @@ from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 HASHING_STEPS: Final = 300  # adding a service that hashes writes as many elements as this many usual steps
-SWEEP_PAUSE: Final = 4  # the pause between two sweeps, as a multiple of the last one's duration
+SWEEP_SHARE: Final = 0.15  # of a processor, for deleting the connections of removed servers
 PRUNE_SHARE: Final = 0.01  # of a processor, for deleting the counters of removed servers
 QUICK_PRUNE: Final = 0.02  # s of processor time; no pause follows a pruning that took less
 
@@ -107,6 +106,7 @@ class DestinationNat:
         self._removed: set[Member] = set()
         self._added: set[ServiceKey] = set()
         self._has_stale_counters = False
+        self._sweep_pace = Pace(FOLLOW_UP, share=SWEEP_SHARE, interval=0)
         self._prune_pace = Pace(FOLLOW_UP, share=PRUNE_SHARE, interval=0)
         self._sweeping: asyncio.Task[None] | None = None
         self._closing = asyncio.Event()  # ends the pause between two sweeps
@@ -232,11 +232,10 @@ class DestinationNat:
                         self._prune_pace.after(cost)
 
     async def _sweep_and_pause(self) -> None:
-        began = time.monotonic()
-        await self._in_namespace(self._sweep_once)
+        _, cost = await timed_in_thread(self._namespace, self._sweep_once)
         if self._removed or self._added:  # pause before the next sweep, whose thread slows the checks down
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), SWEEP_PAUSE * (time.monotonic() - began))
+                await asyncio.wait_for(self._closing.wait(), self._sweep_pace.after(cost))
 
     def _sweep_once(self) -> None:
         with self._table_lock:

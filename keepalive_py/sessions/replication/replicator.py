@@ -51,6 +51,7 @@ from keepalive_py.sessions.replication.server import ReplicationServer
 from keepalive_py.sessions.replication.table import ConnectionTable
 from keepalive_py.system import disk, log
 from keepalive_py.system.conditions import Condition
+from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
@@ -310,6 +311,8 @@ class Replicator:
     async def _compare_repeatedly(self) -> None:
         """Send all connections when something may have been missed, and as a routine: the larger the table,
         the less often, but before copies expire."""
+        small_table = Pace(FOLLOW_UP, share=MIN_COMPARE_DUTY_CYCLE, interval=0, max_pause=COMPARE_INTERVAL)
+        large_table = Pace(FOLLOW_UP, share=MAX_COMPARE_DUTY_CYCLE, interval=MIN_COMPARE_INTERVAL)
         interval = 0.0
         while True:
             with contextlib.suppress(TimeoutError):
@@ -333,8 +336,7 @@ class Replicator:
                 self._audience |= audience
                 self._compare.set()
             cost = time.thread_time() - started
-            interval = min(cost / MIN_COMPARE_DUTY_CYCLE, COMPARE_INTERVAL)
-            interval = max(interval, cost / MAX_COMPARE_DUTY_CYCLE, MIN_COMPARE_INTERVAL)
+            interval = max(small_table.after(cost), large_table.after(cost))
             await self._wait_for_backlog()
 
     async def _wait_for_backlog(self) -> None:

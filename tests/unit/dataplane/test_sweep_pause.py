@@ -7,7 +7,7 @@ from keepalive_py.dataplane.nftables import dataplane
 
 
 async def test_close_sweeps_what_is_left_without_the_pause(monkeypatch):
-    monkeypatch.setattr(dataplane, "SWEEP_PAUSE", 1e12)
+    monkeypatch.setattr(dataplane, "SWEEP_SHARE", 1e-15)
     nat, swept, is_done = dataplane.DestinationNat(None), [], threading.Event()
 
     def sweep_once():
