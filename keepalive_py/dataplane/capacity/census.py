@@ -62,11 +62,13 @@ class Census:
 
 @dataclass(slots=True)
 class Survey:
-    """The result of one reading of the conntrack table. Unless it `is_exact`, it comes from a sample."""
+    """The result of one reading of the conntrack table. Unless it `is_exact`, it comes from a sample, in
+    which each entry stands for `scale` entries."""
 
     table: Census
     ports: dict[PortRange, Census] = field(default_factory=dict)
     is_exact: bool = True
+    scale: float = 1.0
 
     def fullest_ranges(self) -> list[PortRange]:
         """Return the fullest range of each local address, and the fullest of these first."""
@@ -97,7 +99,7 @@ class Survey:
 
 def count_entries(entries: Iterable[Entry], limit: int, scale: float = 1.0) -> Survey:
     """Count entries of a table that has room for `limit`. In a sample, each stands for `scale` entries."""
-    survey = Survey(Census(limit), is_exact=scale == 1.0)
+    survey = Survey(Census(limit), is_exact=scale == 1.0, scale=scale)
     for number, entry in enumerate(entries):
         count = round((number + 1) * scale) - round(number * scale)  # whole numbers with the right sum
         survey.table.add(entry, count)

@@ -13,17 +13,18 @@ from keepalive_py.config.model import Config, Forwarding, LvsTimeouts
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
 from keepalive_py.dataplane.capacity import kernel, problems, relief
-from keepalive_py.dataplane.capacity.census import Survey, describe_service
+from keepalive_py.dataplane.capacity.census import Census, Survey, describe_service
 from keepalive_py.dataplane.capacity.entries import (
     Classifier,
     Kind,
+    PortRange,
     PossibleTimeouts,
     Service,
     with_short_timeouts,
 )
 from keepalive_py.dataplane.capacity.problems import CROWDED_RATIO, Shortage
 from keepalive_py.dataplane.capacity.relief import PRESSURE_RATIO, Relief, Shortening
-from keepalive_py.dataplane.capacity.surveys import SurveySchedule, has_crowded_ports
+from keepalive_py.dataplane.capacity.surveys import SurveySchedule, has_crowded_ports, most_used_ports
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.interface import Dataplane
@@ -84,6 +85,7 @@ class Capacity(Component):
         self._trend = Trend()
         self._schedule = SurveySchedule()
         self._survey: Survey | None = None
+        self._counted_ports: dict[PortRange, Census] | None = None  # while the exact count still holds
         self._table = Shortage(CONNTRACK)
         self._ports = Shortage(PORTS)
         self._failed_inserts = 0  # for which no survey has shown yet whether ports were lacking
@@ -110,6 +112,7 @@ class Capacity(Component):
         self._config = config
         self._local_addresses = _local_addresses_of(config)
         self._owners = None
+        self._counted_ports = None
         self._schedule.forget()
         tracks_all = self._forwarder == NFTABLES or session_replication_of(config.extensions) is not None
         uses_resources = bool(config.virtual_servers) and (tracks_all or bool(self._local_addresses))
@@ -215,17 +218,22 @@ class Capacity(Component):
         """Return a new survey if one is due. It comes from a sample, unless the ports need an exact count."""
         if not self._is_survey_due(usage):
             return None
+        is_filling = self._schedule.may_run_out_of_ports(usage.entries)
         classifier = await self._make_classifier()
         sample, cost = await self._in_thread(partial(kernel.survey_sample, classifier))
-        self._schedule.note_sample(time.monotonic(), cost, usage.entries)
-        if sample.is_exact or not self._needs_exact_ports(sample):
+        self._schedule.note_sample(time.monotonic(), cost, usage.entries, most_used_ports(sample))
+        # Counting all entries takes seconds, in which the ports could run out before they get relief.
+        must_hurry = relief.can_free_ports(sample) or (is_filling and not self._has_unexplained_drops())
+        if sample.is_exact or must_hurry or not self._needs_exact_ports(sample):
+            self._counted_ports = None
             return sample
         if self._is_exact_survey_due():
             survey, cost = await self._in_thread(partial(kernel.survey_all, classifier))
             self._schedule.note_exact_survey(time.monotonic(), cost)
+            self._counted_ports = survey.ports
             return survey
         # Until the ports can be counted again, their last count is better than an estimate.
-        return sample if self._survey is None else replace(sample, ports=self._survey.ports)
+        return sample if self._counted_ports is None else replace(sample, ports=self._counted_ports)
 
     def _is_survey_due(self, usage: Usage) -> bool:
         table_ratio = usage.ratio(CONNTRACK)
@@ -233,7 +241,9 @@ class Capacity(Component):
             return False  # there are no ports to watch, and nobody needs to know who uses the table
         if self._has_unexplained_drops() and self._is_exact_survey_due():
             return True
-        is_under_pressure = table_ratio >= PRESSURE_RATIO
+        is_under_pressure = table_ratio >= PRESSURE_RATIO or self._schedule.may_run_out_of_ports(
+            usage.entries
+        )
         if self._keeper.rush.is_on and not is_under_pressure:
             return False
         return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
@@ -308,8 +318,10 @@ class Capacity(Component):
         self._set_shortenings(relief.relax(shortenings, survey, usual_timeouts, now))
         if classifier is None:
             return
-        deleted, _ = await self._in_thread(partial(kernel.delete_entries, reliefs, classifier))
+        deleted, cost = await self._in_thread(partial(kernel.delete_entries, reliefs, classifier))
+        self._counted_ports = None
         self._schedule.forget()
+        self._schedule.note_exact_survey(time.monotonic(), cost)  # the deletion has read all entries, too
         for applied, counts in deleted.items():
             for service, count in counts.items():
                 self._report_deletion(applied, service, count)

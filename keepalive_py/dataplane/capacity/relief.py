@@ -39,6 +39,8 @@ CURE_RATIO: Final = 0.1  # a remedy must free this share of the resource
 # With so many replaceable entries, the kernel finds one for 99 % of new connections.
 FLOOD_RATIO: Final = 0.25
 HEAVY_SHARE: Final = 0.5  # of the largest user's entries, from which a service is a heavy user
+# A sample with at least one of so many entries has 500 of a range under pressure, and errs by about 4 %.
+MAX_SCALE_FOR_PORTS: Final = 110
 MIN_ESTABLISHED_IDLE_TIME: Final = 900  # s; IPVS ends a connection after this time by default
 MIN_SHORTENED_TIME: Final = 10.0  # s for which a shorter timeout stays in force
 
@@ -77,13 +79,26 @@ def choose_reliefs(
     `table_drops` and `port_drops` tell whether the kernel drops new connections for lack of an entry or of a
     port. An established connection may end after `established_idle_time` seconds; None means never."""
     reliefs = [_choose(survey.table, None, table_drops, established_idle_time)]
-    if survey.is_exact:
-        highest_ratio = max((census.ratio for census in survey.ports.values()), default=0.0)
-        for ports, census in survey.ports.items():
-            # The kernel does not tell which range had no port, and counts some races as such drops, too.
-            is_dropping = port_drops and census.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
-            reliefs.append(_choose(census, ports, is_dropping, established_idle_time))
+    ranges = _reliable_ranges(survey)
+    highest_ratio = max((census.ratio for census in ranges.values()), default=0.0)
+    for ports, census in ranges.items():
+        # The kernel does not tell which range had no port, and counts some races as such drops, too. So only
+        # an exact count can show the range, while an estimate is enough for shorter timeouts.
+        is_fullest = survey.is_exact and census.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
+        reliefs.append(_choose(census, ports, port_drops and is_fullest, established_idle_time))
     return [relief for relief in reliefs if relief is not None]
+
+
+def can_free_ports(sample: Survey) -> bool:
+    """Return whether a sample shows a range of ports under pressure that shorter timeouts would free."""
+    return any(
+        _choose(census, ports, is_dropping=False, established_idle_time=None)
+        for ports, census in _reliable_ranges(sample).items()
+    )
+
+
+def _reliable_ranges(survey: Survey) -> Mapping[PortRange, Census]:
+    return survey.ports if survey.scale <= MAX_SCALE_FOR_PORTS else {}
 
 
 def _choose(

@@ -1,8 +1,10 @@
 """Decides when the conntrack table is read, and whether a sample will do. Pure.
 
-A sample takes milliseconds, or half a second in a nearly full table. It serves for the table as a whole, and
-for the ports while they are far from full. Reading all entries takes seconds in a large table, and is needed
-to be sure about ports. Each kind of reading is followed by a pause in proportion to its cost.
+A sample takes milliseconds, or half a second in a nearly full table. It is enough to shorten timeouts, also
+for lack of ports. Reading all entries takes seconds in a large table. It gives the figures of crowded ports,
+and must precede the end of an established connection.
+
+Each kind of reading is followed by a pause in proportion to its cost.
 """
 
 from __future__ import annotations
@@ -28,6 +30,7 @@ class SurveySchedule:
         self._sampled_at: float | None = None
         self._sample_cost = 0.0
         self._sampled_entries = 0
+        self._sampled_ports = 0  # in use, of the fullest range
         self._read_all_at = 0.0
         self._read_all_cost = 0.0
 
@@ -42,14 +45,22 @@ class SurveySchedule:
             pause = max(ROUTINE_INTERVAL, LEVEL_PAUSE * self._sample_cost)
         return now >= self._sampled_at + pause
 
+    def may_run_out_of_ports(self, entries: int) -> bool:
+        """Return whether the table has grown so much since the last sample that a range can be crowded."""
+        added = entries - self._sampled_entries
+        return (
+            added >= NOTABLE_CHANGE and self._sampled_ports + added >= PORTS_WARNING_RATIO * AVAILABLE_PORTS
+        )
+
     def is_exact_survey_due(self, now: float, *, is_urgent: bool) -> bool:
         factor = URGENT_PAUSE if is_urgent else EXACT_PAUSE
         return now >= self._read_all_at + factor * self._read_all_cost
 
-    def note_sample(self, now: float, cost: float, entries: int) -> None:
+    def note_sample(self, now: float, cost: float, entries: int, used_ports: int = 0) -> None:
         self._sampled_at = now
         self._sample_cost = cost
         self._sampled_entries = entries
+        self._sampled_ports = used_ports
 
     def note_exact_survey(self, now: float, cost: float) -> None:
         self._read_all_at = now
@@ -59,6 +70,10 @@ class SurveySchedule:
         """Make both readings due, because the last ones are out of date."""
         self._sampled_at = None
         self._read_all_cost = 0.0
+
+
+def most_used_ports(survey: Survey) -> int:
+    return max((census.used for census in survey.ports.values()), default=0)
 
 
 def has_crowded_ports(survey: Survey) -> bool:

@@ -327,6 +327,27 @@ async def test_drops_just_before_a_remedy_are_counted(node):
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 64}
 
 
+async def test_ports_that_fill_quickly_get_relief_without_a_count_of_all_entries(node, monkeypatch):
+    monkeypatch.setattr(kernel, "survey_all", lambda _: pytest.fail("the ports run out meanwhile"))
+    monkeypatch.setattr(sessions, "_sweep", lambda family: None)
+    node.limit = 1_000_000
+    node.add(54_000, UDP, 53, "", 200)
+    await node.tick()
+    assert node.limits == {}
+    node.add(5000, UDP, 53, "", 300)
+    await node.tick()
+    assert (node.limits, len(node.table)) == ({DNS: 60}, 5000)
+
+
+def test_a_sample_is_urgent_when_the_new_entries_can_have_crowded_a_range():
+    schedule = SurveySchedule()
+    schedule.note_sample(100, cost=0.1, entries=80_000, used_ports=40_000)
+    assert not schedule.may_run_out_of_ports(90_000)
+    assert schedule.may_run_out_of_ports(92_000)
+    schedule.note_sample(101, cost=0.1, entries=110_000, used_ports=55_000)
+    assert not schedule.may_run_out_of_ports(110_100)
+
+
 def test_a_reading_is_followed_by_a_pause_in_proportion_to_its_cost():
     schedule = SurveySchedule()
     assert schedule.is_sample_due(0, 0, is_urgent=False)

@@ -113,11 +113,20 @@ def test_established_connections_stay(entries, idle_time):
     assert choose(entries, drops=True, idle_time=idle_time) == []
 
 
-def test_a_range_of_ports_is_relieved_alone_and_only_after_an_exact_count():
+def test_a_range_of_ports_is_relieved_alone_and_not_by_a_coarse_sample():
     entries = transient(WEB, 95, 20, ports=RANGE) + transient(DNS, 80, 200, ports=OTHER_RANGE)
     assert choose(entries, limit=10_000) == shorten(15, WEB, ports=RANGE)
     large = RANGE._replace(size=64_512)
     assert choose(transient(WEB, 95, 20, ports=large), limit=10**6, scale=660.0) == []
+
+
+def test_a_fine_sample_shortens_timeouts_and_ends_no_established_connection():
+    large = RANGE._replace(size=64_512)
+    assert choose(transient(WEB, 950, 20, ports=large), limit=10**6, scale=66.0) == shorten(
+        15, WEB, ports=large
+    )
+    idle = established(WEB, 970, HOUR, ports=large)
+    assert choose(idle, limit=10**6, scale=66.0, drops=True, idle_time=900) == []
 
 
 def test_the_kernel_replaces_no_entry_to_get_a_port():
