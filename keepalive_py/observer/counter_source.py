@@ -24,10 +24,11 @@ from keepalive_py.observer.sockets import Sockets
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Members, Target, Way
 from keepalive_py.plan.table import ServiceKey
+from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.switch_interval import TimeSlice
 
 POLL_INTERVAL: Final = 0.1  # s
-POLL_PAUSE: Final = 20  # times the processor time of a poll
+POLLING: Final = Budget(0.05)  # of its own, because clients wait for the polls
 PROBE_INTERVAL: Final = 0.35  # s; the poll after it probes a suspect again
 SUSPECT_TIME: Final = 2.5  # s, until the slow counters show new connections that expiries have hidden
 RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
@@ -67,7 +68,8 @@ class CounterSource(Sockets):
         self._members = Members()
         self._counters: Mapping[ServiceKey, ServiceCounters] = {}
         self._activity: dict[Target, Activity] = {}
-        self._costs = 0.0, 0.0  # of the last polls; one alone may include the work of other tasks
+        self._pace = Pace(POLLING, share=POLLING.share, interval=POLL_INTERVAL)
+        self._last_cost = 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         if members is not self._members:
@@ -82,7 +84,7 @@ class CounterSource(Sockets):
             self._ipvs = ipvs
 
     async def waiting(self) -> dict[Target, float]:
-        await asyncio.sleep(max(POLL_INTERVAL, POLL_PAUSE * min(self._costs)))
+        await asyncio.sleep(self._pace.pause)
         if self._ipvs is None:
             return {}
         began = time.thread_time()
@@ -98,7 +100,9 @@ class CounterSource(Sockets):
                 for target in self._targets(key, server):
                     self._activity.setdefault(target, Activity()).update(target, before, after, now)
             await time_slice.checkpoint()
-        self._costs = self._costs[1], time.thread_time() - began
+        cost = time.thread_time() - began
+        self._pace.after(min(cost, self._last_cost))  # one poll alone may include the work of other tasks
+        self._last_cost = cost
         recent = (
             target for target, activity in self._activity.items() if now - activity.doubted_at < SUSPECT_TIME
         )

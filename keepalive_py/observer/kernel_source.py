@@ -28,11 +28,12 @@ from keepalive_py.observer.totals import MAX_KEYS, service_keys
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing.own_drops import is_conntrack_full
 from keepalive_py.system import keeper
+from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
 POLL_INTERVAL: Final = 0.05  # s
 MAX_POLL_INTERVAL: Final = 0.25  # s
-POLL_PAUSE: Final = 50  # times the processor time of the last poll
+POLLING: Final = Budget(0.02)  # of its own, because clients wait for the polls
 
 
 class Shape(NamedTuple):
@@ -67,7 +68,9 @@ class KernelSource(Sockets):
         self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
         self._heartbeat: Heartbeat | None = None
         self._mark = 0  # of its packets
-        self._pause = POLL_INTERVAL
+        self._poll_pace = Pace(
+            POLLING, share=POLLING.share, interval=POLL_INTERVAL, max_pause=MAX_POLL_INTERVAL
+        )
         self._beat_at = 0.0
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
@@ -129,7 +132,7 @@ class KernelSource(Sockets):
         return table or rules.table(servers, self._observed, options, of_tcp), shape
 
     async def waiting(self) -> dict[Target, float]:
-        await asyncio.sleep(self._pause)
+        await asyncio.sleep(self._poll_pace.pause)
         if self._reader is None:
             return {}
         if self._heartbeat is not None and time.monotonic() - self._beat_at > rules.HEARTBEAT_TIME / 4:
@@ -142,7 +145,7 @@ class KernelSource(Sockets):
             for key, left in self._reader.expirations(f"waiting_{way.name}")
             if left > 2000 * rules.ANSWERED_TIME
         }
-        self._pause = min(max(POLL_INTERVAL, POLL_PAUSE * (time.thread_time() - began)), MAX_POLL_INTERVAL)
+        self._poll_pace.after(time.thread_time() - began)
         return ages
 
     def counts(self, target: Target) -> Counts:

@@ -24,13 +24,14 @@ from keepalive_py.net import KERNEL_DATAPLANES, Address, Protocol
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.model import Session
 from keepalive_py.sessions.owners import Member
+from keepalive_py.system.pacing import Budget, Pace
 
 __all__ = ["Traffic"]
 
 MAX_CLIENTS: Final = 2000  # of one service, with which its access lists are tried
 ANSWER_RATIO: Final = 10  # answered flows of UDP for each other one, from which an answer is expected
 MIN_PAUSE: Final = 0.2  # s between two readings
-PAUSE_FACTOR: Final = 3  # a pause is at least so many times the processor time of a reading
+READING: Final = Budget(1 / 3)
 
 T = TypeVar("T")
 
@@ -56,7 +57,7 @@ class Traffic:
         self._dataplane = dataplane
         self._reader = ConnectionReader(dataplane)
         self._expired_syns = ExpiredSyns()
-        self._cost = 0.0  # s of a processor, of the last work
+        self._pace = Pace(READING, share=READING.share, interval=MIN_PAUSE)
         # Connections by their hash, because there can be very many:
         self._older: set[int] | None = None
         self._half_open_since: dict[int, float] = {}
@@ -117,7 +118,7 @@ class Traffic:
         self.readings += 1
 
     async def pause(self) -> None:
-        await asyncio.sleep(max(MIN_PAUSE, PAUSE_FACTOR * self._cost))
+        await asyncio.sleep(self._pace.pause)
 
     def _count_new(
         self, services: ConfiguredServices, members: Collection[Member], older: set[int]
@@ -173,10 +174,11 @@ class Traffic:
         if not self.is_visible or not services.blocks:
             return None
         try:
-            result, self._cost = await timed_in_thread(services.config.global_defs.net_namespace_ipvs, work)
+            result, cost = await timed_in_thread(services.config.global_defs.net_namespace_ipvs, work)
         except (KeepaliveError, OSError) as error:
             self.blind_spot = f"cannot {action}: {error}"
             return None
+        self._pace.after(cost)
         return result
 
 

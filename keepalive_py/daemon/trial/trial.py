@@ -31,12 +31,13 @@ from keepalive_py.problem import Problem
 from keepalive_py.sessions.owners import Member
 from keepalive_py.system import disk
 from keepalive_py.system.late_imports import ProgramReplaced
+from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_task
 
 __all__ = ["NodeTrial", "TrialParts"]
 
 POLL_INTERVAL: Final = 0.2  # s
-PAUSE_FACTOR: Final = 4  # a pause is so many times as long as the look before it
+LOOKING: Final = Budget(0.25)
 MAX_PAUSE: Final = 2.0  # s; clients may be failing meanwhile
 COUNT_INTERVAL: Final = 1.0  # s
 MAX_FIRST_CHECK_TIME: Final = 10.0  # s for which a node that has just started waits for its health checks
@@ -146,6 +147,7 @@ class NodeTrial:
         probed: set[Member] = set()
         probing: list[asyncio.Task[None]] = []
         readers: list[asyncio.Task[None]] = []
+        pace = Pace(LOOKING, share=LOOKING.share, interval=POLL_INTERVAL, max_pause=MAX_PAUSE)
         try:
             while True:
                 look_began = loop.time()
@@ -165,8 +167,7 @@ class NodeTrial:
                 is_reading = bool(probing) or lacks_readings
                 if after.is_overdue or (after.age >= seconds and not is_reading and not judgement.needs_time):
                     return _result_of(judgement, *self._limits(after, is_reading=is_reading))
-                pause = PAUSE_FACTOR * (loop.time() - look_began)
-                await asyncio.sleep(min(max(POLL_INTERVAL, pause), MAX_PAUSE))
+                await asyncio.sleep(pace.after(loop.time() - look_began))
         finally:
             await cancel_and_wait([*probing, *readers])
 
