@@ -1,4 +1,5 @@
-"""A node of a cloud's size with everything on, and its servers and clients. events.py measures it.
+"""A node of a cloud's size with everything on, and its servers and clients. events.py and busy_node.py
+measure it.
 
     clients 10.1.0.2 --- node --- servers: all of 10.64.0.0/12
 
@@ -97,29 +98,31 @@ class QuietDaemon(KeepalivePy):
 
 
 class CloudNode(contextlib.ExitStack):
-    """`weight` is that of one server, for reloads."""
+    """`weight` is that of one server, for reloads. `settings` and `more_services` begin and end the file."""
 
-    def __init__(self, directory: Path, services: int, *, has_checks: bool) -> None:
+    def __init__(self, directory: Path, services: int, *, has_checks: bool, racks: int = RACKS) -> None:
         super().__init__()
         self.services = services
+        self.racks = racks
         self.weight = 1
+        self.more_services = ""
         self._chance = random.Random(0)
         self._has_checks = has_checks
-        self._client = self.enter_context(contextlib.closing(Namespace("client")))
+        self.client = self.enter_context(contextlib.closing(Namespace("client")))
         self.host = self.enter_context(contextlib.closing(Namespace("node")))
-        self._servers = self.enter_context(contextlib.closing(Namespace("servers")))
+        self.servers = self.enter_context(contextlib.closing(Namespace("servers")))
         self._names = ScriptedNameServer()
         self.daemon = QuietDaemon(self.host, directory)
-        self._settings = SETTINGS % {"home": directory}
+        self.settings = SETTINGS % {"home": directory}
 
     def start(self, program: str, dataplane: str) -> None:
         """Return when all addresses are announced, and all tables written."""
         self._wire()
-        servers = self._servers.call(subprocess.Popen, [sys.executable, __file__])
+        servers = self.servers.call(subprocess.Popen, [sys.executable, __file__])
         self.callback(servers.wait)
         self.callback(servers.kill)
         self._start_routers()
-        self._names.zone = [f"{NAME}. 0 A {server_of(POOL, rack)}" for rack in range(RACKS)]
+        self._names.zone = [f"{NAME}. 0 A {server_of(POOL, rack)}" for rack in range(self.racks)]
         self.host.run(self._names.start(DNS_PORT))
         self.write()
         state = str(self.daemon.directory / "state")
@@ -130,22 +133,22 @@ class CloudNode(contextlib.ExitStack):
         eventually(self._is_announced, within=PATIENCE, every=1, what=self.daemon.tail)
         self.wait_until_calm()
 
-    def wait_until_calm(self) -> None:
-        """Wait until the main process has slept for much of a second, but not for more than CALM_TIME."""
-        for _ in range(CALM_TIME):
+    def wait_until_calm(self, seconds: int = CALM_TIME) -> None:
+        """Wait until the main process has slept for much of a second, but not for more than `seconds`."""
+        for _ in range(seconds):
             before = self._busy_time()
             time.sleep(1)
             if self._busy_time() - before < (0.7 if self._has_checks else 0.2):
                 return
 
-    def wait_until_healthy(self) -> None:
+    def wait_until_healthy(self, calm_time: int = CALM_TIME) -> None:
         def is_healthy() -> bool:
             status = self.daemon.status()
             is_ejecting = any(problem["kind"] == "server_ejected" for problem in status["problems"])
             return not is_ejecting and status["servers"]["alive"] == status["servers"]["total"]
 
         eventually(is_healthy, within=PATIENCE, every=2, what="the return of all servers")
-        self.wait_until_calm()
+        self.wait_until_calm(calm_time)
 
     def _busy_time(self) -> float:
         """Return the seconds for which its threads have had a processor, or have waited for one."""
@@ -156,12 +159,12 @@ class CloudNode(contextlib.ExitStack):
         return self.cpu_time() + nanoseconds / 1e9
 
     def _start_routers(self) -> None:
-        text = self._settings + self._service(0)
+        text = self.settings + self._service(0)
         home = self.daemon.directory
         (home / "switch").mkdir()
         for router in (
             BirdProcess(self.host, home, rendered(text, "bird")),
-            BirdProcess(self._client, home / "switch", rendered(text, "bird", Switch("switch"))),
+            BirdProcess(self.client, home / "switch", rendered(text, "bird", Switch("switch"))),
         ):
             router.start()
             self.callback(router.kill)
@@ -173,19 +176,20 @@ class CloudNode(contextlib.ExitStack):
         return 2 * addresses.count("198.18.") >= self.services
 
     def _wire(self) -> None:
-        link(self.host, "eth1", self._client, "eth0")
-        link(self.host, "eth3", self._servers, "eth0")
+        link(self.host, "eth1", self.client, "eth0")
+        link(self.host, "eth3", self.servers, "eth0")
         self.host.sysctl("net.ipv4.ip_forward", 1)
         self.host.ip("address add 10.1.0.1/24 dev eth1", "address add 10.3.0.1/24 dev eth3")
         self.host.ip("route add default via 10.1.0.2", "route add 10.64.0.0/12 via 10.3.0.2")
         for name in ("kavip", "kadrain", "kahold", "kalocal"):  # not each kernel has dummy links
             self.host.ip(f"link add {name} type bridge")
-        self._client.ip("address add 10.1.0.2/24 dev eth0", "route add default via 10.1.0.1")
-        self._servers.ip("address add 10.3.0.2/24 dev eth0", "route add default via 10.3.0.1")
-        self._servers.ip("route add local 10.64.0.0/12 dev lo")
+        self.client.ip("address add 10.1.0.2/24 dev eth0", "route add default via 10.1.0.1")
+        self.servers.ip("address add 10.3.0.2/24 dev eth0", "route add default via 10.3.0.1")
+        self.servers.ip("route add local 10.64.0.0/12 dev lo")
 
     def write(self) -> None:
-        self.daemon.config.write_text(self._settings + "".join(map(self._service, range(self.services))))
+        services = "".join(map(self._service, range(self.services)))
+        self.daemon.config.write_text(self.settings + services + self.more_services)
 
     def _service(self, number: int) -> str:
         lines = [f"name app-{number}", "protocol TCP", "lvs_sched wrr", "lvs_method FNAT"]
@@ -201,7 +205,7 @@ class CloudNode(contextlib.ExitStack):
             source = ("allowed_network 10.64.0.0/12", f"nameserver 127.0.0.1 {DNS_PORT}", "min_ttl 1")
             lines.append(block(f"dns_pool {NAME} {PORT}", *source, check))
         else:
-            for rack in range(RACKS):
+            for rack in range(self.racks):
                 weight = self.weight if number == rack == 0 else 1
                 lines.append(
                     block(f"real_server {server_of(number, rack)} {PORT}", f"weight {weight}", check)
@@ -211,28 +215,29 @@ class CloudNode(contextlib.ExitStack):
 
     def publish(self, additional: int) -> None:
         """Let DNS list so many servers beyond those in the racks."""
-        records = [f"{NAME}. 0 A {server_of(number, RACKS)}" for number in range(additional)]
-        self._names.zone = self._names.zone[:RACKS] + records
+        records = [f"{NAME}. 0 A {server_of(number, self.racks)}" for number in range(additional)]
+        self._names.zone = self._names.zone[: self.racks] + records
 
-    def hold_connections(self) -> None:
-        """Leave HELD connections in conntrack, and the round robins of the services at different servers."""
+    def hold_connections(self, count: int = HELD) -> None:
+        """Leave connections in conntrack, and the round robins of the services at different servers."""
 
         def connect() -> None:
-            for _ in range(min(HELD, MAX_HELD * self.services)):
+            for _ in range(min(count, MAX_HELD * self.services)):
                 with socket.create_connection(
                     vip_of(self._chance.randrange(self.services)), PATIENCE
                 ) as client:
                     client.send(HOLD)
                     client.setsockopt(socket.IPPROTO_TCP, TCP_REPAIR, 1)
 
-        run_in(str(self._client.path), connect)
+        run_in(str(self.client.path), connect)
 
     @contextlib.contextmanager
-    def silent_rack(self) -> Iterator[None]:
-        chain = block("chain input", "type filter hook input priority 0", "ip daddr 10.67.0.0/16 drop")
-        self._servers.output(["nft", "-f", "-"], stdin=block("table ip fault", chain))
+    def silent_racks(self, *racks: int) -> Iterator[None]:
+        rules = [f"ip daddr 10.{64 + rack}.0.0/16 drop" for rack in racks]
+        chain = block("chain input", "type filter hook input priority 0", *rules)
+        self.servers.output(["nft", "-f", "-"], stdin=block("table ip fault", chain))
         yield
-        self._servers.output(["nft", "delete table ip fault"])
+        self.servers.output(["nft", "delete table ip fault"])
 
     def cpu_time(self) -> float:
         """Return the seconds of the daemon's main process, as by clock_getcpuclockid(3)."""
@@ -243,15 +248,15 @@ class CloudNode(contextlib.ExitStack):
         status = Path(f"/proc/{self.daemon.pid}/status").read_text()
         return int(status.split("VmRSS:")[1].split()[0]) / 1024
 
-    def count_lost_clients(self, seconds: float) -> int:
+    def count_lost_clients(self, seconds: float, rate: int = CLIENT_RATE) -> int:
         """Send clients to random services for so long."""
-        return asyncio.run_coroutine_threadsafe(self._send_clients(seconds), self._client.loop).result()
+        return asyncio.run_coroutine_threadsafe(self._send_clients(seconds, rate), self.client.loop).result()
 
-    async def _send_clients(self, seconds: float) -> int:
+    async def _send_clients(self, seconds: float, rate: int) -> int:
         began = time.monotonic()
         visits = []
-        for number in range(int(seconds * CLIENT_RATE)):
-            await asyncio.sleep(began + number / CLIENT_RATE - time.monotonic())
+        for number in range(int(seconds * rate)):
+            await asyncio.sleep(began + number / rate - time.monotonic())
             visits.append(asyncio.create_task(is_served(self._chance.randrange(self.services))))
         return (await asyncio.gather(*visits)).count(False)
 

@@ -142,7 +142,7 @@ def measure_clients(node: CloudNode, given: argparse.Namespace) -> Figures:
     node.hold_connections()
     for _ in range(given.runs):
         node.wait_until_healthy()
-        with node.silent_rack():
+        with node.silent_racks(3):
             before = node.cpu_time()
             yield f"{LOST} by a silent rack", node.count_lost_clients(FAULT_TIME)
             yield "a silent rack, ms of CPU time", 1000 * (node.cpu_time() - before)
