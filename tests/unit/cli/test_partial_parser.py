@@ -51,9 +51,10 @@ def test_a_command_of_a_group_imports_one_file(group):
 
 
 @pytest.mark.parametrize("options", [[], ["--control", "/none"], ["--checks-only", "--control=/none"]])
-def test_status_imports_neither_the_model_nor_asyncio(options):
+@pytest.mark.parametrize("word", ["status", "reload", "events"])
+def test_frequent_commands_import_neither_the_model_nor_asyncio(word, options):
     program = "import sys; from keepalive_py.cli import ctl; ctl.main(sys.argv[1:]); print(*sys.modules)"
-    command = [sys.executable, "-c", program, *options, "status", "--control=/none"]
+    command = [sys.executable, "-c", program, *options, word, "--control=/none"]
     modules = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
-    assert "keepalive_py.cli.commands.daemon.status" in modules
+    assert f"keepalive_py.cli.commands.daemon.{word}" in modules
     assert not {"keepalive_py.config.model", "asyncio"} & set(modules)

@@ -8,7 +8,7 @@ import os
 import sys
 import time
 from collections.abc import Iterator, Sequence
-from typing import Any, TextIO
+from typing import TYPE_CHECKING, Any, TextIO
 
 from keepalive_py.aliases import fields as aliases
 from keepalive_py.cli.client import Client, NotAnswered, asking, control_argument
@@ -16,11 +16,12 @@ from keepalive_py.cli.commands import Command, json_argument, print_json
 from keepalive_py.cli.output import write_document
 from keepalive_py.cli.terminal import pluralize
 from keepalive_py.config.redact import redact
-from keepalive_py.daemon.reload.generations import Generations
 from keepalive_py.dataclasses import asdict
 from keepalive_py.system.atomic_write import open_for_writing
-from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.text import encode_text
+
+if TYPE_CHECKING:
+    from keepalive_py.daemon.reload.generations import Generations
 
 Json = dict[str, Any]
 
@@ -163,6 +164,10 @@ def history_line(generation: Json) -> str:
 
 def open_generations(directory: str) -> Generations:
     """Raises NotAnswered if the directory does not exist; it may be misspelt."""
+    # These import asyncio and the log, which commands that only ask the daemon do not need.
+    from keepalive_py.daemon.reload.generations import Generations
+    from keepalive_py.system.state_directory import StateDirectory
+
     try:
         os.listdir(directory)
     except OSError as error:

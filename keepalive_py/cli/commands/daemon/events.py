@@ -13,7 +13,6 @@ from keepalive_py.cli.client import Client, NotAnswered, asking, control_argumen
 from keepalive_py.cli.commands import Command, examples, json_argument
 from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.language.spelling import nearest
-from keepalive_py.control.event_log import MAX_ENTRIES
 from keepalive_py.text import as_utf8
 
 GOOD_KINDS = ("_up", "_gained", "_passed", "_restored", "announced", "_deleted", "_refilled", "complete")
@@ -61,6 +60,8 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 def explain_none(client: Client, kind: str) -> str:
     """Suggest a kind that did occur: this one may be misspelt."""
+    from keepalive_py.control.event_log import MAX_ENTRIES  # imports the model, which takes long
+
     known = {event["kind"] for event in client.get("/v1/events", follow="false", limit=MAX_ENTRIES)["events"]}
     close = nearest(kind, known)
     return f"no event of kind `{kind}` so far" + (f": did you mean `{close}`?" if close else "")
