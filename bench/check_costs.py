@@ -1,11 +1,12 @@
 """The CPU time of each kind of check, for keepalived, keepalive-py, HAProxy and the floor in C.
 
-    bench/check_costs.py [--alone] [--windows 7] [KIND...]
+    bench/check_costs.py [--alone] [--windows 7] [--runs 1] [KIND...]
 
 Each program makes 1,000 checks a second, or 100 with TLS or scripts, in a site of its own (see sites.py).
 They share one processor, so that a busy machine slows down all alike. With `--alone` they run one after the
-other, and each pays for waking the processor. A figure is the median of windows of 2 s. Exit status 1: a
-ratio is above its limit.
+other, and each pays for waking the processor. A figure is the median of windows of 2 s, and with `--runs` the
+median of so many starts of all programs. KEEPALIVED in the environment names another keepalived. Exit status
+1: a ratio is above its limit.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ LIMITS = {  # times keepalived
     "regex": 1.1,
     "tls": 1.05,
     "dns": 1.0,
-    "ping": 1.5,
+    "ping": 1.0,
     "script-user": 1.2,
 }
 HAPROXY_LIMITS = {"http": 1.0, "regex": 1.1}
@@ -65,7 +66,11 @@ def measure(programs: list[str], kind: str, windows: int, tools: Path) -> dict[s
         return costs
 
 
-def compare(kinds: list[str], windows: int, *, alone: bool) -> bool:
+def ratio(results: list[dict[str, Cost]], program: str, other: str) -> float:
+    return median(costs[program].times(costs[other]) for costs in results)
+
+
+def compare(kinds: list[str], windows: int, *, alone: bool, runs: int = 1) -> bool:
     """Print a table, and return whether a limit is exceeded."""
     exceeded = False
     print(f"| {'alone' if alone else 'together'} | {' | '.join(PROGRAMS)} | ours / HAProxy | MB |")
@@ -73,21 +78,22 @@ def compare(kinds: list[str], windows: int, *, alone: bool) -> bool:
     with workshop() as tools:
         for kind in kinds:
             programs = [each for each in PROGRAMS if each != "HAProxy" or KINDS[kind].backend is not None]
-            costs: dict[str, Cost] = {}
-            for group in [[program] for program in programs] if alone else [programs]:
-                costs |= measure(group, kind, windows, tools)
-            theirs = costs["keepalived"].windows
-            ratios = {program: cost.times(costs["keepalived"]) for program, cost in costs.items()}
+            results: list[dict[str, Cost]] = [{} for _ in range(runs)]
+            for costs in results:
+                for group in [[program] for program in programs] if alone else [programs]:
+                    costs.update(measure(group, kind, windows, tools))
+            theirs = [median(costs["keepalived"].windows) for costs in results]
+            ratios = {program: ratio(results, program, "keepalived") for program in programs}
             cells = [f"{ratios[program]:.2f}" if program in ratios else "–" for program in PROGRAMS[1:]]
             if not alone and ratios["keepalive-py"] > LIMITS.get(kind, float("inf")):
                 exceeded = True
                 cells[0] += f" (limit {LIMITS[kind]:g})"
-            to_haproxy = costs["keepalive-py"].times(costs["HAProxy"]) if "HAProxy" in costs else 0.0
+            to_haproxy = ratio(results, "keepalive-py", "HAProxy") if "HAProxy" in programs else 0.0
             cells.append(f"{to_haproxy:.2f}" if to_haproxy else "–")
             if not alone and to_haproxy > HAPROXY_LIMITS.get(kind, float("inf")):
                 exceeded = True
                 cells[-1] += f" (limit {HAPROXY_LIMITS[kind]:g})"
-            memory = " / ".join(f"{costs[program].memory:.0f}" for program in programs[:-1])
+            memory = " / ".join(f"{results[-1][program].memory:.0f}" for program in programs[:-1])
             print(
                 f"| {KINDS[kind].title} | {median(theirs):,.0f} µs | {' | '.join(cells)} | {memory} |",
                 flush=True,
@@ -101,5 +107,6 @@ if __name__ == "__main__":
     parser.add_argument("kinds", nargs="*", default=list(KINDS), metavar="KIND", help=", ".join(KINDS))
     parser.add_argument("--alone", action="store_true")
     parser.add_argument("--windows", type=int, default=7)
+    parser.add_argument("--runs", type=int, default=1)
     given = parser.parse_args()
-    sys.exit(int(compare(given.kinds, given.windows, alone=given.alone)))
+    sys.exit(int(compare(given.kinds, given.windows, alone=given.alone, runs=given.runs)))

@@ -6,7 +6,8 @@ It prints the tables of check_costs.py, with the programs together and alone, an
 The last table has the CPU time of starts, reloads and `-t`, the memory, and the longest pause of the checks
 during a reload; there the programs run alternately. CPU time and memory (PSS) include child processes.
 
-It runs the keepalived of PATH. With 2.2.7 and 10,000 real servers it takes minutes, because its reloads do.
+It runs the keepalived of PATH, or the one that KEEPALIVED names. With 2.2.7 and 10,000 real servers it takes
+minutes, because its reloads do.
 
 Where the kernel has IPVS (in tests/kernel/boot, as root) both use it. Elsewhere keepalive-py keeps its table
 in memory, and cc(1) builds bench/ipvs_standin.c, which answers keepalived instead of IPVS. `--real-time`
@@ -36,6 +37,7 @@ from pathlib import Path
 import check_costs
 import python_checks
 from isolated import isolate
+from sites import KEEPALIVED
 
 from keepalive_py.cli.takeover.programs import children
 from keepalive_py.lab.namespace import Namespace
@@ -120,7 +122,7 @@ class Daemon:
         self._log = directory / f"{name}.log"
         self._environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": ""}
         files = ["-p", str(directory / f"{name}.pid"), "-c", str(directory / f"{name}-checkers.pid")]
-        self.command = ["keepalived"]
+        self.command = [KEEPALIVED]
         if name == "keepalive-py":
             dataplane = "ipvs" if IPVS.exists() else "memory"
             self.command = [
@@ -311,7 +313,7 @@ def main() -> int:
     parser.add_argument("--reloads", type=int, default=0, help="measure the memory over so many reloads")
     parser.add_argument("--real-time", action="store_true", help="run before all else (SCHED_RR)")
     arguments = parser.parse_args()
-    if shutil.which("keepalived") is None:
+    if shutil.which(KEEPALIVED) is None:
         print("keepalived is not installed", file=sys.stderr)
         return 2
     if arguments.real_time:

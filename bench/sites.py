@@ -26,6 +26,7 @@ from keepalive_py.lab.namespace import Namespace, link
 HERE = Path(__file__).resolve().parent
 CPUS = sorted(os.sched_getaffinity(0))[:2]
 OWN_CPU, FAR_CPU = CPUS[0], CPUS[-1]
+KEEPALIVED = os.environ.get("KEEPALIVED", "keepalived")
 FIRST_PORT = 7000
 POOL_SIZE = 10  # real servers of a virtual server
 HEALTHY, VICTIMS = "10.64.0.0/12", "10.80.0.0/12"
@@ -170,7 +171,7 @@ class Site:
         ours = [sys.executable, "-m", "keepalive_py", "--dataplane", dataplane, "--control", self.control]
         ours += ["--state-directory", self.directory / "state"] if saves_health else []
         command = {
-            "keepalived": ["env", f"LD_PRELOAD={self._tools}/ipvs_standin.so", "keepalived", *words],
+            "keepalived": ["env", f"LD_PRELOAD={self._tools}/ipvs_standin.so", KEEPALIVED, *words],
             "keepalive-py": [*ours, *words],
             "HAProxy": ["haproxy", "-db", "-f", file],
             "floor": [self._tools / "floor", kind, count, interval, FIRST_PORT + KINDS[kind].port, tally],

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import errno
 import os
+import random
 from typing import ClassVar, Final
 
 from keepalive_py.checkers.operations import (
@@ -37,6 +38,7 @@ from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason
 from keepalive_py.wire.dns import Query, RecordType, encode_query, response_code
 
 MAX_REPLY_BYTES: Final = 4096
+IDENTIFIERS: Final = random.Random()  # os.urandom would cost each check a system call
 READ: Final = Receive(MAX_REPLY_BYTES)
 TYPES: Final = {kind.name: kind for kind in RecordType}
 # keepalived logs the number of an errno and its text; ProbeFailed has only the text.
@@ -102,7 +104,7 @@ class NextQuery:
         self.renew()
 
     def renew(self) -> None:
-        self.data = os.urandom(2) + self.data[2:]
+        self.data = IDENTIFIERS.getrandbits(16).to_bytes(2) + self.data[2:]
 
     def recognize(self, reply: bytes) -> Passed | None:
         if response_code(reply, self.data[:2]) != 0:

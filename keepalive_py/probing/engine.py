@@ -239,11 +239,12 @@ class Engine:
         clock = self.clock
         began = clock()
         self.reactor.pauses.look(began)
+        ends = began + ROUND_TIME
         cycle = self._unfinished_cycle or self._cycle()
         self._unfinished_cycle = None
         try:
             for _ in cycle:
-                if clock() - began >= ROUND_TIME:
+                if clock() >= ends:
                     self._unfinished_cycle = cycle
                     self.reactor.cancel_timer()  # it would add a round to this iteration of the loop
                     break

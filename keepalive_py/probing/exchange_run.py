@@ -49,7 +49,8 @@ class ExchangeRun:
         self.slot = NOT_SCHEDULED
 
     def begin(self, now: float) -> None:
-        OWN_DROPS.before_connect()
+        if self._kind == socket.SOCK_STREAM:
+            OWN_DROPS.before_connect()
         try:
             sock = self._socket = open_probe_socket(self._family, self._kind, self._source)
         except LocalProbeError as error:

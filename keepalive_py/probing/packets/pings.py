@@ -29,6 +29,7 @@ from keepalive_py.wire.padding import payload
 __all__ = ["PendingEcho", "Pings"]
 
 MAX_PACKETS: Final = 64  # read for one event
+MAX_SEQUENCE: Final = 0xFFFF
 MAX_PACKET_SIZE: Final = 65535
 HEADERS_SIZE: Final = 68  # the longest header of IPv4, and that of ICMP
 # Source quench and redirect: the request was forwarded all the same (RFC 1122 section 3.2.2).
@@ -125,11 +126,13 @@ class EchoSocket:
         self.pending[sequence] = echo
 
     def _next_sequence(self) -> int:
-        for _ in range(0x10000):
-            self._sequence = self._sequence % 0xFFFF + 1
-            if self._sequence not in self.pending:
-                return self._sequence
-        raise LocalProbeError(Reason.LOCAL_ERROR, "ping: all 65535 sequence numbers are in use")
+        if len(self.pending) >= MAX_SEQUENCE:
+            raise LocalProbeError(Reason.LOCAL_ERROR, "ping: all 65535 sequence numbers are in use")
+        sequence = self._sequence % MAX_SEQUENCE + 1
+        while sequence in self.pending:
+            sequence = sequence % MAX_SEQUENCE + 1
+        self._sequence = sequence
+        return sequence
 
     def on_ready(self, events: int) -> None:
         if events & select.EPOLLERR:
