@@ -1,7 +1,8 @@
-"""The names of earlier releases, which keep working. Pure.
+"""Names from earlier releases, which keep working as aliases of the present names. Pure.
 
-Only the edges of the program use these tables: command line, parser, API, metrics, log and test kit. All
-other code knows the present names alone. docs/reference-api.md lists them for users.
+Only the interfaces of the program use these tables: the command line, the parser, the API, the metrics, the
+log and the test kit. All other code uses only the present names. docs/reference-api.md lists the aliases for
+users.
 
 | file | contents |
 |---|---|

@@ -1,4 +1,8 @@
-"""Former names of fields in JSON documents. A document has both names, with the same value. Pure."""
+"""Former names of fields in JSON documents. Pure.
+
+The daemon sends a renamed field under both names, with the same value. A client adds the present names to the
+reply of an older daemon. Each constant below says where the renamed fields are in one kind of document.
+"""
 
 from __future__ import annotations
 
@@ -9,21 +13,24 @@ from keepalive_py.aliases.names import FORMER_KINDS, KEYWORDS
 
 
 class Shape:
-    """An object, or a list of them. `names` has the present names of fields by their former ones, `inner` the
-    shapes of fields by their present names, `each` the shape of all fields."""
+    """The renamed fields of a JSON object, or of each object in a list.
+
+    `names` maps former names to present names. `inner` has the shapes of nested objects, by the present name
+    of their field. `all_values` is the shape of every value, for an object with arbitrary keys.
+    """
 
     def __init__(
-        self, names: Mapping[str, str] | None = None, each: Shape | None = None, **inner: Shape
+        self, names: Mapping[str, str] | None = None, all_values: Shape | None = None, **inner: Shape
     ) -> None:
         self.names = names or {}
-        self.each = each
+        self.all_values = all_values
         self.inner = inner
 
     def with_former(self, value: Any) -> Any:
         """Return a copy that has the former names, too."""
         if isinstance(value, dict):
-            if self.each is not None:
-                return {name: self.each.with_former(item) for name, item in value.items()}
+            if self.all_values is not None:
+                return {name: self.all_values.with_former(item) for name, item in value.items()}
             value = value.copy()
             for name, shape in self.inner.items():
                 if value.get(name):
@@ -41,7 +48,10 @@ class Shape:
             for former, present in self.names.items():
                 if former in value:
                     value.setdefault(present, value[former])
-            for name, shape in (dict.fromkeys(value, self.each) if self.each else self.inner).items():
+            shapes = self.inner
+            if self.all_values is not None:
+                shapes = dict.fromkeys(value, self.all_values)
+            for name, shape in shapes.items():
                 shape.add_present(value.get(name))
         elif isinstance(value, list):
             for item in value:
@@ -83,7 +93,7 @@ CONFIGURATION: Final = Shape(
     {"since": "applied_at", "held": "pending_confirmation"}, pending_confirmation=PENDING_RELOAD
 )
 ANNOUNCER: Final = Shape(
-    {"disagreements": "export_mismatches", "written": "written_at"}, drains=Shape(each=OVERRIDE)
+    {"disagreements": "export_mismatches", "written": "written_at"}, drains=Shape(all_values=OVERRIDE)
 )
 TABLE: Final = Shape({"settled": "in_sync"})
 LOCAL_ADDRESS: Final = Shape({"share": "ports_used_ratio"})
@@ -108,7 +118,7 @@ SNAPSHOT: Final = Shape(
     virtual_servers=SERVICE,
 )
 
-# By the word after /v1/.
+# The shape of each response, by the part of its path after /v1/.
 RESOURCES: Final = {
     "status": STATUS,
     "snapshot": SNAPSHOT,
@@ -127,11 +137,13 @@ EXPORT: Final = Shape(bgp_announcer=Shape(KEYWORDS["bgp_announcer"]))
 
 def shape_of(path: str) -> Shape:
     """Return the shape of the responses of a resource."""
-    return RESOURCES.get(path.partition("?")[0].removeprefix("/v1/").partition("/")[0], UNCHANGED)
+    resource = path.partition("?")[0].removeprefix("/v1/").partition("/")[0]
+    return RESOURCES.get(resource, UNCHANGED)
 
 
 def log_fields(fields: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the fields of a line of the JSON log. `event` is the kind under its first name."""
+    """Return the fields of a line of the JSON log under both names. `event` is the former name of `kind`, and
+    has the former value too."""
     both: dict[str, Any] = EVENT.with_former(dict(fields))
     if "kind" in both:
         both["event"] = FORMER_KINDS.get(both["kind"], both["kind"])

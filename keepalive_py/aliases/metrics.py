@@ -7,7 +7,7 @@ from typing import Final
 
 from keepalive_py.aliases.names import VIP_STATES
 
-METRICS: Final = {
+METRICS: Final = {  # former name: present name
     "keepalive_start_time_seconds": "process_start_time_seconds",
     "keepalive_resident_memory_bytes": "process_resident_memory_bytes",
     "keepalive_config_since_seconds": "keepalive_config_last_reload_success_timestamp_seconds",
@@ -25,24 +25,27 @@ METRICS: Final = {
     "keepalive_service_suppressed_servers": "keepalive_service_servers_suppressed",
     "keepalive_module_counter_total": "keepalive_module_events_total",
 }
-NEGATED: Final = {"keepalive_config_refused"}
+NEGATED: Final = {"keepalive_config_refused"}  # these are 1 where the present metric is 0, and vice versa
 CHECK_LABELS: Final = {"place": "index"}  # of keepalive_check_*
 STATES: Final = {"keepalive_vip_state": VIP_STATES}  # values of the label `state`
 
 
 def with_former_families(name: str, doc: str, rows: list[str]) -> Iterator[tuple[str, str, list[str]]]:
-    """Yield the name, description and rows of a family, and the same under its former name."""
+    """Yield the name, help text and sample lines of a metric family, and then the same under its former name.
+
+    `rows` are lines in the text format of Prometheus."""
     for former, present in STATES.get(name, {}).items():
         label = f'state="{present}"'
         rows = rows + [row.replace(label, f'state="{former}"') for row in rows if label in row]
     yield name, doc, rows
     for former, present in METRICS.items():
-        if present == name and former in NEGATED:
-            parts = (row.removeprefix(name).rpartition(" ") for row in rows)
-            yield (
-                former,
-                f"The opposite of {name}.",
-                [f"{former}{labels} {1 - int(value)}\n" for labels, _, value in parts],
-            )
-        elif present == name:
+        if present != name:
+            continue
+        if former in NEGATED:
+            negated_rows = []
+            for row in rows:
+                labels, _, value = row.removeprefix(name).rpartition(" ")
+                negated_rows.append(f"{former}{labels} {1 - int(value)}\n")
+            yield former, f"The opposite of {name}.", negated_rows
+        else:
             yield former, f"Former name of {name}.", [former + row.removeprefix(name) for row in rows]

@@ -1,4 +1,7 @@
-"""Former names, each with the present one. Pure."""
+"""Tables of renamed options, commands, keywords, events and Python names. Pure.
+
+Unless a comment says otherwise, each table maps a former name to the present name.
+"""
 
 from __future__ import annotations
 
@@ -6,12 +9,12 @@ from typing import Final
 
 OPTIONS: Final = {"roll-back": "rollback", "state-dir": "dump-dir"}  # of keepalive-py
 
-# Of keepalive-ctl. `cli/commands/former.py` has those that need more than another name.
+# Commands of keepalive-ctl. `cli/commands/former.py` has the old commands whose arguments differ too.
 COMMANDS: Final = {"config apply": "reload", "check now": "checks run"}
 COMMAND_OPTIONS: Final = {"sessions": {"--vip": "--service", "--rs": "--server"}}
 COMMAND_CHOICES: Final = {("sessions", "--sort"): {"virtual": "service"}}
 
-# By block. Templates of routing daemons find those of `bgp_announcer` in `block`.
+# Keywords, by block. Templates for routing daemons can also use the former names as attributes of `block`.
 KEYWORDS: Final = {
     "bgp_announcer": {
         "rise": "announce_after",
@@ -20,7 +23,7 @@ KEYWORDS: Final = {
         "hold_interface": "not_announced_interface",
     },
 }
-# Keywords and blocks of forks of keepalived that are not implemented, and what that means.
+# Keywords and blocks of keepalived's forks that are not implemented, each with the text of its warning.
 IGNORED_KEYWORDS: Final = {
     "virtual_server": {
         "hash_target": "the agent of DPVS hashes by the client's address only",
@@ -49,7 +52,7 @@ EVENT_KINDS: Final = {
 FORMER_KINDS: Final = {present: former for former, present in EVENT_KINDS.items()}
 VIP_STATES: Final = {"held": "not_announced"}
 
-# Of keepalive_py.testing.
+# Names in keepalive_py.testing.
 PYTHON_NAMES: Final = {"running": "run_daemon", "Happening": "RecordedEvent"}
 PYTHON_MEMBERS: Final = {
     "Daemon": {"heal": "recover", "say": "set_results", "settled": "wait_synced"},

@@ -1,13 +1,13 @@
-"""The interface for Python programs (docs/library.md). What is exported here is stable, the rest is not.
+"""The API for Python programs (docs/library.md). Only the names that this module exports are stable.
 
 | file | contents |
 |---|---|
 | `configuration`, `blocks` | `load`, `diff` and `lint`, and the read-only view of virtual servers |
-| `editor` | changes of the files that keep all other bytes |
+| `editor` | edits of the files that leave all other bytes unchanged |
 | `checks`, `monitor`, `events` | health checks in the caller's event loop |
 | `control`, `connection`, `health` | the client of a running daemon |
 
-It is a thin layer on the code of the commands.
+The package is a thin layer over the code of the `keepalive-ctl` commands.
 """
 
 from keepalive_py.cli.client import NotAnswered, RequestRejected

@@ -1,4 +1,7 @@
-"""Virtual servers, real servers and checks as read-only values that do not expose the model."""
+"""Read-only views of virtual servers, real servers and checks, for users of the library.
+
+They are copies of the internal model (`config.model`), so that the model can change between releases.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from keepalive_py.health.messages.names import rs_name, vs_name
 
 __all__ = ["Check", "DnsPool", "RealServer", "VirtualServer", "describe_service"]
 
-Place = Callable[[Span], Span]
+Locator = Callable[[Span], Span]  # maps a position in a rendered text to the position in its template
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -74,8 +77,8 @@ class VirtualServer:
 
 
 class _Settings(Mapping[str, Any]):
-    """The effective values of a block by keyword. They are converted at the first use, because a large file
-    has a million."""
+    """The effective values of a block, by keyword. They are converted at the first use, because a large file
+    has a million values."""
 
     def __init__(self, block: object) -> None:
         self._block = block
@@ -98,24 +101,30 @@ class _Settings(Mapping[str, Any]):
 
 
 def _frozen(value: Any) -> Any:
+    """Return a read-only copy of a JSON value."""
     if isinstance(value, dict):
-        return MappingProxyType({key: _frozen(each) for key, each in value.items()})
-    return tuple(map(_frozen, value)) if isinstance(value, list) else value
+        return MappingProxyType({key: _frozen(item) for key, item in value.items()})
+    if isinstance(value, list):
+        return tuple(map(_frozen, value))
+    return value
 
 
 class _Common(TypedDict):
+    """The fields that all views have."""
+
     settings: Mapping[str, Any]
     file: str
     line: int
 
 
-def _common(block: model.VirtualServer | model.RealServer | model.CheckConfig, place: Place) -> _Common:
+def _common(block: model.VirtualServer | model.RealServer | model.CheckConfig, locate: Locator) -> _Common:
     assert block.where is not None
-    where = place(block.where)
+    where = locate(block.where)
     return _Common(settings=_Settings(block), file=where.file, line=where.line)
 
 
-def describe_service(vs: model.VirtualServer, place: Place) -> VirtualServer:
+def describe_service(vs: model.VirtualServer, locate: Locator) -> VirtualServer:
+    """Return the view of a virtual server. The model lists a `dns_pool` as a real server (`is_pattern`)."""
     return VirtualServer(
         id=vs_name(vs),
         name=vs.name,
@@ -124,27 +133,27 @@ def describe_service(vs: model.VirtualServer, place: Place) -> VirtualServer:
         protocol=None if vs.only_marks else vs.protocol.name,
         fwmark=vs.fwmark,
         group=vs.group,
-        real_servers=tuple(_describe_server(vs, rs, place) for rs in vs.real_servers if not rs.is_pattern),
-        dns_pools=tuple(_describe_pool(rs, place) for rs in vs.real_servers if rs.is_pattern),
-        **_common(vs, place),
+        real_servers=tuple(_describe_server(vs, rs, locate) for rs in vs.real_servers if not rs.is_pattern),
+        dns_pools=tuple(_describe_pool(rs, locate) for rs in vs.real_servers if rs.is_pattern),
+        **_common(vs, locate),
     )
 
 
-def _describe_server(vs: model.VirtualServer, rs: model.RealServer, place: Place) -> RealServer:
+def _describe_server(vs: model.VirtualServer, rs: model.RealServer, locate: Locator) -> RealServer:
     return RealServer(
         id=rs_name(vs, rs.endpoint),
         address=str(rs.endpoint.address),
         port=rs.endpoint.port,
         weight=rs.weight,
         is_backup=rs.is_backup,
-        checks=_describe_checks(rs, place),
-        **_common(rs, place),
+        checks=_describe_checks(rs, locate),
+        **_common(rs, locate),
     )
 
 
-def _describe_pool(pool: model.RealServer, place: Place) -> DnsPool:
-    return DnsPool(name=pool.label.split()[0], checks=_describe_checks(pool, place), **_common(pool, place))
+def _describe_pool(pool: model.RealServer, locate: Locator) -> DnsPool:
+    return DnsPool(name=pool.label.split()[0], checks=_describe_checks(pool, locate), **_common(pool, locate))
 
 
-def _describe_checks(rs: model.RealServer, place: Place) -> tuple[Check, ...]:
-    return tuple(Check(kind=check.KIND, **_common(check, place)) for check in rs.checks)
+def _describe_checks(rs: model.RealServer, locate: Locator) -> tuple[Check, ...]:
+    return tuple(Check(kind=check.KIND, **_common(check, locate)) for check in rs.checks)

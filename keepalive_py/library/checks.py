@@ -62,6 +62,7 @@ async def watch_checks(
     loaded = configuration._loaded.own.ready
     assert loaded.config is not None
     selected = try_checks.select(only_checks(loaded.config), None, service)
+    # These checks cannot run here. Each gets one `check_unknown` event.
     left_out = [*_disabled_scripts(loaded, None, service), *_checks_of_pools(loaded.config, service)]
     if not left_out and not any(rs.checks for vs in selected.virtual_servers for rs in vs.real_servers):
         raise _no_check(None, service)
@@ -70,14 +71,14 @@ async def watch_checks(
         events.put_nowait(unknown_event(row))
     monitor = Monitor(selected, try_checks.credentials_of(loaded), events.put_nowait)
     task = asyncio.create_task(monitor.run(), context=log.silent_context())
-    task.add_done_callback(lambda _: events.put_nowait(None))
+    task.add_done_callback(lambda _: events.put_nowait(None))  # None ends the loop below
     try:
         while event := await events.get():
             yield event
     finally:
         task.cancel()
         await asyncio.wait([task])
-    task.result()  # it ends by itself only with an exception
+    task.result()  # raises the exception that ended the monitor; it never returns by itself
 
 
 def _no_check(server: str | None, service: str | None) -> LookupError:
@@ -87,6 +88,7 @@ def _no_check(server: str | None, service: str | None) -> LookupError:
 def _disabled_scripts(
     loaded: LoadedConfig, server: str | None, service: str | None
 ) -> Iterator[try_checks.Row]:
+    """Yield the result `unknown` for each check that was left out because its script cannot run."""
     if loaded.unvetted is None or loaded.unvetted.config is None:
         return
     verdict = Unknown(Reason.LOCAL_ERROR, "the script cannot run: see the warnings of the configuration")
@@ -98,6 +100,7 @@ def _disabled_scripts(
 
 
 def _checks_of_pools(config: Config, service: str | None) -> Iterator[try_checks.Row]:
+    """Yield the result `unknown` for each check of a `dns_pool`, whose servers only the daemon knows."""
     verdict = Unknown(Reason.LOCAL_ERROR, "only the daemon asks DNS: name a member of the pool with `server`")
     for vs in config.virtual_servers:
         if service and not is_service(vs, service, config):

@@ -1,4 +1,9 @@
-"""Load, compare and lint configurations."""
+"""`load`, `diff` and `lint` of the library.
+
+With `@ID` conditions, the same files mean something else on each node. So they are read once for each node
+(see `cli.nodes`). A `Reading` is the result for one node. The name of the node is "" if one reading is
+enough.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +38,11 @@ FilePath = str | os.PathLike[str]
 
 @dataclass(frozen=True)
 class _Readings:
-    """`own` is the reading that a `Configuration` shows."""
+    """The readings behind a `Configuration`."""
 
     options: Options
-    own: Reading
-    validated: Mapping[str, Reading]
+    own: Reading  # the reading whose virtual servers the `Configuration` shows
+    validated: Mapping[str, Reading]  # all readings that were checked for errors, by node
 
     @property
     def nodes(self) -> dict[str, Loaded]:
@@ -68,15 +73,16 @@ class Configuration:
         return tuple(sorted(frozenset[str]().union(*named)))
 
     def virtual_server(self, service: str) -> VirtualServer:
-        """Return the one that `service` selects. Raises LookupError if there is none, or more than one."""
+        """Return the virtual server that `service` selects. Raises LookupError unless exactly one matches."""
         config = _config_of(self._loaded.own.written)
         pairs = zip(config.virtual_servers, self.virtual_servers, strict=True)
-        found = [view for vs, view in pairs if is_service(vs, service, config)]
-        if not found:
+        matches = [view for vs, view in pairs if is_service(vs, service, config)]
+        if not matches:
             raise LookupError(f"there is no virtual server `{service}`")
-        if len(found) > 1:
-            raise LookupError(f"`{service}` is ambiguous: name one of {', '.join(each.id for each in found)}")
-        return found[0]
+        if len(matches) > 1:
+            names = ", ".join(view.id for view in matches)
+            raise LookupError(f"`{service}` is ambiguous: name one of {names}")
+        return matches[0]
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -102,6 +108,7 @@ def options_for(
     config_id: str | None,
     installed_includes: bool,
 ) -> Options:
+    """Return the daemon's options for the arguments of `load` and `Editor`."""
     main = os.fspath(path)
     options = Options(
         config_file=main,
@@ -123,12 +130,12 @@ def load(
     strict: bool = True,
 ) -> Configuration:
     """Read a file or a template as `keepalive-ctl config check` does. Raises ConfigError if a node would not
-    start with it, and with `strict` also for an error that loses a part of it."""
+    start with the file. With `strict`, also raises it if an error would make the daemon ignore a setting."""
     options = options_for(path, values, extra_file, config_id, installed_includes)
     readings = select_nodes(options, _read)
-    errors = list(merged({name: _refusals(each, strict) for name, each in readings.items()}))
+    errors = list(merged({name: _refusals(item, strict) for name, item in readings.items()}))
     if errors:
-        can_start = not any(_refusals(each, strict=False) for each in readings.values())
+        can_start = not any(_refusals(item, strict=False) for item in readings.values())
         raise ConfigError(_explain(errors, can_start))
     warnings = _warnings(readings)
     own = readings.get("") or readings.get(node_of(options))
@@ -136,7 +143,7 @@ def load(
         own = readings.get(OTHER_NODES) or _read(options)
         names = ", ".join(sorted(own.named_ids))
         warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
-    if own.ready.config is None:  # it lacks a definition that each node has
+    if own.ready.config is None:  # every named node has a definition (`$NAME=`) that this host lacks
         own = next(iter(readings.values()))
     services = _servers_by_service(_config_of(own.written))
     return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, readings))
@@ -147,10 +154,11 @@ def _read(options: Options) -> Reading:
 
 
 def _refusals(reading: Reading, strict: bool) -> list[Diagnostic]:
-    errors = [each for each in reading.diagnostics if each.severity is Severity.ERROR]
+    """Return the diagnostics for which `load` refuses the files."""
+    errors = [item for item in reading.diagnostics if item.severity is Severity.ERROR]
     if reading.ready.config is None or reading.ready.lacks_a_file:
         return errors or reading.diagnostics
-    return [each for each in errors if strict and each.is_loss]
+    return [item for item in errors if strict and item.is_loss]
 
 
 def _explain(errors: Iterable[Diagnostic], can_start: bool) -> str:
@@ -162,8 +170,8 @@ def _explain(errors: Iterable[Diagnostic], can_start: bool) -> str:
 
 
 def _warnings(readings: Mapping[str, Reading]) -> list[str]:
-    found = merged({name: (*each.diagnostics, *each.remarks) for name, each in readings.items()})
-    return [diagnostic_line(each) for each in found if each.severity is not Severity.NOTE]
+    by_node = {name: (*reading.diagnostics, *reading.remarks) for name, reading in readings.items()}
+    return [diagnostic_line(warning) for warning in merged(by_node) if warning.severity is not Severity.NOTE]
 
 
 def _servers_by_service(config: Config) -> dict[str, list[str]]:
@@ -182,28 +190,30 @@ def _config_of(loaded: Loaded) -> Config:
 
 def diff(old: Configuration, new: Configuration) -> list[Change]:
     """Return the differences in meaning, as `keepalive-ctl config diff` does."""
-    before, after = old._loaded, new._loaded
-    if "" in before.nodes and "" in after.nodes or before.options.config_id != after.options.config_id:
+    before = old._loaded
+    after = new._loaded
+    are_single_readings = "" in before.nodes and "" in after.nodes
+    if are_single_readings or before.options.config_id != after.options.config_id:
         pairs = {"": (before.own.written, after.own.written)}
     else:
         pairs = pair_nodes(before.nodes, after.nodes, before.read_as, after.read_as)
     return changes_between(
-        {name: (_config_of(one), _config_of(other)) for name, (one, other) in pairs.items()}
+        {node: (_config_of(earlier), _config_of(later)) for node, (earlier, later) in pairs.items()}
     )
 
 
 def lint(configuration: Configuration) -> list[Finding]:
     """Return what `keepalive-ctl config lint` finds."""
     loaded = configuration._loaded
-    found = (*errors_of(loaded.nodes), *warnings_of(loaded.validated))
+    diagnostics = (*errors_of(loaded.nodes), *warnings_of(loaded.validated))
     return [
         Finding(
-            severity="error" if each.severity is Severity.ERROR else "warning",
-            code=each.code,
-            summary=each.summary,
-            notes=each.notes,
-            file=None if each.subject is None else each.subject.file,
-            line=None if each.subject is None else each.subject.line,
+            severity="error" if diagnostic.severity is Severity.ERROR else "warning",
+            code=diagnostic.code,
+            summary=diagnostic.summary,
+            notes=diagnostic.notes,
+            file=None if diagnostic.subject is None else diagnostic.subject.file,
+            line=None if diagnostic.subject is None else diagnostic.subject.line,
         )
-        for each in found
+        for diagnostic in diagnostics
     ]

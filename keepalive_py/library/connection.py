@@ -25,8 +25,10 @@ BACKLOG_PAUSE: Final = 0.05  # seconds until the next attempt at a socket whose 
 
 
 class Connection:
-    """Each request has a session of its own. So nothing has to be closed, and nothing belongs to one event
-    loop. All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
+    """An HTTP client for one daemon. `place` is the path of its control socket, or its URL.
+
+    Each request has its own aiohttp session, so nothing has to be closed and any event loop can use the
+    object. All methods raise NotAnswered and RequestRejected, and leave out parameters that are None."""
 
     def __init__(self, place: str, timeout: float, token: str | None, ca_file: str | None) -> None:
         self.place = place
@@ -96,7 +98,8 @@ class Connection:
     async def _send(
         self, session: aiohttp.ClientSession, method: str, resource: str, body: Mapping[str, object] | None
     ) -> aiohttp.ClientResponse:
-        """A full backlog of a Unix socket refuses at once. Nothing has been sent then, so try again."""
+        """Send the request. A Unix socket with a full backlog refuses at once, before anything is sent, so
+        that error is retried."""
         while True:
             try:
                 return await session.request(method, self._base + resource, json=body, allow_redirects=False)

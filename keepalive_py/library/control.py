@@ -59,8 +59,8 @@ class Hold:
 
 
 class Control:
-    """Asks and steers a daemon. `path` is its control socket, or `https://HOST:PORT` with a `token`, and with
-    the `ca_file` of its certificate unless the host trusts that. It needs no `close`.
+    """A client of a running daemon. `path` is its control socket, or `https://HOST:PORT`. HTTPS needs a
+    `token`, and a `ca_file` unless the host trusts the daemon's certificate. The client needs no `close`.
 
     All methods raise NotAnswered and RequestRejected. A request can take effect although its task is
     cancelled."""
@@ -101,7 +101,8 @@ class Control:
             meant = nearest(service, [row["service_name"] for row in known if row.get("service_name")])
             raise _not_found(f"there is no virtual server `{service}`", meant)
         if not rows and server:
-            raise _not_found(f"there is no real server `{server}`" + (f" in `{service}`" if service else ""))
+            scope = f" in `{service}`" if service else ""
+            raise _not_found(f"there is no real server `{server}`{scope}")
         return rows
 
     def events(self, *, kind: str | None = None) -> AsyncGenerator[Event, None]:
@@ -113,28 +114,29 @@ class Control:
         Raises TimeoutError with the reasons, and KeepaliveError for a server without a check, or with one
         that is left out. It ignores overrides, such as a drain."""
         deadline = asyncio.get_running_loop().time() + timeout
-        moment = await self._run_checks(server, service)
+        started_at = await self._run_checks(server, service)
         while True:
             rows = await self._server_rows(service, server)
             for row in rows:
-                if row.get("checks_left_out"):  # earlier releases do not say it
+                if row.get("checks_left_out"):  # earlier releases do not have this field
                     raise KeepaliveError(
                         f"{row['server']} of {row['service']} has a check that is left out, because its "
                         "script is missing or unsafe: `keepalive-ctl status` names it"
                     )
                 if not row["checks"]:
                     raise KeepaliveError(f"{row['server']} of {row['service']} has no check that could pass")
-            reasons = list(health.obstacles(rows, moment))
+            reasons = list(health.reasons_to_wait(rows, started_at))
             if not reasons:
                 return
             if asyncio.get_running_loop().time() >= deadline:
                 raise TimeoutError(f"after {timeout:g} s: {'; '.join(reasons)}")
-            if health.lacks_runs(rows, moment):  # retries and `rise` keep their own intervals
+            if health.lacks_runs(rows, started_at):  # retries and `rise` keep their own intervals
                 await self._run_checks(server, service)
             await asyncio.sleep(POLL_INTERVAL)
 
     async def _run_checks(self, server: str, service: str | None) -> float:
-        """Start the checks of a server, and return the daemon's time before that, if it says it."""
+        """Start the checks of a server. Return the daemon's time before the start, or the local time if the
+        reply does not have it."""
         try:
             reply = await self._connection.post("/v1/checks/run", server=server, service=service)
         except RequestRejected as error:
@@ -146,7 +148,7 @@ class Control:
     # The configuration.
 
     async def holds(self) -> list[Hold]:
-        """Return why the daemon does not run its files, as it has read them last."""
+        """Return why the daemon does not run the files that it read last."""
         return _holds_in(await self.get("/v1/config"))
 
     async def reload(self, *, confirm: bool = False) -> list[str]:
@@ -157,8 +159,8 @@ class Control:
         config = await self.get("/v1/config")
         keep_holds = None
         if "holds" in config:
-            keep_holds = not confirm  # the daemon decides at the reload's turn, which may follow a trial
-        elif config["instead_of_files"] and not confirm:  # release 0.7 does not know that field
+            keep_holds = not confirm  # the daemon decides when the reload starts, which may be after a trial
+        elif config["instead_of_files"] and not confirm:  # release 0.7 does not know `keep_holds`
             raise ReloadRefused(f"{config['instead_of_files']}\n{CONFIRM_HINT}")
         config = await self._connection.post("/v1/config/apply", confirm=confirm, keep_holds=keep_holds)
         while not config.get("finished", True) and config["reloading"]:
@@ -208,8 +210,9 @@ class Control:
         force: bool = False,
         wait: float = 0.0,
     ) -> AsyncIterator[None]:
-        """Drain for the time of a block, with the arguments of `drain`. Its end ends this drain and no other
-        override. After an exception or a cancellation the drain stays, because the work is not done."""
+        """Drain during an `async with` block, with the arguments of `drain`. Leaving the block ends this
+        drain and no other override. After an exception or a cancellation the drain stays, because the work is
+        not done."""
         target = _target(server, service, vip, node, local)
         own_reason = f"{reason} ({secrets.token_hex(4)})"  # the daemon keeps one override for each reason
         reply = await self._override(
@@ -240,7 +243,7 @@ class Control:
         local: bool = False,
         reason: str | None = None,
     ) -> None:
-        """End an override as `keepalive-ctl undrain` does; with `reason`, only the one that has it."""
+        """End an override as `keepalive-ctl undrain` does. With `reason`, end only the override with it."""
         await self._end(_target(server, service, vip, node, local), reason=reason)
 
     async def weight(
@@ -275,7 +278,7 @@ class Control:
     async def enable(
         self, server: str, *, service: str | None = None, local: bool = False, reason: str | None = None
     ) -> None:
-        """End an override as `keepalive-ctl enable` does; with `reason`, only the one that has it."""
+        """End an override as `keepalive-ctl enable` does. With `reason`, end only the override with it."""
         await self._end(_target(server, service, None, False, local), reason=reason, prefer="disable")
 
     async def _override(self, action: str, target: Row, *, force: bool, **more: object) -> Row:
@@ -285,7 +288,7 @@ class Control:
         return dict(reply)
 
     async def _end(self, target: Row, **query: object) -> None:
-        """A real server that exists and has no override is as the caller wants it."""
+        """Delete an override. It is no error if the real server exists and has no override."""
         try:
             await self._connection.delete("/v1/overrides", **target, **query)
         except RequestRejected as error:
@@ -316,7 +319,7 @@ class Control:
 
 
 def _target(server: str | None, service: str | None, vip: str | None, node: bool, local: bool) -> Row:
-    """Return the parameters of the API."""
+    """Return the API parameters that select what an override applies to."""
     if sum(map(bool, (server, vip, node))) != 1:
         raise TypeError("give exactly one of `server`, `vip` and `node`")
     return {"server": server, "service": service, "vip": vip, "node": node or None, "local": local or None}

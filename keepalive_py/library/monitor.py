@@ -1,4 +1,7 @@
-"""The daemon's engine and its rules of health, without a table and without notifications."""
+"""The implementation of `watch_checks`.
+
+It runs the daemon's check engine and health logic, but writes no IPVS table and sends no notifications.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,9 @@ class Monitor:
         self._emit = emit
         self._clock = time.monotonic
         self._guards = GuardClock(self._clock, lambda _, events: self._publish(events))
-        self._without_probe: list[CheckerState] = []
+        self._without_probe: list[
+            CheckerState
+        ] = []  # checks that the engine does not run, such as FILE_CHECK
 
     async def run(self) -> None:
         """Run until it is cancelled."""
@@ -60,7 +65,7 @@ class Monitor:
             await files.prepare(self._config)
             self._start(Probes(engine, REGISTRY, self._on_result), files.known)
             await files.configure(self._config)
-            await loop.create_future()
+            await loop.create_future()  # wait until cancelled
 
     def _start(self, probes: Probes, known: lifecycle.Known) -> None:
         services, events = lifecycle.start(self._config, self._clock(), known=known)
@@ -99,7 +104,8 @@ class Monitor:
 
 
 def unknown_event(row: Row) -> Event:
-    """Tell that a check cannot run here. Its server keeps its state, so no other event would show that."""
+    """Return the event for a check that cannot run here. Its server keeps its state, so no other event would
+    show the problem."""
     text = f"{row['kind']} of {row['server']} cannot run: {row['detail']}"
     names = {"service": row["service"], "server": row["server"], "check": row["kind"]}
     return event_from(
