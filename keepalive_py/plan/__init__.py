@@ -8,14 +8,18 @@
 | `fwmarks` | firewall marks for the addresses of groups |
 | `diff` | desired table, present table → steps in a safe order |
 | `apply` | steps, table → the table after them |
+| `order` | the order of servers, for the hashing schedulers |
+| `schedule` | schedulers as lookup tables |
+| `names` | the `name` of a virtual server by its address |
 
-The daemon calls `desired` with the configuration and the pool of every virtual server (`health`), and
-`diff` with the result and the present table: as read from the dataplane, or its copy that `apply` keeps.
-After a change of one virtual server, `desired(..., only=sharing(config)[index])` returns only the
-services that it takes part in. Nothing here has state or changes its arguments.
+The daemon calls `desired` with the configuration and the pool of every virtual server (see `health`). It
+passes the result to `diff`, together with the present table. That table is either read from the dataplane, or
+is a copy that `apply` keeps up to date. After a change of one virtual server,
+`desired(..., only=sharing(config)[index])` returns only the affected services. Nothing here has state or
+changes its arguments.
 
-Laws (held by tests): `apply(diff(want, have), have) == want`, `diff(x, x) == []`, and a pool that has a
-usable server (weight > 0) before and after the steps has one after every step.
+Property tests check that `apply(diff(want, have), have) == want`, that `diff(x, x) == []`, and that a pool
+with a usable server (weight > 0) before and after the steps has one after every step.
 
 Source: linux/ip_vs.h, ipvsadm(8); keepalived.conf(5) for groups.
 """

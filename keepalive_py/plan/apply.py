@@ -37,14 +37,14 @@ def apply(steps: Iterable[Step], table: Table) -> Table:
 
 
 class _Draft:
-    """A new table; each entry is copied before its first change."""
+    """A copy-on-write table: each entry is copied before its first change."""
 
     __slots__ = ("copied", "local", "table")
 
     def __init__(self, table: Table) -> None:
         self.table: Table = dict(table)
         self.copied: set[ServiceKey] = set()
-        # The local addresses of the services whose addresses change. An entry would sort them at each step.
+        # Changed local addresses are collected here, because a `ServiceEntry` would sort them at each step.
         self.local: dict[ServiceKey, set[Address]] = {}
 
     def finish(self) -> Table:

@@ -1,7 +1,8 @@
 """Compute the desired table from the configuration and the pools. Pure.
 
 A virtual server with an address or firewall mark is one service; a group is one service per address
-and one per mark. Destinations are the real servers of the pool, then the sorry server.
+and one per mark. A `Slot` is one such service. Its destinations are the real servers of the pool, then the
+sorry server. The pool (a `Decision` of `health`) says which servers are in the table, and with which weight.
 
 | virtual server | forwarding | destination port |
 |---|---|---|
@@ -12,13 +13,13 @@ and one per mark. Destinations are the real servers of the pool, then the sorry 
 With `nftables_ipvs` the addresses of a group are one service by mark: see `plan.fwmarks`.
 
 Several virtual servers can have the same service (a group used twice, duplicates). The first one
-determines its settings. A destination is in the table if it is in the pool of any of them, with the
-settings of the first that has it with a weight above 0, or else of the first that has it. The same
-holds for a sorry server that is also a real server.
+determines its settings. A destination is in the table if it is in the pool of any of them. It gets its
+settings from the first virtual server that gives it a weight above 0, or else from the first that has it.
+The same rule applies to a sorry server that is also a real server.
 
 IPVS refuses a client whose hash leads to a server with weight 0. So while a pool `diverts` such clients,
-`sh` and `mh` get their fallback flag. `dh` has none: `lblc` replaces it, which also keeps each destination
-address on one server.
+`sh` and `mh` get their fallback flag. `dh` has no such flag and is replaced by `lblc`, which also keeps each
+destination address on one server.
 
 Left out, since the kernel or dataplane would refuse them at every comparison:
 - destinations of another family than the service, unless tunnelled (ip_vs since Linux 3.18), or
@@ -74,7 +75,7 @@ MAGLEV: Final = "mh"  # scheduler
 # The dataplanes that never choose a server with weight 0.
 SKIP_UNUSABLE: Final = (NFTABLES, DPVS)
 HOST_NETMASK: Final = MappingProxyType({Family.INET: 0xFFFFFFFF, Family.INET6: 128})
-OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
+OWN_PORT: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})  # these methods can translate the port
 
 LocalAddresses = dict[Address, str]  # address: interface or ""
 # The scheduler and its flags; timeout, granularity and engine of persistence.
@@ -82,12 +83,11 @@ Scheduling = tuple[str, SchedulerFlag, int, IPv4Address | int | None, str | None
 
 
 class Slot(NamedTuple):
-    """A service of a virtual server. `port` replaces that of DR and TUN destinations, unless None. With
-    `is_nat64` it has an IPv6 address, and FNAT servers and local addresses of IPv4."""
+    """One IPVS service of a virtual server."""
 
     service: Service
-    port: int | None
-    is_nat64: bool = False
+    port: int | None  # replaces the port of DR and TUN destinations, unless None
+    is_nat64: bool = False  # the service has an IPv6 address; its FNAT servers and local addresses are IPv4
 
     def on(self, dataplane: str) -> Slot:
         """Return the service as that dataplane can have it: only DPVS has NAT64."""
@@ -103,35 +103,43 @@ def desired(
     marks: FwmarkAllocation = NO_MARKS,
     dataplane: str = IPVS,
 ) -> Table:
-    """Return the whole table, or the services of the virtual servers `only` (indexes from `sharing`, so
-    that each service is complete). `pools` are parallel to these virtual servers. `holds`: the
-    `service_options` of the dataplane, `dataplane` its name. `marks`: firewall marks of groups."""
+    """Return the desired table.
+
+    `only` limits it to the virtual servers with these indexes. Take them from `sharing`, so that each service
+    is complete. `pools` has one pool for each selected virtual server. `dataplane` is the name of the
+    dataplane, and `holds` are the `service_options` that it supports. `marks` are the firewall marks of
+    groups.
+    """
     table: Table = {}
-    rerouted = set[ServiceKey]()
-    for index, pool in enumerate(pools) if only is None else zip(only, pools, strict=True):
+    rerouted = set[ServiceKey]()  # the services whose pool diverts clients from servers with weight 0
+    indexed_pools = enumerate(pools) if only is None else zip(only, pools, strict=True)
+    for index, pool in indexed_pools:
         vs = config.virtual_servers[index]
         destinations = list(_destinations(vs, pool))
         local = local_addresses(vs, config)
         if dataplane == DPVS and not vs.real_servers and vs.forwarding is Forwarding.FNAT:
-            local = _group_addresses(vs, config)  # its agent cannot remove them from a pool that is emptied
+            # The agent of DPVS cannot remove the local addresses when the pool becomes empty.
+            local = _group_addresses(vs, config)
         options = _options(vs, holds)
-        for written in slots(vs, config, marks):
-            slot = written.on(dataplane)
+        for configured_slot in slots(vs, config, marks):
+            slot = configured_slot.on(dataplane)
             service = slot.service if options is NO_OPTIONS else replace(slot.service, options=options)
             family = Family.INET if slot.is_nat64 else service.key.family
             entry = _entry(table, service, local, family, marks.ranges.get(service.key, ()))
             _merge(entry, _placed(destinations, slot))
             if pool.diverts:
                 rerouted.add(service.key)
-    for key in () if dataplane in SKIP_UNUSABLE else rerouted:
-        table[key] = _with_fallback(table[key])
+    if dataplane not in SKIP_UNUSABLE:
+        for key in rerouted:
+            table[key] = _with_fallback(table[key])
     return table
 
 
 def removes_idle_servers(vs: VirtualServer, dataplane: str) -> bool:
-    """Return whether a server leaves the table in place of getting weight 0. In a persistent service DPVS
-    resets the connections of such a server either way, but at weight 0 it also drops the new ones of its
-    clients, for as long as they try."""
+    """Return whether a server is removed from the table instead of getting weight 0.
+
+    In a persistent service, DPVS resets the connections of such a server either way. But at weight 0 it also
+    drops the new connections of that server's clients, for as long as they try."""
     return dataplane == DPVS and vs.persistence_timeout > 0
 
 
@@ -139,7 +147,7 @@ def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
     service = entry.service
     if service.scheduler in ("sh", MAGLEV):
         return replace(entry, service=replace(service, flags=service.flags | SchedulerFlag.SCHED1))
-    if service.scheduler == "dh" and not all(each.weight for each in entry.destinations.values()):
+    if service.scheduler == "dh" and not all(server.weight for server in entry.destinations.values()):
         return replace(entry, service=replace(service, scheduler="lblc"))
     return entry
 
@@ -152,7 +160,11 @@ def sharing(config: Config, marks: FwmarkAllocation = NO_MARKS) -> tuple[tuple[i
     for index, own_keys in enumerate(keys):
         for key in own_keys:
             users.setdefault(key, []).append(index)
-    return tuple(tuple(sorted({user for key in own_keys for user in users[key]})) for own_keys in keys)
+    sharers = []
+    for own_keys in keys:
+        indexes = {user for key in own_keys for user in users[key]}
+        sharers.append(tuple(sorted(indexes)))
+    return tuple(sharers)
 
 
 def slots(vs: VirtualServer, config: Config, marks: FwmarkAllocation = NO_MARKS) -> Iterator[Slot]:
@@ -172,7 +184,8 @@ def slots(vs: VirtualServer, config: Config, marks: FwmarkAllocation = NO_MARKS)
 
 @lru_cache(maxsize=8192)
 def _single_slot(protocol: Protocol, endpoint: Endpoint, scheduling: Scheduling, is_nat64: bool) -> Slot:
-    """A reload asks twenty times for each virtual server. Tables are also quicker with identical keys."""
+    """Cached, because a reload asks twenty times for each virtual server. Lookups in tables are also quicker
+    if the keys are the same objects."""
     return Slot(_service(scheduling, ServiceKey(endpoint.family, protocol, endpoint)), None, is_nat64)
 
 
@@ -209,14 +222,17 @@ def _netmask(mask: IPv4Address | int | None, family: Family) -> int:
     """Return persistence_granularity if it is for this family: a mask for IPv4, a prefix length for IPv6."""
     if isinstance(mask, IPv4Address):
         return int(mask) if family is Family.INET else HOST_NETMASK[family]
-    return mask if mask is not None and family is Family.INET6 else HOST_NETMASK[family]
+    if mask is not None and family is Family.INET6:
+        return mask
+    return HOST_NETMASK[family]
 
 
 def _destinations(vs: VirtualServer, pool: Decision) -> Iterator[Destination]:
     """Yield the real servers of the pool and the sorry server, with their configured ports."""
     for rs, weight in zip(vs.real_servers, pool.weights, strict=True):
         if weight is not None:
-            hash_weight = 0 if weight or vs.scheduler != MAGLEV else rs.weight
+            needs_hash_weight = not weight and vs.scheduler == MAGLEV  # see `diff.add_steps`
+            hash_weight = rs.weight if needs_hash_weight else 0
             yield Destination(
                 rs.endpoint,
                 rs.forwarding,
@@ -224,26 +240,31 @@ def _destinations(vs: VirtualServer, pool: Decision) -> Iterator[Destination]:
                 rs.uthreshold,
                 rs.lthreshold,
                 rs.tunnel,
-                False,
-                hash_weight,
+                local=False,
+                hash_weight=hash_weight,
             )
-    sorry, weight = vs.sorry_server, pool.sorry_weight
+    sorry = vs.sorry_server
+    weight = pool.sorry_weight
     if sorry is not None and weight is not None:
         yield Destination(sorry.endpoint, sorry.forwarding, weight, tunnel=sorry.tunnel)
 
 
 def _placed(destinations: Iterable[Destination], slot: Slot) -> Iterator[Destination]:
-    """Yield the destinations as they are in that service, if they are possible there."""
+    """Yield the destinations that the service can have, with the port that they have in it."""
     own_class = IPv4Address if slot.service.key.family is Family.INET else IPv6Address
-    for each in destinations:
-        if slot.port is None and isinstance(each.endpoint.address, own_class):
-            yield each
-        elif (endpoint := place_in(slot, each.endpoint, each.forwarding)) is not None:
-            yield each if endpoint is each.endpoint else replace(each, endpoint=endpoint)
+    for destination in destinations:
+        if slot.port is None and isinstance(destination.endpoint.address, own_class):
+            yield destination
+            continue
+        endpoint = place_in(slot, destination.endpoint, destination.forwarding)
+        if endpoint is destination.endpoint:
+            yield destination
+        elif endpoint is not None:
+            yield replace(destination, endpoint=endpoint)
 
 
 def place_in(slot: Slot, endpoint: Endpoint, forwarding: Forwarding) -> Endpoint | None:
-    """Return the endpoint of a real server in that service; None: not possible there."""
+    """Return the endpoint that a real server has in this service, or None if the service cannot have it."""
     if slot.is_nat64 and forwarding is Forwarding.FNAT:
         return endpoint
     if forwarding is not Forwarding.TUN and family_of(endpoint.address) is not slot.service.key.family:
@@ -253,10 +274,10 @@ def place_in(slot: Slot, endpoint: Endpoint, forwarding: Forwarding) -> Endpoint
     return Endpoint(endpoint.address, slot.port)
 
 
-def _options(vs: VirtualServer, holds: Collection[str]) -> ServiceOptions:
-    if not holds:
+def _options(vs: VirtualServer, supported: Collection[str]) -> ServiceOptions:
+    if not supported:
         return NO_OPTIONS
-    options = ServiceOptions(**{name: getattr(vs, name) for name in OPTION_NAMES.intersection(holds)})
+    options = ServiceOptions(**{name: getattr(vs, name) for name in OPTION_NAMES.intersection(supported)})
     return NO_OPTIONS if options == NO_OPTIONS else options
 
 
@@ -267,9 +288,11 @@ def servers_by_service(
     servers: dict[ServiceKey, set[Endpoint]] = {}
     persistent = set()
     for vs in config.virtual_servers:
-        members: list[RealServer | SorryServer] = [*vs.real_servers, *filter(None, [vs.sorry_server])]
+        members: list[RealServer | SorryServer] = list(vs.real_servers)
+        if vs.sorry_server is not None:
+            members.append(vs.sorry_server)
         for slot in slots(vs, config, marks):
-            endpoints = (place_in(slot, each.endpoint, each.forwarding) for each in members)
+            endpoints = (place_in(slot, member.endpoint, member.forwarding) for member in members)
             servers.setdefault(slot.service.key, set()).update(filter(None, endpoints))
             if vs.persistence_timeout:
                 persistent.add(slot.service.key)
@@ -303,7 +326,7 @@ def _group_addresses(vs: VirtualServer, config: Config) -> LocalAddresses:
 
 @lru_cache(maxsize=64)
 def _expand(ranges: tuple[AddressRange, ...]) -> LocalAddresses:
-    """Thousands of virtual servers can have the same group."""
+    """Cached, because thousands of virtual servers can have the same group."""
     return {address: getattr(range_, "interface", "") for range_ in ranges for address in range_.addresses()}
 
 
@@ -327,6 +350,7 @@ def _entry(
 
 
 def _merge(entry: ServiceEntry, destinations: Iterable[Destination]) -> None:
+    """Add destinations to a service. Of two with one endpoint, the first with a weight above 0 is kept."""
     for destination in destinations:
         present = entry.destinations.setdefault(destination.endpoint, destination)
         if present.weight == 0 and destination.weight > 0:

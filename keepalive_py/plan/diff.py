@@ -78,7 +78,7 @@ def _local(
         return []
     excluded = frozenset(others)
     interfaces = entry.interfaces
-    return [  # both are usually empty, and the hash of an address is slow
+    return [  # `interfaces` and `excluded` are usually empty; testing that saves the slow hash of an address
         step(entry.service.key, address, interfaces.get(address, "") if interfaces else "")
         for address in entry.local_addresses
         if not excluded or address not in excluded
@@ -86,12 +86,15 @@ def _local(
 
 
 def add_steps(key: ServiceKey, destination: Destination) -> list[Step]:
-    """Add a server. The scheduler `mh` gives a server no place that is added with weight 0, but leaves it its
-    place when the weight becomes 0. Nodes must give the same places to send a client to the same server."""
+    """Return the steps that add a server.
+
+    The scheduler `mh` gives no hash slots to a server that is added with weight 0, but a server keeps its
+    slots when its weight becomes 0. All nodes need the same slots to send a client to the same server. So
+    such a server is added with its `hash_weight`, and then set to 0."""
     if destination.weight or not destination.hash_weight:
         return [AddDestination(key, destination)]
-    placed = replace(destination, weight=destination.hash_weight)
-    return [AddDestination(key, placed), EditDestination(key, destination)]
+    weighted = replace(destination, weight=destination.hash_weight)
+    return [AddDestination(key, weighted), EditDestination(key, destination)]
 
 
 def _destinations(

@@ -65,7 +65,8 @@ class GroupUse(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class FwmarkAllocation:
-    """`given`: the mark of each use of a group. `ranges`: the addresses and ports of each service."""
+    """The allocated marks. `given` has the mark of each `GroupUse`. `ranges` has the addresses and ports that
+    get the mark of each service."""
 
     given: Mapping[GroupUse, int] = field(default_factory=dict)
     ranges: Mapping[ServiceKey, tuple[FwmarkRange, ...]] = field(default_factory=dict)
@@ -82,14 +83,23 @@ NO_MARKS: Final = FwmarkAllocation()
 
 
 def allocate(config: Config, before: FwmarkAllocation, present: Table) -> FwmarkAllocation:
-    """Allocate a mark for every use of a group: its present one (`before`), the one from before a restart
-    (`present`, the kernel's table), or the next free one. Without `nftables_ipvs` there are none."""
+    """Allocate a mark for every use of a group. Without `nftables_ipvs` there are no marks.
+
+    `before` is the allocation of the running configuration, and `present` is the kernel's table."""
     if config.global_defs.nftables_ipvs is None:
         return NO_MARKS
     uses = _uses(config)
     ranges = _disjoint(uses)
     configured = _configured_marks(config)
-    given = {use: mark for use in uses if (mark := before.given.get(use, 0)) and mark not in configured}
+
+    # First choice: the mark that the use has now.
+    given: dict[GroupUse, int] = {}
+    for use in uses:
+        mark = before.given.get(use, 0)
+        if mark and mark not in configured:
+            given[use] = mark
+
+    # Second choice: the mark from before a restart, recognized by the start of one of its ranges.
     marks = _marks_by_start(present)
     taken = {*configured, *before.given.values()}
     for use in uses:
@@ -98,6 +108,8 @@ def allocate(config: Config, before: FwmarkAllocation, present: Table) -> Fwmark
         if use not in given and old and old not in taken:
             given[use] = old
             taken.add(old)
+
+    # Otherwise the next free mark. The search wraps around to 1.
     taken.update(key.fwmark for key in present)
     first = config.global_defs.nftables_ipvs_start_fwmark
     free = (mark for mark in itertools.chain(range(first, UINT32 + 1), range(1, first)) if mark not in taken)
@@ -108,7 +120,8 @@ def allocate(config: Config, before: FwmarkAllocation, present: Table) -> Fwmark
 
 
 def _uses(config: Config) -> dict[GroupUse, list[tuple[AddressRange, int]]]:
-    """Return the lines of each use, in the order of the virtual servers and of the group."""
+    """Return the address ranges and ports of each use, in the order of the virtual servers and of the
+    group."""
     uses: dict[GroupUse, list[tuple[AddressRange, int]]] = {}
     for vs in config.virtual_servers:
         group = config.groups.get(vs.group) if vs.group is not None else None
@@ -156,6 +169,7 @@ def _disjoint(
     uses: Mapping[GroupUse, Sequence[tuple[AddressRange, int]]],
 ) -> dict[GroupUse, tuple[FwmarkRange, ...]]:
     """Return disjoint ranges for each use, because nf_tables accepts no overlapping ones."""
+    # For each port, keep only the addresses that no earlier line has. Port 0 stands for every port.
     by_port: dict[tuple[Family, Protocol], dict[int, list[_Piece]]] = {}
     for use, lines in uses.items():
         ports = by_port.setdefault((use.family, use.protocol), {})
@@ -164,14 +178,16 @@ def _disjoint(
             whole = _Piece(int(addresses.first), int(addresses.last), use)
             for piece in list(_uncovered(whole, kept)):
                 kept.insert(bisect_right(kept, piece.first, key=_first_of), piece)
+    # A line with a port gets that port. A line without one gets all remaining ports.
     ranges: dict[GroupUse, list[tuple[int, int, int, int]]] = {use: [] for use in uses}
     for ports in by_port.values():
         any_port = ports.pop(0, [])
         for port, pieces in ports.items():
             for piece in pieces:
                 ranges[piece.use].append((piece.first, piece.last, port, port))
-        for piece, first, last in _other_ports(any_port, ports) if any_port else ():
-            ranges[piece.use].append((piece.first, piece.last, first, last))
+        if any_port:
+            for piece, first_port, last_port in _other_ports(any_port, ports):
+                ranges[piece.use].append((piece.first, piece.last, first_port, last_port))
     return {use: _fwmark_ranges(use, numbers) for use, numbers in ranges.items()}
 
 
@@ -192,7 +208,8 @@ def _uncovered(piece: _Piece, kept: Sequence[_Piece]) -> Iterator[_Piece]:
     """Yield the parts of `piece` that are not in `kept` (sorted, disjoint)."""
     first = piece.first
     index = max(bisect_right(kept, first, key=_first_of) - 1, 0)
-    while index < len(kept) and (other := kept[index]).first <= piece.last:
+    while index < len(kept) and kept[index].first <= piece.last:
+        other = kept[index]
         index += 1
         if other.last < first:
             continue
@@ -206,7 +223,8 @@ def _uncovered(piece: _Piece, kept: Sequence[_Piece]) -> Iterator[_Piece]:
 def _other_ports(
     any_port: Iterable[_Piece], ports: Mapping[int, Sequence[_Piece]]
 ) -> Iterator[tuple[_Piece, int, int]]:
-    """Yield the lines without a port, with the ranges of ports that no line with a port uses there."""
+    """Yield the parts of the lines without a port, each with a first and last port. They cover the ports that
+    no line with a port uses at those addresses."""
     borders, busy = _busy_ports(ports)
     for piece in any_port:
         first = piece.first
@@ -219,8 +237,10 @@ def _other_ports(
 
 
 def _busy_ports(ports: Mapping[int, Sequence[_Piece]]) -> tuple[list[int], list[tuple[int, ...]]]:
-    """Return the addresses at which the set of ports with a line of their own changes; and that set, before
-    the first of these addresses and from each of them on."""
+    """Split the address space into intervals in which the same ports have a line of their own.
+
+    Return the addresses at which an interval begins, and the ports of each interval. The second list is one
+    longer: it begins with the interval before the first address."""
     starts: dict[int, list[int]] = {}
     ends: dict[int, list[int]] = {}
     for port, pieces in ports.items():
@@ -238,6 +258,7 @@ def _busy_ports(ports: Mapping[int, Sequence[_Piece]]) -> tuple[list[int], list[
 
 
 def _gaps(busy: Sequence[int]) -> Iterator[tuple[int, int]]:
+    """Yield the first and last port of each range that has none of the sorted ports `busy`."""
     first = 0
     for port in busy:
         if first < port:
@@ -248,13 +269,16 @@ def _gaps(busy: Sequence[int]) -> Iterator[tuple[int, int]]:
 
 
 class Coverage:
-    """Find overlaps with the ranges of one family, by binary search over groups of overlapping ones."""
+    """An index of the ranges of one family, for finding overlaps.
+
+    Ranges whose addresses overlap form a group, and a binary search finds the groups."""
 
     def __init__(self, ranges: Iterable[FwmarkRange]) -> None:
         self._starts: list[int] = []
         self._groups: list[tuple[int, list[FwmarkRange]]] = []  # last address, members
         for range_ in sorted(ranges, key=lambda range_: int(range_.first)):
-            first, last = int(range_.first), int(range_.last)
+            first = int(range_.first)
+            last = int(range_.last)
             if self._groups and first <= self._groups[-1][0]:
                 group_last, members = self._groups[-1]
                 members.append(range_)

@@ -1,4 +1,4 @@
-"""The `name` of a virtual server, found by the spellings that events and problems have. Pure."""
+"""Find the `name` of a virtual server from the way in which events and problems spell its address. Pure."""
 
 from __future__ import annotations
 
@@ -9,8 +9,9 @@ from keepalive_py.plan.fwmarks import FwmarkAllocation
 
 
 def names_by_spelling(config: Config, marks: FwmarkAllocation) -> dict[str, str]:
-    """Return the names by `[192.0.2.1]:tcp:80` and by `TCP 192.0.2.1:80`. A spelling that also stands for a
-    virtual server with another name, or with none, is left out."""
+    """Return the names by spelling, such as `[192.0.2.1]:tcp:80` and `TCP 192.0.2.1:80`.
+
+    A spelling is left out if it also stands for a virtual server with another name, or without a name."""
     if not any(vs.name for vs in config.virtual_servers):
         return {}
     names: dict[str, str | None] = {}

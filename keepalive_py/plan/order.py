@@ -20,11 +20,13 @@ def misplaced(want: ServiceEntry, have: ServiceEntry) -> list[Destination]:
     if want.destinations.keys() != have.destinations.keys():
         return []
     servers = list(want.destinations.values())
-    if sum(server.weight > 0 for server in servers) < 2:  # the order has no effect, and a move would empty it
-        return []
+    if sum(server.weight > 0 for server in servers) < 2:
+        return []  # the order has no effect, and a move would leave the service without a usable server
+    # Count the wanted servers, from the first on, that the table already has in this order.
     in_order = 0
     for endpoint in have.destinations:
-        in_order += endpoint == servers[in_order].endpoint
+        if endpoint == servers[in_order].endpoint:
+            in_order += 1
     return servers[in_order:]
 
 

@@ -1,6 +1,7 @@
-"""Schedulers as tables of slots, for a dataplane that can only count, hash and look up. Pure.
+"""Scheduling algorithms as lookup tables, for a dataplane that can only count, hash and look up. Pure.
 
-The results are indexes into the weights, which are all above 0.
+A slot is one entry of such a table. A turn is one new connection that a server gets in a round of weighted
+round robin. Servers are identified by their index in `weights`, and all weights are above 0.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ TURNS_PER_SERVER: Final = 4  # on average, in a pool that is too large for MAX_R
 @lru_cache(maxsize=256)
 def round_of(weights: tuple[int, ...]) -> tuple[int, ...]:
     """Return one round of weighted round robin, with the turns of each server spread evenly."""
-    divisor, total = math.gcd(*weights), sum(weights)
+    divisor = math.gcd(*weights)
+    total = sum(weights)
     limit = max(MAX_ROUND, TURNS_PER_SERVER * len(weights))
     if total <= limit * divisor:
         turns = [weight // divisor for weight in weights]
@@ -31,8 +33,9 @@ def round_of(weights: tuple[int, ...]) -> tuple[int, ...]:
 
 @lru_cache(maxsize=256)
 def spread(turns: tuple[int, ...], size: int) -> tuple[tuple[int, int], ...]:
-    """Repeat a round as often as it fits into `size` slots, and return the slots with their servers. No two
-    empty slots are neighbours, so the next slot after a miss has a server."""
+    """Repeat a round as often as it fits into `size` slots, and return (slot, server) pairs.
+
+    No two empty slots are neighbours, so the next slot after a miss has a server."""
     filled = turns * (size // len(turns)) if turns else ()
     return tuple((turn * size // len(filled), server) for turn, server in enumerate(filled))
 
@@ -65,6 +68,7 @@ def _first_turns(weights: tuple[int, ...], count: int) -> tuple[int, ...]:
 
 def _take_turns(weights: Sequence[int], first: float) -> Iterator[int]:
     """Yield servers without end: turn n of a server is at the time (first + n) / weight."""
+    # A heap of (time of the next turn, server, first + number of the turn after it). A sorted list is a heap.
     due = sorted((first / weight, server, first + 1) for server, weight in enumerate(weights))
     while due:
         _, server, turn = due[0]

@@ -19,7 +19,8 @@ from keepalive_py.net import Address, Endpoint, Family, Protocol
 class ServiceKey:
     """The identity of a service in the kernel: protocol, address and port, or family and firewall mark.
 
-    With a firewall mark `protocol` and `endpoint` are None. It computes its hash once: each step looks it up.
+    With a firewall mark, `protocol` and `endpoint` are None. The hash is computed once, because each step
+    looks up a key.
     """
 
     family: Family
@@ -96,7 +97,8 @@ class Destination:
     `local`: the kernel delivers its packets to this node and does not report the configured method, so
     `forwarding` is a guess (see `plan.diff`).
 
-    `hash_weight`: the weight that gives a server with weight 0 its place in the table of the scheduler `mh`.
+    `hash_weight`: the weight with which a server of weight 0 gets its hash slots in the scheduler `mh` (see
+    `plan.diff.add_steps`).
     """
 
     endpoint: Endpoint
@@ -158,7 +160,7 @@ class ServiceEntry:
 
 @lru_cache(maxsize=64)
 def _in_order(addresses: tuple[Address, ...]) -> tuple[Address, ...]:
-    """Thousands of services can have the same addresses."""
+    """Sort and remove duplicates. Cached, because thousands of services can have the same addresses."""
     distinct = {(address.version, int(address)): address for address in addresses}
     return tuple(map(distinct.__getitem__, sorted(distinct)))
 
