@@ -27,19 +27,19 @@ class Component:
     Order at start and reload: `prepare`, then the IPVS table changes, then `configure`. Order at stop:
     `release`, then the table is emptied (unless it is kept), then `close`.
 
-    Between `prepare` and `configure`, services and table belong to neither configuration. A component that
-    judges them keeps its last verdict meanwhile.
+    Between `prepare` and `configure`, the services and the table match neither the old nor the new
+    configuration. A component that evaluates them keeps its last result during that time.
 
-    A change of pools is no reload: it calls `prepare_pools`, changes the table, and calls `follow_pools`.
-    A component needs them if it derives anything from real servers. They can come every second, so they leave
-    the state and the timers of all other services alone.
+    A change of pools is not a reload: the daemon calls `prepare_pools`, changes the table, and calls
+    `follow_pools`. A component needs these two methods if it derives anything from real servers. They can be
+    called every second, so they must leave the state and the timers of all other services alone.
     """
 
     name: ClassVar[str]
 
     async def review_reload(self, config: Config) -> Sequence[Reason]:
-        """Return what speaks against a reload to `config`, and not against the running configuration. Change
-        nothing."""
+        """Return the reasons against a reload to `config` that do not already apply to the running
+        configuration. Change nothing."""
         return ()
 
     async def prepare(self, config: Config) -> None:
@@ -49,19 +49,19 @@ class Component:
         """Start, change or become idle, as `config` says. Its table is in IPVS."""
 
     async def reread_files(self) -> None:
-        """A reload is refused. Read tokens and certificates again and reopen logs, as it would have done."""
+        """A reload was refused. Read tokens and certificates again and reopen logs, as a reload would."""
 
     async def prepare_pools(self, change: PoolChange) -> None:
-        """Get ready for other real servers, before they are checked or in the table."""
+        """Get ready for a change of real servers, before the new ones are checked or in the table."""
 
     async def follow_pools(self, change: PoolChange) -> None:
-        """Continue with other real servers. The table has followed them."""
+        """Continue after a change of real servers. The table has been updated."""
 
     def on_events(self, events: Sequence[Event]) -> None:
         """React to changes of health, of the table or of other components."""
 
     async def refresh(self) -> None:
-        """Fetch what `status` and `problems` need from another process. A reader waits: be quick."""
+        """Fetch what `status` and `problems` need from another process. Be quick: an API request waits."""
 
     def status(self) -> Mapping[str, Any]:
         """Return the state of the feature as JSON values: the source for API, CLI, metrics and dumps. It is
@@ -69,10 +69,10 @@ class Component:
         return {}
 
     def problems(self) -> Iterable[Problem]:
-        """Return what is wrong now, from what is known already: every request for the status calls it.
+        """Return what is wrong now. Use only what is already known: every status request calls this method.
 
-        This is for what follows from the component's state. A failed attempt belongs in a `Condition`
-        (`system/conditions.py`), whose problems reach the status by themselves."""
+        It is for problems that follow from the component's state. Record a failed attempt in a `Condition`
+        (`system/conditions.py`) instead; the status includes those automatically."""
         return ()
 
     async def prepare_upgrade(self) -> str:
@@ -84,4 +84,4 @@ class Component:
         """Withdraw whatever leads clients to the table. It is emptied next, unless `keep_table`."""
 
     async def close(self, *, keep_table: bool) -> None:
-        """Stop, and let go of all resources."""
+        """Stop, and release all resources."""

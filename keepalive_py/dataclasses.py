@@ -1,11 +1,12 @@
 """The part of the standard library's `dataclasses` that this project uses, with a fast import. Pure.
 
-The standard decorator compiles six methods for each class and imports `inspect`. That was half of the time
-that the programs needed to start. Here the methods of a class are compiled when they are used, and `__init__`
-only for the fifth instance: most classes have fewer.
+The standard decorator compiles six methods for each class and imports `inspect`. That took half of the
+start-up time of the programs. Here a method is compiled when it is first used, and `__init__` only for the
+fifth instance, because most classes have fewer.
 
-mypy enforces `frozen=True`, not the run time: that makes instances cheaper to create. The functions of the
-standard library accept these classes, and these functions accept standard dataclasses.
+`frozen=True` is enforced by mypy and not at run time, which makes instances cheaper to create. The functions
+of the standard library accept these classes, and these functions accept standard dataclasses. Type checkers
+see the standard module in place of this one.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ else:
 
     MISSING = _Missing()
     NO_METADATA = {}
+    COMPILED_INIT_FROM = 5  # the number of the first instance that gets a compiled `__init__`
 
     class Field:
         """A field, with the attributes of `dataclasses.Field` that are used here."""
@@ -67,11 +69,13 @@ else:
         converted = Field(
             default, factory, member.init, member.repr, member.compare, member.metadata, kw_only
         )
-        converted.name, converted.type = member.name, member.type
+        converted.name = member.name
+        converted.type = member.type
         return converted
 
     class _StandardView:
-        """An attribute by which the standard library knows its own dataclasses, made when it asks."""
+        """A descriptor for `__dataclass_fields__` and `__dataclass_params__`, by which the standard library
+        recognizes a dataclass. The first access builds an equivalent standard class, and copies both."""
 
         def __init__(self, name):
             self.name = name
@@ -88,9 +92,9 @@ else:
                 if member.default_factory is not MISSING:
                     options["default_factory"] = member.default_factory
                 members.append((member.name, member.type, standard.field(**options, kw_only=member.kw_only)))
-            twin = standard.make_dataclass(cls.__name__, members, frozen=cls._frozen)
+            equivalent = standard.make_dataclass(cls.__name__, members, frozen=cls._frozen)
             for name in ("__dataclass_fields__", "__dataclass_params__"):
-                setattr(cls, name, getattr(twin, name))
+                setattr(cls, name, getattr(equivalent, name))
             return getattr(cls, self.name)
 
     def dataclass(cls=None, /, *, frozen=False, slots=False, kw_only=False, order=False, repr=True):
@@ -100,43 +104,47 @@ else:
         return _make(cls, frozen, slots, kw_only, order, repr)
 
     def _make(cls, frozen, slots, kw_only, order, repr):
+        """Turn `cls` into a dataclass. With `slots`, return a new class, as the standard decorator does."""
         members = {}
-        for base in cls.__mro__[-1:0:-1]:
+        for base in cls.__mro__[-1:0:-1]:  # the bases, starting with `object`
             members.update(_own_fields(base))
-        space = dict(vars(cls))
+        namespace = dict(vars(cls))
         for name, kind in cls.__annotations__.items():
             if str(kind).removeprefix("typing.").startswith("ClassVar"):
                 continue
-            member = space.pop(name, MISSING)
+            member = namespace.pop(name, MISSING)
             if not isinstance(member, Field):
                 if type(member).__name__ == "Field" and type(member).__module__ == "dataclasses":
-                    member.name, member.type = name, kind
+                    member.name = name
+                    member.type = kind
                     member = _from_standard(member)
                 else:
-                    member = Field(member, MISSING, True, True, True, NO_METADATA)
+                    member = Field(member, MISSING, init=True, repr=True, compare=True, metadata=NO_METADATA)
             if member.default.__class__.__hash__ is None:
                 raise ValueError(f"mutable default of {cls.__name__}.{name}: use default_factory")
-            member.name, member.type, member.kw_only = name, kind, kw_only
+            member.name = name
+            member.type = kind
+            member.kw_only = kw_only
             members[name] = member
-        new = _methods(space, members, frozen, order, repr)
-        if cls.__setattr__ is not object.__setattr__:  # that of a frozen standard dataclass
-            new["__setattr__"] = object.__setattr__
+        attributes = _methods(namespace, members, frozen, order, repr)
+        if cls.__setattr__ is not object.__setattr__:  # inherited from a frozen standard dataclass
+            attributes["__setattr__"] = object.__setattr__
         if not slots:
             for name in members.keys() & vars(cls).keys():
                 if members[name].default is MISSING:
                     delattr(cls, name)
                 else:
                     setattr(cls, name, members[name].default)
-            for name, value in new.items():
+            for name, value in attributes.items():
                 setattr(cls, name, value)
             return cls
-        space.pop("__dict__", None)
-        space.pop("__weakref__", None)
+        namespace.pop("__dict__", None)
+        namespace.pop("__weakref__", None)
         slots_of_bases = {name for base in cls.__mro__[1:] for name in vars(base).get("__slots__", ())}
-        space.update(new, __slots__=tuple(name for name in members if name not in slots_of_bases))
-        made = type(cls)(cls.__name__, cls.__bases__, space)
-        made.__qualname__ = cls.__qualname__
-        return made
+        namespace.update(attributes, __slots__=tuple(name for name in members if name not in slots_of_bases))
+        slotted = type(cls)(cls.__name__, cls.__bases__, namespace)
+        slotted.__qualname__ = cls.__qualname__
+        return slotted
 
     def _own_fields(base):
         """Return the fields of a base class, if it is a dataclass of either kind."""
@@ -147,31 +155,33 @@ else:
             return {}
         return {member.name: _from_standard(member) for member in sys.modules["dataclasses"].fields(base)}
 
-    def _methods(space, members, frozen, order, repr):
-        """Return the attributes to add to a class with this name space."""
-        new = {
+    def _methods(namespace, members, frozen, order, repr):
+        """Return the attributes to add to a class that has this namespace."""
+        attributes = {
             "_fields": members,
             "_frozen": frozen,
             "__dataclass_fields__": _StandardView("__dataclass_fields__"),
             "__dataclass_params__": _StandardView("__dataclass_params__"),
             "__match_args__": tuple(name for name, member in members.items() if not member.kw_only),
         }
-        has_own_hash = space.get("__hash__") is not None
-        if "__init__" not in space:
-            new["__init__"] = _compiled_later("__init__", _init_source)
-        if "__eq__" not in space:
-            new["__eq__"] = _compiled_later("__eq__", _eq_source)
+        has_own_hash = namespace.get("__hash__") is not None
+        if "__init__" not in namespace:
+            attributes["__init__"] = _compiled_later("__init__", _init_source)
+        if "__eq__" not in namespace:
+            attributes["__eq__"] = _compiled_later("__eq__", _eq_source)
         if not has_own_hash:
-            new["__hash__"] = _compiled_later("__hash__", _hash_source) if frozen else None
-        if repr and "__repr__" not in space:
-            new["__repr__"] = _repr
+            attributes["__hash__"] = _compiled_later("__hash__", _hash_source) if frozen else None
+        if repr and "__repr__" not in namespace:
+            attributes["__repr__"] = _repr
         if order:
-            new.update(__lt__=_lt, __le__=_le, __gt__=_gt, __ge__=_ge)
-        return new
+            attributes.update(__lt__=_lt, __le__=_le, __gt__=_gt, __ge__=_ge)
+        return attributes
 
     def _compiled_later(name, source):
-        """Return a method that replaces itself by the compiled one when it is first called; `__init__` when
-        it is called for the fifth time."""
+        """Return a stub that compiles the method `name` at its first call, and replaces itself with it.
+
+        `source(cls, names)` returns the method's source, and puts the globals that it needs into `names`.
+        Until `__init__` is compiled, `_set_fields` does its work."""
         calls = 0
 
         def method(self, *args, **kwargs):
@@ -180,7 +190,7 @@ else:
             if owner is None:  # compiled by another thread meanwhile
                 return getattr(self, name)(*args, **kwargs)
             calls += 1
-            if name == "__init__" and calls < 5 and _set_fields(self, owner, args, kwargs):
+            if name == "__init__" and calls < COMPILED_INIT_FROM and _set_fields(self, owner, args, kwargs):
                 return None
             names = {}
             exec(source(owner, names), names)  # noqa: S102 - text of our own, as in the standard library
@@ -192,8 +202,10 @@ else:
         return method
 
     def _set_fields(value, cls, args, kwargs):
-        """Do what the compiled `__init__` does. Return False if the arguments do not fit: that one raises."""
-        positional, named = list(args[::-1]), dict(kwargs)
+        """Do what the compiled `__init__` does. Return False if the arguments do not fit; the caller then
+        compiles `__init__`, which raises the usual error."""
+        positional = list(args[::-1])
+        named = dict(kwargs)
         for name, member in cls._fields.items():
             if member.init and positional and not member.kw_only:
                 setattr(value, name, positional.pop())
@@ -212,27 +224,38 @@ else:
         return True
 
     def _init_source(cls, names):
-        positional, keywords, body = [], [], []
+        """Return the source of `__init__`, and put the defaults that it refers to into `names`."""
+        positional = []
+        keywords = []
+        body = []
         names["MISSING"] = MISSING
         for name, member in cls._fields.items():
-            parameter, value = name, name
+            parameter = name
+            value = name
             if member.default is not MISSING:
                 names[f"default_{name}"] = member.default
-                parameter, value = f"{name}=default_{name}", name if member.init else f"default_{name}"
+                parameter = f"{name}=default_{name}"
+                if not member.init:
+                    value = f"default_{name}"
             elif member.default_factory is not MISSING:
                 names[f"create_{name}"] = member.default_factory
                 value = f"create_{name}()"
                 if member.init:
-                    parameter, value = f"{name}=MISSING", f"{value} if {name} is MISSING else {name}"
+                    parameter = f"{name}=MISSING"
+                    value = f"{value} if {name} is MISSING else {name}"
             elif not member.init:
                 continue  # __post_init__ sets it
-            if member.init:
-                (keywords if member.kw_only else positional).append(parameter)
+            if member.init and member.kw_only:
+                keywords.append(parameter)
+            elif member.init:
+                positional.append(parameter)
             body.append(f" self.{name} = {value}")
         if hasattr(cls, "__post_init__"):
             body.append(" self.__post_init__()")
-        parameters = ", ".join(["self", *positional, *(["*", *keywords] if keywords else [])])
-        return "\n".join([f"def __init__({parameters}):", *(body or [" pass"])])
+        parameters = ["self", *positional]
+        if keywords:
+            parameters += ["*", *keywords]
+        return "\n".join([f"def __init__({', '.join(parameters)}):", *(body or [" pass"])])
 
     def _values_source(cls, name):
         return "".join(f"{name}.{member.name}, " for member in cls._fields.values() if member.compare)

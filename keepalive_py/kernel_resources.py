@@ -1,7 +1,8 @@
-"""What we take from the kernel and share with the host: tables, hooks, marks, labels, log groups and queues.
+"""The kernel resources that the daemon shares with the host, all in one place.
 
-No other file names a table, or has the priority of a hook. The removal of leftovers, `clean-up`, the test for
-collisions and docs/kernel.md derive from this one.
+These are nftables tables, netfilter hook priorities, marks, conntrack labels, log groups and queues. No other
+file names a table or has the priority of a hook. The removal of leftovers, the `clean-up` command, the test
+for collisions and the tables of docs/kernel.md all derive from this file.
 """
 
 from __future__ import annotations
@@ -12,14 +13,14 @@ from typing import Final, NamedTuple
 # ---------------------------------------------------------------- tables
 
 PREFIX: Final = "keepalive_py"  # of all names that the configuration does not give
-# nft(8) lists names without quotes, so it reads one that ends with a blank as another name. A saved ruleset
-# therefore never refers to such a table or set, and cannot fail on it. A table with an owner needs that: the
-# kernel refuses a whole file that touches one.
+# A suffix for names that a saved ruleset must not refer to. nft(8) lists names without quotes, so it reads a
+# name that ends with a blank back as another name. Loading the ruleset then cannot fail on such a table or
+# set. A table with an owner process needs this: the kernel refuses a whole file that touches one.
 PRIVATE: Final = " "
 
 
 class Use(enum.Enum):
-    """What a table is for. It is a leftover if the configuration has no such thing."""
+    """The feature that needs a table. The table is a leftover if the configuration lacks that feature."""
 
     ACCESS = "access lists"
     LIMITS = "`max_connections`, `max_connection_rate`"
@@ -36,7 +37,7 @@ class Use(enum.Enum):
     CONNECTION_LOG = "`sessions --follow`"
 
 
-TABLES: Final[dict[str, Use]] = {}  # in the order of their repair
+TABLES: Final[dict[str, Use]] = {}  # filled by `_table`, in the order in which the tables are repaired
 
 
 def _table(name: str, use: Use) -> str:
@@ -56,7 +57,7 @@ TIMEOUTS: Final = _table(f"{PREFIX}_timeouts", Use.SESSIONS)
 LOCAL: Final = _table(f"{PREFIX}_local", Use.SESSIONS)
 SYN_PROXY: Final = _table(f"{PREFIX}_syn_proxy", Use.SESSIONS)
 LIMITS_TABLE: Final = _table(f"{PREFIX}_limits", Use.LIMITS)
-DELETIONS_TABLE: Final = _table(f"{PREFIX}_deletions", Use.LIMITS)  # for a moment, to try the kernel
+DELETIONS_TABLE: Final = _table(f"{PREFIX}_deletions", Use.LIMITS)  # exists briefly, to test the kernel
 CLIENTS_TABLE: Final = _table(f"{PREFIX}_clients", Use.OBSERVING)
 FLOW_TABLE: Final = _table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
 REPLICATION_TABLE: Final = _table(f"{PREFIX}_replication", Use.REPLICATION)
@@ -81,31 +82,38 @@ LAST: Final = (1 << 31) - 1
 
 
 class Hook(NamedTuple):
+    """Where a base chain is attached: its type (FILTER or NAT), the netfilter hook and the priority."""
+
     type: str
     number: int
     priority: int
     device: str = ""  # of INGRESS
 
 
-class Stop(NamedTuple):
-    """A place on a packet's way. Without a `table` it is the kernel's, or the usual one of a firewall."""
+class Stage(NamedTuple):
+    """One stage on the path of a packet. Without a `table`, it is a stage of the kernel itself, or the usual
+    position of a firewall."""
 
     hook: Hook
     table: str
     what: str
 
 
-WAY: Final[list[Stop]] = []
+PACKET_PATH: Final[list[Stage]] = []  # filled by `_at`, in the order of `Hooks`
 
 
 def _at(number: int, priority: int, kind: str, table: str, what: str) -> Hook:
-    WAY.append(Stop(Hook(kind, number, priority), table, what))
-    return WAY[-1].hook
+    """Record a stage, and return its hook. `what` describes the stage in docs/kernel.md."""
+    hook = Hook(kind, number, priority)
+    PACKET_PATH.append(Stage(hook, table, what))
+    return hook
 
 
 class Hooks:
-    """A packet's way, from top to bottom. The chains of the type NAT run together at the place of the
-    kernel's NAT, see only the first packet of a connection, and end with the first that translates it."""
+    """The hooks of all our chains, in the order in which a packet passes them.
+
+    Chains of the type NAT run together at the priority of the kernel's NAT. They see only the first packet of
+    a connection, and the first chain that translates the packet is the last to run."""
 
     RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
@@ -115,13 +123,13 @@ class Hooks:
     SERVER_ENDS = _at(PREROUTING, -151, FILTER, REPLICATION_TABLE, "reports that a server ends a connection")
     UNKNOWN_HELD = _at(PREROUTING, -150, FILTER, REPLICATION_TABLE, "holds packets of unknown connections")
     LIMITS_REQUESTS = _at(PREROUTING, -102, FILTER, LIMITS_TABLE, "follows the open connections")
-    ACCESS_EARLY = _at(PREROUTING, -101, FILTER, ACCESS_TABLE, "bars clients, also on open connections")
+    ACCESS_EARLY = _at(PREROUTING, -101, FILTER, ACCESS_TABLE, "denies clients, also on open connections")
     TRACE_MARK = _at(PREROUTING, -101, FILTER, DOCTOR_TABLE, "traces a service by firewall mark")
     _at(PREROUTING, -100, FILTER, "", "destination NAT")
-    ACCESS_PROXY = _at(PREROUTING, -111, NAT, ACCESS_TABLE, "bars clients from the SYN proxy")
+    ACCESS_PROXY = _at(PREROUTING, -111, NAT, ACCESS_TABLE, "denies clients from the SYN proxy")
     NOT_BALANCED = _at(PREROUTING, -110, NAT, SYN_PROXY, "keeps the proxy's packets from being balanced")
     ARRIVED_TRACKED = _at(PREROUTING, -95, NAT, CLIENTS_TABLE, "counts SYNs, if all services are tracked")
-    ACCESS_BALANCE = _at(PREROUTING, -92, NAT, ACCESS_TABLE, "bars clients, after the host's own NAT")
+    ACCESS_BALANCE = _at(PREROUTING, -92, NAT, ACCESS_TABLE, "denies clients, after the host's own NAT")
     LIMITS_BALANCE = _at(PREROUTING, -91, NAT, LIMITS_TABLE, "drops new connections beyond a limit")
     BALANCE = _at(PREROUTING, -90, NAT, SERVICES_TABLE, "chooses the server")
     UNBALANCED = _at(PREROUTING, -89, NAT, FLUSH_GUARD, "drops what no service has taken")
@@ -133,7 +141,7 @@ class Hooks:
     GROUP_MARKS = _at(INPUT, -1, FILTER, GROUPS_TABLE, "marks groups; `nftables_ipvs_priority` moves it")
     _at(INPUT, 0, FILTER, "", "the host's firewall")
     COUNT_IN = _at(INPUT, 80, FILTER, SERVICES_TABLE, "counts packets")
-    ACCESS_IPVS = _at(INPUT, 90, FILTER, ACCESS_TABLE, "bars clients from IPVS")
+    ACCESS_IPVS = _at(INPUT, 90, FILTER, ACCESS_TABLE, "denies clients from IPVS")
     STRAY_PASSED = _at(INPUT, 90, FILTER, STRAY, "untracks invalid segments of NAT")
     SHARED_IN = _at(INPUT, 90, FILTER, SHARED, "follows replies to a client on the node")
     PROXY_SYN_IN = _at(INPUT, 95, FILTER, SYN_PROXY, "answers a SYN with a cookie")
@@ -156,7 +164,7 @@ class Hooks:
     RESTORE = _at(FORWARD, 110, FILTER, SHARED, "gives a reply the source of its connection")
     OFFLOAD = _at(FORWARD, 200, FILTER, FLOW_TABLE, "adds a connection to the flowtable")
 
-    TRY_DELETION = _at(OUTPUT, -310, FILTER, DELETIONS_TABLE, "tries once whether the kernel frees places")
+    TRY_DELETION = _at(OUTPUT, -310, FILTER, DELETIONS_TABLE, "tries once whether the kernel frees slots")
     _at(OUTPUT, -200, FILTER, "", "connection tracking")
     LOG_ENDS_OUT = _at(OUTPUT, -170, FILTER, CONNECTION_LOG_TABLE, "reports an end by a local server")
     LIMITS_PROXIED = _at(OUTPUT, -103, FILTER, LIMITS_TABLE, "limits what the SYN proxy sends to IPVS")
@@ -188,7 +196,8 @@ class Hooks:
     SHOW_RESET = _at(POSTROUTING, LAST, FILTER, SYN_PROXY, "makes it a reset again")
 
 
-# The kernel runs chains of equal priority in any order. Only these may share one.
+# The kernel runs chains of equal priority in any order. Only these may share a priority, for the given
+# reason.
 UNORDERED: Final = {
     Hooks.ACCESS_EARLY: "the doctor changes no packet",
     Hooks.GROUP_MARKS: "these are keepalived's, and the drop does not depend on the mark",
@@ -199,15 +208,16 @@ UNORDERED: Final = {
 
 # ---------------------------------------------------------------- numbers
 
-# Our only firewall mark is one bit, which `mark_bit` moves. Heartbeats have it, and what the relay sends
-# again. The rules compare no other bit, and know each of these packets by its ends, too.
+# We use a single bit of the firewall mark, which the keyword `mark_bit` selects. It marks heartbeats, and the
+# packets that the relay sends again. The rules compare no other bit, and also match the endpoints of a
+# packet.
 MARK_BIT: Final = 30
-# A check that asks for the relay has this SO_PRIORITY, which needs no privilege, changes no route, and
-# follows from no type of service. The relay's rule takes it away.
+# A check that must go through the relay sets this SO_PRIORITY. The value needs no privilege, changes no
+# route, and results from no IP type of service. The relay's rule resets it.
 RELAYED_PRIORITY: Final = 5
 DISCARD_PORT: Final = 9  # of UDP on loopback: the observer's heartbeat, and the tickets for the relay
 PROXIED: Final = 0x6B707953  # a mark of conntrack, for the SYN proxy; its entry never gets into the table
-LABELS: Final = range(32, 128)  # of conntrack: the expiry and the stamp of a replicated connection
+LABELS: Final = range(32, 128)  # conntrack labels: the expiry and the timestamp of a replicated connection
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
 CONNECTION_LOG_GROUPS: Final = range(4792, 4800)  # each `sessions --follow` takes the first free one
 QUEUES: Final = range(47840, 47856)  # the relay takes the first free one

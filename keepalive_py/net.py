@@ -49,8 +49,8 @@ class Protocol(enum.IntEnum):
 
 
 class _KnownText:
-    """An address that computes its text and its hash once. `ipaddress` does it at each use, and a start uses
-    both several times for each real server."""
+    """A mixin for addresses that caches their text and hash. `ipaddress` computes both at each use, and the
+    daemon's start uses them several times for each real server."""
 
     __slots__ = ()
     _text: str
@@ -94,7 +94,8 @@ class _IPv6(_KnownText, IPv6Address):
 
     def __init__(self, text: str) -> None:
         IPv6Address.__init__(self, text)
-        self._text, self._hash = IPv6Address.__str__(self), IPv6Address.__hash__(self)
+        self._text = IPv6Address.__str__(self)
+        self._hash = IPv6Address.__hash__(self)
 
     def __repr__(self) -> str:
         return f"IPv6Address({self._text!r})"
@@ -123,7 +124,7 @@ def packed_ipv6(address: Address) -> bytes:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Endpoint:
-    """An address and a port (0: any port). It computes its hash once: a start needs it a dozen times."""
+    """An address and a port (0: any port). The hash is cached, because a start needs it a dozen times."""
 
     address: Address
     port: int

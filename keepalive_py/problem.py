@@ -1,4 +1,8 @@
-"""Something that an operator should mend, as `status`, the page, the metrics and `doctor` show it. Pure."""
+"""`Problem`: something that an operator should fix. Pure.
+
+`status`, the dashboard, the metrics and `doctor` show problems. The *place* of a problem is its location, the
+field `where`: a service, a server, an instance or a file.
+"""
 
 from __future__ import annotations
 
@@ -12,15 +16,17 @@ from keepalive_py.dataclasses import dataclass, field, replace
 __all__ = ["Problem", "Severity", "merged", "server_in", "server_place", "service_in"]
 
 MAX_OF_A_KIND: Final = 10
-# Follows the first place in `where` of a merged problem. The API has no field for that place, so keep it.
+# `where` of a merged problem is "FIRST and 3 more". The API has no other field for FIRST, so keep this text.
 MORE_PLACES_MARKER: Final = " and "
-# Joins a real server and its service in a place. It decides which team sees a problem, so keep it.
+# `where` of a real server is "SERVER of SERVICE". That decides which team sees a problem, so keep this text.
 SERVICE_MARKER: Final = " of "
 
 
 class Severity(enum.Enum):
-    """CRITICAL: clients are known to fail, or would on this node. WARNING: a suspicion, or lost reserves.
-    NOTE: it costs nothing, or is expected; no alert and no exit status counts it."""
+    """How bad a problem is.
+
+    CRITICAL: clients are known to fail, or would fail on this node. WARNING: a suspicion, or lost redundancy.
+    NOTE: harmless or expected; no alert and no exit status counts it."""
 
     CRITICAL = "critical"
     WARNING = "warning"
@@ -34,8 +40,10 @@ class Severity(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """`kind` is a fixed word for programs, such as `forwarding_off`. The rest is for people: `what` is wrong,
-    `where` (a service, server, instance or file), what shows it, and what mends it."""
+    """Something that is wrong on a node.
+
+    `kind` is a fixed word for programs, such as `forwarding_off`. The other texts are for people: `what` is
+    wrong, `where` it is (a service, server, instance or file), the `evidence` for it, and its `remedy`."""
 
     kind: str
     what: str
@@ -43,7 +51,7 @@ class Problem:
     evidence: str = ""
     remedy: str = ""
     severity: Severity = Severity.WARNING
-    places: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # if it stands for several
+    places: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # set by `merged`
 
     @property
     def all_places(self) -> frozenset[str]:
@@ -74,17 +82,22 @@ class Problem:
         kind, what, where, evidence, remedy = (
             str(row.get(name, "")) for name in ("kind", "what", "where", "evidence", "remedy")
         )
-        severity = next((each for each in Severity if each.value == row.get("severity")), Severity.WARNING)
+        severity = next((level for level in Severity if level.value == row.get("severity")), Severity.WARNING)
         return cls(kind, what, where, evidence, remedy, severity)
 
     def unless_expected(self, expected: Iterable[Sequence[str]]) -> Problem:
-        """Return it as a note if a line of `expected_problem` has its kind, and no place or its place. The
-        name of a block is enough."""
+        """Return the problem as a note if a line of `expected_problem` matches it, and otherwise unchanged.
+
+        Each line has a kind, and optionally locations. For a location such as `vrrp_instance web`, the name
+        `web` is enough."""
         if self.severity is Severity.NOTE:
             return self
-        places = {self.where, self.where.partition(" ")[2] if self.where.count(" ") == 1 else self.where}
-        if any(kind == self.kind and (not named or places.intersection(named)) for kind, *named in expected):
-            return replace(self, what=f"{self.what}, as expected", remedy="", severity=Severity.NOTE)
+        spellings = {self.where}
+        if self.where.count(" ") == 1:
+            spellings.add(self.where.partition(" ")[2])
+        for kind, *locations in expected:
+            if kind == self.kind and (not locations or spellings.intersection(locations)):
+                return replace(self, what=f"{self.what}, as expected", remedy="", severity=Severity.NOTE)
         return self
 
 
@@ -104,20 +117,22 @@ def service_in(place: str) -> str:
 
 
 def merged(problems: Iterable[Problem]) -> list[Problem]:
-    """Return one problem for all that differ only in place and evidence, and at most MAX_OF_A_KIND of each
-    kind: one mistake can concern ten thousand services."""
-    places: dict[tuple[str, str, str, Severity], tuple[Problem, set[str]]] = {}
+    """Merge the problems that differ only in location and evidence, and return at most MAX_OF_A_KIND of each
+    kind. One mistake can concern ten thousand services."""
+    by_cause: dict[tuple[str, str, str, Severity], tuple[Problem, set[str]]] = {}
     for problem in problems:
         cause = (problem.kind, problem.what, problem.remedy, problem.severity)
-        places.setdefault(cause, (problem, set()))[1].add(problem.where)
-    kept: dict[str, list[tuple[Problem, set[str]]]] = {}
-    for first, wheres in places.values():
-        of_kind = kept.setdefault(first.kind, [])
+        _, wheres = by_cause.setdefault(cause, (problem, set()))
+        wheres.add(problem.where)
+    by_kind: dict[str, list[tuple[Problem, set[str]]]] = {}
+    for first, wheres in by_cause.values():
+        of_kind = by_kind.setdefault(first.kind, [])
         if len(of_kind) < MAX_OF_A_KIND:
             of_kind.append((first, wheres))
-        else:
-            of_kind[-1][1].update(wheres)
-    return [_joined(first, wheres) for of_kind in kept.values() for first, wheres in of_kind]
+        else:  # the last problem that is kept also gets the locations of the rest
+            _, last_wheres = of_kind[-1]
+            last_wheres.update(wheres)
+    return [_joined(first, wheres) for of_kind in by_kind.values() for first, wheres in of_kind]
 
 
 def _joined(first: Problem, wheres: set[str]) -> Problem:

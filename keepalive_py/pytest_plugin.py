@@ -24,8 +24,10 @@ if TYPE_CHECKING:
 
 
 class PlainImports:
-    """Imports this package from its bytecode. pytest rewrites the assertions of every module in a
-    distribution that has a plugin, which takes two seconds in each run where it cannot write its cache."""
+    """An import hook that loads this package from its bytecode.
+
+    Otherwise pytest would rewrite the assertions of all our modules, as it does for every distribution with a
+    plugin. That takes two seconds in each run in which pytest cannot write its cache."""
 
     @staticmethod
     def find_spec(
@@ -111,7 +113,8 @@ with contextlib.suppress(ImportError):
         servers: list[Server] = []
 
         async def start(kind: str = "tcp", **options: Any) -> Server:
-            server = (DatagramServer if kind in ("udp", "dns") else Server)(kind=kind, **options)
+            server_class = DatagramServer if kind in ("udp", "dns") else Server
+            server = server_class(kind=kind, **options)
             servers.append(server)
             await server.serve()
             return server
@@ -143,7 +146,9 @@ class StartServer(Protocol):
     def __call__(self, kind: str = "tcp", **options: Unpack[ServerArguments]) -> Awaitable[Server]: ...
 
 
-Start, MakeServer = StartDaemon, StartServer  # their names in the first release
+# The names of these types in the first release.
+Start = StartDaemon
+MakeServer = StartServer
 
 
 def new_directory(parent: Path, name: str) -> Path:

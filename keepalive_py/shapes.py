@@ -1,6 +1,8 @@
-"""The documents of the API as types. mypy checks their writers, and OpenAPI gets their schemas. Pure.
+"""The JSON documents of the API as types. Pure.
 
-A part that one component writes and only displays read is `Json`. `aliases.fields` adds the former names.
+mypy checks the code that writes the documents against these types, and the OpenAPI description derives its
+schemas from them. A part that one component writes, and that is only displayed, has the loose type `Json`.
+`aliases.fields` adds the former names of fields.
 """
 
 from collections.abc import Mapping

@@ -1,7 +1,7 @@
-"""Texts of the configuration as bytes. Pure.
+"""Convert between the text of a configuration and its bytes, without losing any byte. Pure.
 
-A file may be in any encoding. It is read as UTF-8, and any other byte becomes a lone surrogate, which
-`str.encode` refuses. So whatever may come from a file is encoded here.
+A file may be in any encoding. It is read as UTF-8, and each invalid byte becomes a lone surrogate, which a
+plain `str.encode` refuses. So encode any text that may come from a file with these functions.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from pathlib import Path
 from keepalive_py import kernel_resources as ours
 from keepalive_py.config.model import GlobalDefs
 from keepalive_py.kernel.codecs.conntrack_changes import LABEL_MASK
-from keepalive_py.kernel_resources import NAT, PREFIX, PRIVATE, TABLES, UNORDERED, WAY, Hooks
+from keepalive_py.kernel_resources import NAT, PACKET_PATH, PREFIX, PRIVATE, TABLES, UNORDERED, Hooks
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = ROOT / "docs/kernel.md"
@@ -20,21 +20,23 @@ HOOK_NAMES = ("prerouting", "input", "forward", "output", "postrouting")
 
 def test_chains_share_a_priority_only_with_a_reason():
     tables = defaultdict(list)
-    for stop in WAY:
-        tables[stop.hook].append(stop.table)
+    for stage in PACKET_PATH:
+        tables[stage.hook].append(stage.table)
     assert {hook for hook, each in tables.items() if len(each) > 1} == UNORDERED.keys()
     assert all(all(tables[hook]) for hook in UNORDERED), "no reason orders a chain with the kernel's own"
 
 
 def test_the_way_is_written_in_the_order_of_a_packet():
     nat = {
-        stop.hook.number: stop.hook.priority for stop in WAY if stop.what.endswith(" NAT") and not stop.table
+        stage.hook.number: stage.hook.priority
+        for stage in PACKET_PATH
+        if stage.what.endswith(" NAT") and not stage.table
     }
 
     def place(hook):
         return hook.number, *((nat[hook.number], 1, hook.priority) if hook.type == NAT else (hook.priority,))
 
-    assert sorted(WAY, key=lambda stop: place(stop.hook)) == WAY
+    assert sorted(PACKET_PATH, key=lambda stage: place(stage.hook)) == PACKET_PATH
 
 
 def test_no_other_file_has_a_hook_or_the_name_of_a_table():
@@ -47,7 +49,7 @@ def test_no_other_file_has_a_hook_or_the_name_of_a_table():
 def test_all_that_is_declared_is_used():
     used = set(re.findall(r"\bHooks\.(\w+)", "".join(SOURCES.values())))
     assert used == {name for name in vars(Hooks) if name.isupper()}
-    assert {stop.table for stop in WAY} - {""} == TABLES.keys() - {ours.ACCESS_COPY}
+    assert {stage.table for stage in PACKET_PATH} - {""} == TABLES.keys() - {ours.ACCESS_COPY}
 
 
 def test_the_numbers_are_those_of_their_users():
@@ -62,7 +64,7 @@ def page():
         is_owned = name.endswith(PRIVATE) or name in (ours.DOCTOR_TABLE, ours.CONNECTION_LOG_TABLE)
         tables.append(f"| `{name.strip()}` | {use.value} | {'yes' if is_owned else 'no'} |")
     way = ["| hook | priority | table | job |", "|---|--:|---|---|"]
-    for hook, table, what in WAY:
+    for hook, table, what in PACKET_PATH:
         where = f"{HOOK_NAMES[hook.number]}{', nat' * (hook.type == NAT)} | {hook.priority}"
         way.append(f"| {where} | `{table.strip()}` | {what} |" if table else f"| {where} | | *{what}* |")
     text = PAGE.read_text()
