@@ -4,7 +4,8 @@
 files become diagnostics, never exceptions. Files come from a `Source`, checkers from a registry; both are
 arguments.
 
-    language/    text to logical lines (quotes, definitions, conditions, includes), lines to blocks
+    preprocess/  files to logical lines: includes, conditions, definitions, sequences
+    language/    the lexer, the parser (logical lines to blocks) and diagnostics
     schema/      declarations of blocks and keywords, types of values
     blocks/      one file per block: its keywords and its rules
     keywords/    keywords that several blocks share
@@ -13,6 +14,13 @@ arguments.
     secret, redact
                  values that no output shows
     tools/       writer, diff, formatter, explain, reference, JSON schema
+
+Terms that the whole package uses:
+
+- The *side file* is `keepalive_py.conf`. It holds what keepalived could not read in the main file.
+- The *head* of a block is the value after its keyword, such as the address and port of a `virtual_server`.
+- A *draft* is a block that is still being read (`schema.declarations.Draft`).
+- A *loss* is a setting that is written but ignored (`Diagnostic.is_loss`). A reload refuses new losses.
 
 Sources of facts: keepalived.conf(5), keepalived(8), linux/ip_vs.h, and tests with keepalived 2.2.7 and 2.4.
 """

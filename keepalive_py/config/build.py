@@ -1,9 +1,14 @@
 """Build a `Config` from the main file and the side file. Pure.
 
 The side file (`keepalive_py.conf` beside the main file, or `--extra-file`) holds extensions, so that
-keepalived can still read the main file. It may have any block. A `virtual_server` with the head of one in
-the main file adds extension keywords to that one, and checks to its real servers. The side file does not see
-definitions (`$NAME=`) of the main file.
+keepalived can still read the main file. It may have any block. If one of its `virtual_server` blocks has the
+same head (address and port, firewall mark, or group) as a block of the main file, it adds extension keywords
+to that block, and checks to its real servers. The side file does not see the definitions (`$NAME=`) of the
+main file.
+
+The parser turns each block into a `Draft`. This module joins the drafts of both files, builds the model, and
+runs the checks that concern several blocks. At a reload, a virtual server with unchanged text is not parsed
+again: a `KnownBlock` takes the place of its draft (see `known_blocks`).
 """
 
 from __future__ import annotations
@@ -82,8 +87,10 @@ class Loaded:
     diagnostics: tuple[Diagnostic, ...]
     files: tuple[str, ...]
     watched: tuple[str, ...]
-    known: KnownBlocks | None = None  # for the next reading
-    named_ids: frozenset[str] = frozenset()  # by `@ID` and `@^ID`, in the lines that were read
+    known: KnownBlocks | None = None  # the cache of virtual servers, to pass to the next `load`
+    named_ids: frozenset[str] = (
+        frozenset()
+    )  # the nodes that `@ID` and `@^ID` name in the lines that were read
 
     @property
     def exit_status(self) -> int:
@@ -103,11 +110,11 @@ def load(
     """Read and check a configuration. Problems become diagnostics; nothing is raised.
 
     `extra_file` names the side file; by default it is the one beside the main file, if it exists. `written`
-    records the lines that set values of virtual servers. `known` has the virtual servers of the last reading:
-    those whose text did not change are the same objects again.
+    records the lines that set values of virtual servers. `known` has the virtual servers of the last load;
+    those whose text did not change are reused.
     """
     try:
-        while True:  # each further reading knows fewer blocks
+        while True:  # ends, because each retry has fewer cached blocks
             try:
                 return _load(path, source, options, registry, extra_file, written, known)
             except ContextChanged as change:
@@ -117,7 +124,7 @@ def load(
 
 
 class ContextChanged(Exception):
-    """A virtual server that was found again would have another meaning now."""
+    """A cached virtual server has unchanged text but another meaning now. Load again with `still_known`."""
 
     def __init__(self, still_known: KnownBlocks) -> None:
         self.still_known = still_known
@@ -138,6 +145,7 @@ def _load(
     files = reading.read_main(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
     content = source.read(side) if files else None
+    # A side file that was named explicitly is read in any case, so that a missing one is reported.
     if isinstance(content, bytes) or (extra_file and content not in (None, SourceProblem.NULL)):
         files += reading.read_side(side)
     elif content and content not in (SourceProblem.MISSING, SourceProblem.NULL):
@@ -195,31 +203,31 @@ def _first_line(kind: Block) -> str:
 
 
 class _Reading:
-    """Reads several files into one draft."""
+    """The state of one load: it parses the main file and the side file into the draft `top`."""
 
     def __init__(
         self,
         source: Source,
         options: ReadOptions,
-        words: Language,
+        grammars: Language,
         top: Draft,
         known: KnownBlocks | None,
         repeats: bool,
     ) -> None:
         self.source = source
         self.options = options
-        self.words = words
+        self.grammars = grammars
         self.top = top
         self.watched: list[str] = []
         self.named_ids: set[str] = set()
-        self.repeats = repeats
+        self.repeats = repeats  # whether equal real servers are copied (see `repeated_servers`)
         self.copies = ServerCopies()
-        self.known = known
-        self.known_next = None if known is None else KnownBlocks()
-        self.texts: dict[int, BlockText] = {}  # of the drafts that can be known next time, by id
-        self.extended: dict[Service, ExtendedText] = {}  # likewise, of the services in both files
-        self.main: list[Draft | KnownBlock] = []
-        self.side: list[Draft | KnownBlock] = []
+        self.known = known  # the cache of the last load
+        self.known_next = None if known is None else KnownBlocks()  # the cache for the next load
+        self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
+        self.extended: dict[Service, ExtendedText] = {}  # likewise for services that are in both files
+        self.main: list[Draft | KnownBlock] = []  # the virtual servers of the main file
+        self.side: list[Draft | KnownBlock] = []  # those of the side file
 
     def read_main(self, path: str) -> list[str]:
         files = self.read(path, self.known, own_file=False)
@@ -238,7 +246,7 @@ class _Reading:
         self.top.context = reader.include_level
         finder = None if known is None else BlockFinder(known, reader)
         servers = RepeatedServers(reader) if self.repeats else None
-        Parser(self.words, reader, self.top.diagnostics, own_file, finder, servers).run(self.top)
+        Parser(self.grammars, reader, self.top.diagnostics, own_file, finder, servers).run(self.top)
         if finder is not None:
             self.texts.update(finder.texts)
         self.watched += reader.files.watched
@@ -247,13 +255,14 @@ class _Reading:
 
     def join_files(self) -> None:
         """Extend the virtual servers of the main file by those of the side file. Raises ContextChanged."""
-        main, side = _by_head(self.main), _by_head(self.side)
+        main = _by_head(self.main)
+        side = _by_head(self.side)
         changed = {head for head, blocks in main.items() if _is_extended_anew(blocks, side.get(head, []))}
         if changed:
             assert self.known is not None
             raise ContextChanged(self.known.without(changed))
         services = self.main
-        unrepeatable = set()  # the heads of which the next reading needs the drafts
+        unrepeatable = set()  # the heads that the next load must parse again
         for draft in self.side:
             if isinstance(draft, KnownBlock):
                 continue
@@ -270,7 +279,9 @@ class _Reading:
         for head, blocks in side.items():
             self._note_extended(head, main[head], blocks, is_repeatable=head not in unrepeatable)
         self.top.values["virtual_servers"] = services
-        self.main, self.side = [], []  # each draft is freed when its server is built
+        # Drop these references, so that each draft is freed when its server is built.
+        self.main = []
+        self.side = []
 
     def _note_extended(
         self,
@@ -280,7 +291,7 @@ class _Reading:
         *,
         is_repeatable: bool,
     ) -> None:
-        """Let the next reading find a service of both files by all of its texts, or else not at all."""
+        """Cache a service that is in both files under all of its texts, or else not at all."""
         texts = ExtendedText(self._texts_of(main), self._texts_of(side))
         if is_repeatable and len(texts.main) == len(main) and len(texts.side) == len(side):
             self.extended[head] = texts
@@ -289,17 +300,24 @@ class _Reading:
                 self.texts.pop(id(block), None)
 
     def _texts_of(self, blocks: list[Draft | KnownBlock]) -> tuple[BlockText, ...]:
-        texts = [each.text if isinstance(each, KnownBlock) else self.texts.get(id(each)) for each in blocks]
-        return tuple(text for text in texts if text is not None)
+        """Return the texts of those blocks that can be cached."""
+        texts = []
+        for block in blocks:
+            text = block.text if isinstance(block, KnownBlock) else self.texts.get(id(block))
+            if text is not None:
+                texts.append(text)
+        return tuple(texts)
 
     def build(self, draft: Draft | KnownBlock, context: BuildContext) -> VirtualServer | None:
-        """Build a virtual server, or use the known one, and remember it for the next reading."""
+        """Build a virtual server or reuse the cached one, and cache it for the next load."""
         server: VirtualServer | None
         text: BlockText | None
         if isinstance(draft, KnownBlock):
-            text, server = draft.text, with_group_index(draft.value, context)
+            text = draft.text
+            server = with_group_index(draft.value, context)
         else:
-            problems, key = self.top.diagnostics.count, id(draft)
+            problems = self.top.diagnostics.count
+            key = id(draft)
             server = build_virtual_server(draft, context, self.copies)
             text = self.texts.pop(key, None)
             if server is None or self.top.diagnostics.count != problems or not depends_on_text_only(server):
@@ -327,7 +345,9 @@ def _known_in_side_file(main: list[Draft | KnownBlock]) -> KnownBlocks:
 
 
 def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBlock]) -> bool:
-    """Tell whether one of these blocks with one head was found again, although the others have changed."""
+    """Return whether a cached block is stale, because another block with the same head has changed.
+
+    `main` and `side` are the blocks with that head in each file."""
     known = [block for block in main if isinstance(block, KnownBlock)]
     if not side:
         return any(block.extended is not None for block in known)
@@ -341,13 +361,15 @@ def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBl
 
 
 def _extended_by(side: Draft, same_head: list[Draft | KnownBlock]) -> list[Draft]:
-    """Return the virtual servers with the protocol of a block of the side file, which may omit it."""
+    """Return the virtual servers that a block of the side file extends: those with its protocol, or all if it
+    has none."""
     protocol = side.values.get("protocol")
     drafts = [block for block in same_head if isinstance(block, Draft)]
     return [draft for draft in drafts if protocol in (None, draft.values.get("protocol"))]
 
 
 def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
+    """Apply a `virtual_server` of the side file to the matching virtual servers of the main file."""
     own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     members = _by_endpoint(servers) if "real_servers" in side.written else {}
     for name in side.written:
@@ -356,13 +378,14 @@ def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
                 server.values.setdefault(name, []).extend(_moved_servers(side.values[name], server))
         elif name == "real_servers":
             for real in side.values[name]:
-                _extend_real_server(real.draft(side) if isinstance(real, RepeatedServer) else real, members)
+                real_draft = real.draft(side) if isinstance(real, RepeatedServer) else real
+                _extend_real_server(real_draft, members)
         elif name in own:
             for server in servers:
                 value = side.values[name]
-                server.values[name] = (
-                    with_earlier_lists(name, value, server) if name in LIST_FIELDS else value
-                )
+                if name in LIST_FIELDS:
+                    value = with_earlier_lists(name, value, server)
+                server.values[name] = value
                 server.written[name] = side.written[name]
         elif name == "forwarding" and side.values[name] is Forwarding.FNAT:
             for server in servers:
@@ -377,11 +400,12 @@ def _report_not_ours(side: Draft, name: str) -> None:
 
 
 def _real_servers(service: Draft) -> list[Draft]:
-    """Give each real server a draft of its own, which can be changed."""
-    service.values["real_servers"] = servers = [
+    """Replace each `RepeatedServer` of a service by a draft that can be changed, and return all drafts."""
+    servers = [
         server.draft(service) if isinstance(server, RepeatedServer) else server
         for server in service.values.get("real_servers", ())
     ]
+    service.values["real_servers"] = servers
     return servers
 
 
@@ -406,12 +430,14 @@ def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) ->
         assert side.where is not None
         assert server.parent is not None
         copy = RepeatedServer(side, side.context.server, side.title, side.where).draft(server.parent)
-        server.context = copy.context  # it knows the tracked files and BFD sessions of both files
+        server.context = copy.context  # this context has the tracked files and BFD sessions of both files
         server.values.setdefault("checks", []).extend(copy.values.get("checks", ()))
         for check in server.values["checks"]:
-            check.parent, check.context = server, server.context
+            check.parent = server
+            check.context = server.context
         for name in own & side.written.keys():
-            server.values[name], server.written[name] = side.values[name], side.written[name]
+            server.values[name] = side.values[name]
+            server.written[name] = side.written[name]
 
 
 def _moved_servers(drafts: list[Draft], service: Draft) -> Iterator[Draft]:
@@ -466,7 +492,7 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
 
 
 def with_group_index(server: VirtualServer, context: BuildContext) -> VirtualServer:
-    """Number the virtual servers of a group anew: one above may have gone."""
+    """Renumber a cached virtual server within its group, because an earlier one may have been removed."""
     if server.group is None:
         return server
     index = context.group_uses[server.group]
@@ -491,7 +517,9 @@ def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildC
     return BuildContext(
         groups=values.get("groups", {}),
         local_groups=values.get("local_address_groups", {}),
-        allow_lists={name: bool(each.entries) for name, each in values.get("allow_lists", {}).items()},
+        allow_lists={
+            name: bool(allow_list.entries) for name, allow_list in values.get("allow_lists", {}).items()
+        },
         deny_lists=frozenset(values.get("deny_lists", ())),
         service_defaults={
             **defaults,
@@ -542,8 +570,8 @@ def _warn_about_scripts(top: Draft, config: Config, known: KnownBlocks | None) -
 
 
 def scripts_of(config: Config, known: KnownBlocks | None = None) -> Iterator[Script]:
-    """Yield every command of the configuration, including those of VRRP. The `known` virtual servers have
-    none."""
+    """Yield every command of the configuration, including those of VRRP. Cached (`known`) virtual servers are
+    skipped, because they never have a script."""
     defs = config.global_defs
     yield from _present(defs.startup_script, defs.shutdown_script)
     if config.virtual_servers:
@@ -566,8 +594,10 @@ def service_scripts(service: VirtualServer) -> Iterator[Script]:
 
 
 def depends_on_text_only(service: VirtualServer) -> bool:
-    """Tell whether the text of a virtual server and the context decide its meaning. A script can change on
-    the disk; some checks name a block that has to stand above them."""
+    """Return whether a virtual server can be cached: only its text and the context decide its meaning.
+
+    That is not so with a script, which can change on the disk, or with a check that refers to an earlier
+    block."""
     refers = any(check.NAMES_A_BLOCK for server in service.real_servers for check in server.checks)
     return not refers and next(service_scripts(service), None) is None
 

@@ -1,4 +1,9 @@
-"""Tell a damaged text from one with a mistake that a start may skip, as keepalived does. Pure."""
+"""Distinguish a damaged configuration file from one with an ordinary mistake. Pure.
+
+At a start, an ordinary mistake is skipped, as keepalived does. Damage is worse: the file is truncated or
+cannot be read to its end, a whole block is dropped, or an access list is broken. Only *new* damage counts, so
+each function compares two configurations.
+"""
 
 from __future__ import annotations
 
@@ -30,17 +35,18 @@ ACCESS_KEYWORDS: Final = frozenset(
 def has_new_damage(
     before: Sequence[Diagnostic], after: Sequence[Diagnostic], texts: Mapping[str, bytes]
 ) -> bool:
-    """Return whether a text newly cannot be read to its end, drops a block, or has a broken access list."""
+    """Return whether the diagnostics `after` show damage that `before` did not. `texts` are the new files."""
     return any(_is_damage(loss) or _is_in_cut_line(loss, texts) for loss in new_losses(before, after))
 
 
 def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[str, SourceProblem]) -> bool:
-    """Return whether a file has a text that newly cannot be read. A deleted file has none."""
+    """Return whether a file has become unreadable. A deleted file, /dev/null and a directory do not count."""
     return any(why not in WITHOUT_TEXT and before.get(path) is not why for path, why in after.items())
 
 
 def _is_in_cut_line(loss: Diagnostic, texts: Mapping[str, bytes]) -> bool:
-    """A mistake in a last line without its end shows a file that was cut between two blocks."""
+    """Return whether the mistake is in a last line without a line feed. The file was then cut between two
+    blocks."""
     if loss.subject is None or loss.code != "unknown-keyword":
         return False
     text = texts.get(loss.subject.file)
@@ -54,9 +60,11 @@ def _is_damage(loss: Diagnostic) -> bool:
 
 
 def loses_access_list(old: Config, new: Config) -> bool:
-    """Return whether a service that is in both has fewer usable lists than before."""
+    """Return whether a service that is in both configurations has fewer usable access lists than before."""
     guarded = {service_name(vs): vs for vs in old.virtual_servers if vs.allow_list or vs.deny_list}
-    for vs in new.virtual_servers if guarded else ():
+    if not guarded:
+        return False
+    for vs in new.virtual_servers:
         before = guarded.get(service_name(vs))
         if before is None:
             continue
@@ -68,6 +76,12 @@ def loses_access_list(old: Config, new: Config) -> bool:
 
 
 def _count_usable(names: tuple[str, ...] | None, lists: Mapping[str, AccessList]) -> int:
-    """An entry that could not be read is a text, and closes the service."""
-    attached = [lists[name].entries for name in names or () if name in lists]
-    return sum(1 for entries in attached if entries and not any(isinstance(each, str) for each in entries))
+    """Count the named lists that have entries, all of them valid.
+
+    An entry that could not be parsed is kept as a `str`, and makes the service deny all clients."""
+    count = 0
+    for name in names or ():
+        entries = lists[name].entries if name in lists else ()
+        if entries and not any(isinstance(entry, str) for entry in entries):
+            count += 1
+    return count

@@ -1,12 +1,13 @@
-"""Find virtual servers again whose text did not change since the last reading. Pure.
+"""A cache that lets a reload skip the virtual servers whose text did not change. Pure.
 
-Reading a virtual server takes a hundred times longer than comparing its text. A block is known by its text
-and the definitions above it. It is read anew if anything else can change its meaning: an include, a random
-number, a script, a file or a BFD session that it refers to. So is a block that makes definitions, or that has
-diagnostics, which are reported again. The blocks of a service that the side file extends are known only
-together.
+Parsing a virtual server takes a hundred times longer than comparing its text. The key of a cached ("known")
+block is its text, and the definitions (`$NAME=`) above it.
 
-The position (`where`) of a block that was found again is that of the first reading.
+A block is never cached if anything else can change its meaning: an include, a random number, a script, or a
+file or BFD session that it refers to. Nor is a block that makes definitions, or one with diagnostics, which
+must be reported again. If the side file extends a service, its blocks in both files are cached only together.
+
+A cached block keeps the position (`where`) that it had when it was parsed.
 """
 
 from __future__ import annotations
@@ -32,13 +33,12 @@ Definitions = Mapping[str, Definition]
 
 
 class BlockText(NamedTuple):
-    """The text of a block: its first line, the number of lines, and a hash of them; and the definitions above
-    it, if it has references."""
+    """The cache key of a block."""
 
-    head: str
-    length: int
-    digest: int
-    definitions: Definitions | None
+    head: str  # its first line
+    length: int  # the number of lines
+    digest: int  # a hash of the lines
+    definitions: Definitions | None  # those above the block; None if it has no `$`
 
 
 class ExtendedText(NamedTuple):
@@ -67,7 +67,7 @@ class KnownBlocks:
     def __init__(self) -> None:
         self.context: Any = None
         self.by_head: dict[str, list[KnownBlock]] = {}
-        self.ids: set[int] = set()  # of the virtual servers
+        self.ids: set[int] = set()  # the `id` of each cached `VirtualServer`
 
     def add(self, block: KnownBlock) -> None:
         self.by_head.setdefault(block.text.head, []).append(block)
@@ -84,12 +84,14 @@ class KnownBlocks:
 
 
 class BlockFinder:
-    """Compares the text that a reader is in with the blocks of the last reading."""
+    """The parser's access to the cache: it looks up the block at the reader's position, and records new
+    ones."""
 
     def __init__(self, known: KnownBlocks, reader: LineReader) -> None:
-        self.texts: dict[int, BlockText] = {}  # of the drafts that can be known next time, by id
+        self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
         self._known = known
         self._reader = reader
+        # The last arguments and the result of `_is_defined` and of `_uses_variable`.
         self._compared: tuple[Definitions | None, Definitions | None, bool] = (None, None, False)
         self._checked: tuple[Definitions | None, bool] = (None, False)
 
@@ -109,10 +111,13 @@ class BlockFinder:
         """Check that the definitions are those of the last reading, if the block refers to any."""
         if text.definitions is None:
             return True
-        before, now = text.definitions, self._reader.definitions
-        if self._compared[0] is not before or self._compared[1] is not now:
-            self._compared = (before, now, before == now)
-        return self._compared[2]
+        before = text.definitions
+        now = self._reader.definitions
+        last_before, last_now, are_equal = self._compared
+        if last_before is not before or last_now is not now:
+            are_equal = before == now
+            self._compared = (before, now, are_equal)
+        return are_equal
 
     def skip(self, text: BlockText, line: LogicalLine, opening: LogicalLine) -> None:
         """Skip the lines after the opening brace, to the end of the block."""
@@ -122,13 +127,17 @@ class BlockFinder:
     def remember(
         self, draft: Draft, line: LogicalLine, opening: LogicalLine | None, closing: LogicalLine | None
     ) -> None:
-        """Note the text of a block that was read, unless its meaning depends on more."""
+        """Record the text of a block that was just parsed, if it can be cached.
+
+        `line` is its first line; `opening` and `closing` are its braces."""
         lines = self._reader.lines_around(line)
         if lines is None or opening is None or opening.brace != "{" or closing is None:
             return
         if not opening.span.origin is closing.span.origin is line.span.origin:
-            return
-        start, end = line.span.line - 1, closing.span.line
+            return  # the block is spread over several files
+        start = line.span.line - 1
+        end = closing.span.line
+        # The block must consist of whole lines, because it is skipped by lines.
         if (
             opening.span.line >= end
             or lines[end - 1].strip() != "}"
@@ -145,12 +154,15 @@ class BlockFinder:
         )
 
     def _uses_variable(self, definitions: Definitions) -> bool:
-        if self._checked[0] is not definitions:
+        """Return whether any definition has a word of `_VARIABLE`."""
+        last_definitions, is_variable = self._checked
+        if last_definitions is not definitions:
             lines = (line for value in definitions.values() for line in value.lines)
-            self._checked = (definitions, any(map(_is_variable, lines)))
-        return self._checked[1]
+            is_variable = any(map(_is_variable, lines))
+            self._checked = (definitions, is_variable)
+        return is_variable
 
 
 def _is_variable(text: str) -> bool:
-    """Search for the words of `_VARIABLE`. Nearly all texts lack these three, which is found faster."""
+    """Search for the words of `_VARIABLE`. A quick test for three substrings rules out nearly all texts."""
     return any(word in text for word in ("$", "~", "include")) and _VARIABLE.search(text) is not None

@@ -1,7 +1,8 @@
-"""Ask for a `rule` where several services share an announced address. Pure.
+"""Ask the operator for a `rule` where several services share an address that BGP announces. Pure.
 
-One site wants the address to stay while any port works, and several sites want it to move. The daemon cannot
-know which applies, so the request is only a note. Any `rule` ends it, also `rule auto`.
+With a single site, the address should stay announced while any port works. With several sites, it should move
+to another site. The daemon cannot know which case applies, so this is only a note. Any `rule` in
+`bgp_announcer` removes the note, even `rule auto`.
 """
 
 from __future__ import annotations
@@ -25,17 +26,17 @@ REMEDY: Final = (
 
 def rule_requests(config: Config) -> list[Problem]:
     """Return one note for all addresses that lack a rule, or none."""
-    return merged(
-        Problem("rule_not_chosen", WHAT, f"VIP {address}", "", REMEDY, Severity.NOTE)
-        for block in config.extensions.get("bgp_announcer", ())
-        if isinstance(block, BgpAnnouncer) and not block.has_rule
-        for address in _shared_addresses(config, block)
-    )
+    notes = []
+    for block in config.extensions.get("bgp_announcer", ()):
+        if isinstance(block, BgpAnnouncer) and not block.has_rule:
+            for address in _shared_addresses(config, block):
+                notes.append(Problem("rule_not_chosen", WHAT, f"VIP {address}", "", REMEDY, Severity.NOTE))
+    return merged(notes)
 
 
 def rule_notes(config: Config | None) -> list[str]:
     """Return the requests as lines for `-t` and a reload."""
-    return [] if config is None else [f"{each}; {each.remedy}" for each in rule_requests(config)]
+    return [] if config is None else [f"{note}; {note.remedy}" for note in rule_requests(config)]
 
 
 def addresses_of(vs: VirtualServer, config: Config) -> list[Address]:

@@ -119,7 +119,7 @@ class Config:
         factory=dict,
         on_duplicate=OnDuplicate.REFUSED,
         since="ours",
-        doc="Clients that are barred from the virtual servers that name it in daddr_group_name.",
+        doc="Clients that are denied by the virtual servers that name this list in daddr_group_name.",
     )
     virtual_servers: tuple[VirtualServer, ...] = keyword(
         "virtual_server",
@@ -157,7 +157,7 @@ class Config:
     # The heads of the virtual servers that are left out because they have no real server.
     empty_services: tuple[VirtualServer, ...] = field(default=(), compare=False, repr=False)
     files: tuple[str, ...] = field(default=(), compare=False)
-    # The model of the files, if this one was made of it by putting in the servers of its pools.
+    # If the members of pools were filled into this model: the original model of the files.
     filled_from: Config | None = field(default=None, compare=False, repr=False)
 
     def has_python_checks(self) -> bool:

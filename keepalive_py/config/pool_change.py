@@ -1,4 +1,7 @@
-"""The event that some virtual servers have other real servers, while all else stays. Pure."""
+"""`PoolChange`: a change of the real servers of some virtual servers, while everything else stays. Pure.
+
+The daemon passes it to `Component.prepare_pools` and `Component.follow_pools` in place of a reload.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +15,13 @@ __all__ = ["PoolChange", "have_same_settings"]
 
 @dataclass(frozen=True, slots=True)
 class PoolChange:
-    """Names the virtual servers whose pools change, by DNS, a registration or the end of a drain.
+    """The virtual servers whose pools change, through DNS, a registration or the end of a drain.
 
     All virtual servers keep their position, their services in the table, and their `ServiceState`."""
 
     config: Config  # the whole configuration after the change
-    indexes: tuple[int, ...]  # of the changed virtual servers in it
-    # These two have only the changed virtual servers, so that a look at them is quick on any node.
+    indexes: tuple[int, ...]  # the positions of the changed virtual servers in `config`
+    # These two have only the changed virtual servers, so examining them is quick even on a large node.
     before: Config
     after: Config
 
@@ -35,8 +38,10 @@ class PoolChange:
         return cls(config, indexes, _select(running, indexes), _select(config, indexes))
 
     def alters(self, derive: Callable[[Config], object]) -> bool:
-        """Return whether the change can alter what a component derives from the configuration. `derive` must
-        collect its result from each virtual server by itself, and must not return an iterator."""
+        """Return whether the change can alter what a component derives from the configuration.
+
+        `derive` sees only the changed virtual servers, so it must treat each one independently. Its results
+        are compared, so it must not return an iterator."""
         return derive(self.before) != derive(self.after)
 
     def concerns(self, is_relevant: Callable[[VirtualServer], object]) -> bool:
@@ -50,7 +55,7 @@ def have_same_settings(first: Config, second: Config) -> bool:
 
 
 def _without_services(config: Config) -> Config:
-    """A template gets `allow_empty` while one of its pools is empty. Only the parser reads it."""
+    """Also reset `allow_empty`: a template sets it while a pool is empty, and only the parser reads it."""
     return replace(config, virtual_servers=(), global_defs=replace(config.global_defs, allow_empty=False))
 
 

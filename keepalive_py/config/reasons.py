@@ -1,4 +1,4 @@
-"""The reasons against a reload. Pure."""
+"""The reasons for which a reload is refused, or needs the operator's confirmation. Pure."""
 
 from __future__ import annotations
 
@@ -9,17 +9,17 @@ __all__ = ["FINAL_KINDS", "Reason", "ReasonKind", "reasons_of"]
 
 
 class ReasonKind(enum.Enum):
-    """A refusal lists its reasons in this order."""
+    """The kinds of reasons. A refusal lists its reasons in this order."""
 
     NEEDS_RESTART = enum.auto()  # only a new process can run the configuration
     OBSTACLE = enum.auto()  # something else must change first, such as another program on the host
 
-    FAILED_TRIAL = enum.auto()  # these two are holds on the files
-    ROLLBACK = enum.auto()
+    FAILED_TRIAL = enum.auto()  # the files are on hold, because a trial has undone them
+    ROLLBACK = enum.auto()  # the files are on hold, because of a rollback
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`
-    LOSS = enum.auto()  # a part of the text would not take effect
-    HOST_LOSS = enum.auto()  # the same, but only the running daemon can tell
-    DEVIATION = enum.auto()  # a part would work in another way; a rollback goes ahead, as it must not fail
+    LOSS = enum.auto()  # a setting would be ignored
+    HOST_LOSS = enum.auto()  # the same, but only the running daemon can detect it
+    DEVIATION = enum.auto()  # a setting would work differently; this does not stop a rollback
     REMOVALS = enum.auto()  # more than `--max-removals` allows
 
     # A warning that goes with another reason: its text names a running service that would serve no client.
@@ -30,7 +30,10 @@ FINAL_KINDS: Final = (ReasonKind.NEEDS_RESTART, ReasonKind.OBSTACLE)  # no confi
 
 
 class Reason(NamedTuple):
-    """If `text` only sums up, `digest` binds a confirmation of it to these very files."""
+    """One reason against a reload.
+
+    If `text` is only a summary, `digest` identifies the files, so that a confirmation applies only to
+    them."""
 
     kind: ReasonKind
     text: str

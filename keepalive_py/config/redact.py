@@ -1,9 +1,9 @@
 """Hide secrets in the text of configuration files. Pure.
 
-The text is searched for the names of keywords, because lines that a condition or a comment disables hold
+The search is textual and does not use the parser, because lines that a condition or a comment disables hold
 secrets too. A keyword that is secret in one block is therefore hidden in every block: the `key` of
-`auth_hmac`, and also that of `SSL`. So is a word that looks like a mistyped one, or like the name of a
-password in another program. The parser's messages use the same search.
+`auth_hmac`, and also the `key` of `SSL`. The value is also hidden after a word that looks like a mistyped
+secret keyword, or like another program's name for a password. The parser's messages use the same search.
 """
 
 from __future__ import annotations
@@ -19,21 +19,22 @@ from keepalive_py.config.secret import HIDDEN
 
 __all__ = ["SECRET_KEYWORDS", "has_secret", "redact"]
 
-# Those with `secret=True`. This package cannot import the checkers, so a test compares it with them.
+# The keywords with `secret=True`. This package cannot import the checkers, so a test keeps the list complete.
 SECRET_KEYWORDS: Final = (
     "auth_pass", "header", "http_body", "http_header", "key", "password", "secret_option", "send", "url",
 )  # fmt: skip
 _USUAL_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
 _USUAL_ENDINGS: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
-_DISTINCT_LENGTH: Final = 8  # no other word begins with a keyword that is so long, except before a `_`
+_DISTINCT_LENGTH: Final = 8  # no other word begins with a keyword of this length, unless a `_` follows
 # A value ends with its line. A backslash at the end continues it (keepalived.conf(5)), and so may a quote
 # that is still open.
 _VALUE: Final = r'((?:[^\n]*\\\r?\n|[^\n"]*"[^\n"]*\n(?=[^\n"]*"[^\n"]*$))*[^\n]*)'
-# A brace of a block, and `password ID file PATH`.
+# What is not a secret after such a keyword: the brace of a block, and `password ID file PATH`.
 _NO_SECRET: Final = r"[{}](?:\s|$)|\{[a-z_]+[ \t]|\{\}|\d+[ \t]+file[ \t]+\S"
+# A word that could be a keyword: it begins the text, or follows a blank or a separator.
 _WORD: Final = re.compile(r"""(?<![^\s{};=#!"'])[A-Za-z][A-Za-z_-]*+""")
-# What follows a keyword: perhaps a sign as in other formats, and a value. After the first word of a line,
-# that may be on the next line.
+# What follows a keyword: an optional `:` or `=` as in other formats, and a value. If the keyword is the first
+# word of its line, the value may be on the next line.
 _AFTER_FIRST_WORD: Final = re.compile(rf"""["']?[\s:=]*+(?!{_NO_SECRET}|\Z){_VALUE}""", re.MULTILINE)
 _AFTER_WORD: Final = re.compile(rf"""["']?(?:[^\S\r\n]|[:=])++(?!{_NO_SECRET}|\r?$){_VALUE}""", re.MULTILINE)
 # The text of the line before its first word: perhaps a condition, or anything up to a brace.
@@ -47,7 +48,7 @@ Span = tuple[int, int]
 
 
 class _Likeness(enum.Enum):
-    """How much a word looks like a secret keyword, which decides where it counts as one."""
+    """How much a word looks like a secret keyword. The value says where such a word counts as one."""
 
     FAINT = "a typo of a short keyword, or the start of a sentence: as the first word of a line"
     ORDINARY = "also a word of prose: not amid a comment or a quoted text"
@@ -56,11 +57,14 @@ class _Likeness(enum.Enum):
 
 @lru_cache(maxsize=4096)
 def _as_keyword(word: str) -> tuple[int, _Likeness] | None:
-    """Return how many characters of a word stand for a secret keyword, in any spelling; None if none do."""
+    """Return how many characters of `word` spell a secret keyword, and how closely; or None for other
+    words."""
     lowered = word.lower()
     for name in SECRET_KEYWORDS:
         if len(name) >= _DISTINCT_LENGTH and lowered.startswith(name):
-            return None if lowered.startswith(f"{name}_") else (len(name), _Likeness.DISTINCT)
+            if lowered.startswith(f"{name}_"):
+                return None
+            return len(name), _Likeness.DISTINCT
     if lowered in SECRET_KEYWORDS or lowered in _USUAL_NAMES:
         return len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY
     meant = nearest(lowered, SECRET_KEYWORDS) or ""
@@ -70,11 +74,14 @@ def _as_keyword(word: str) -> tuple[int, _Likeness] | None:
 
 
 def _find_values(text: str) -> Iterator[Span]:
+    """Yield the start and end of each secret value in `text`."""
     for word in _WORD.finditer(text):
-        if (keyword := _as_keyword(word[0])) is None:
+        keyword = _as_keyword(word[0])
+        if keyword is None:
             continue
         length, likeness = keyword
-        before = text[text.rfind("\n", 0, word.start()) + 1 : word.start()]
+        line_start = text.rfind("\n", 0, word.start()) + 1
+        before = text[line_start : word.start()]
         if _BEFORE_FIRST_WORD.fullmatch(before):
             after = _AFTER_FIRST_WORD
         elif likeness is _Likeness.DISTINCT or (
@@ -110,9 +117,10 @@ def redact(texts: Mapping[str, str]) -> dict[str, str]:
 
 
 def _hide(text: str, spans: Iterable[Span]) -> str:
-    parts, position = [], 0
+    parts = []
+    position = 0
     for start, end in spans:
-        if start >= position:  # else it is part of the one before
+        if start >= position:  # otherwise this span begins inside the previous one
             parts += [text[position:start], HIDDEN]
             position = end
     return "".join([*parts, text[position:]])

@@ -21,7 +21,7 @@ class Reference(NamedTuple):
 
     kind: str  # "interface", "address", "file", "script" or "account"
     name: str
-    user: str  # the block or keyword that names it
+    user: str  # the block or keyword that refers to it (not an account)
     where: Span | None = None
     lack: str = ""  # why the host cannot provide it; "" if it can
     is_optional: bool = False
@@ -37,7 +37,9 @@ class PlacedAddress(NamedTuple):
 
 
 def ipv6_addresses(config: Config) -> Iterator[PlacedAddress]:
-    """Yield the addresses that a host can refuse by its settings. Of a range, the first stands for all."""
+    """Yield the IPv6 addresses that the daemon adds to interfaces, which the host's settings can refuse.
+
+    A range is represented by its first address."""
     return (
         placed for placed in _placed_addresses(config) if placed.address.version == 6 and placed.interface
     )
@@ -46,7 +48,7 @@ def ipv6_addresses(config: Config) -> Iterator[PlacedAddress]:
 def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
     for instance in config.vrrp_instances.values():
         for line in (*instance.virtual_addresses, *instance.excluded_addresses):
-            if line.is_tracked:  # `no_track` says that the instance does without it
+            if line.is_tracked:  # with `no_track`, the instance works without the address
                 interface = line.interface or instance.interface
                 yield PlacedAddress(line.address, interface, f"vrrp_instance {instance.name}", instance.where)
     for line in config.static_addresses:
@@ -83,7 +85,8 @@ def references(config: Config) -> Iterator[Reference]:
     places = {f"vrrp_instance {name}": instance.where for name, instance in config.vrrp_instances.items()}
     for name, user in used_interfaces(config):
         yield Reference("interface", name, user, places.get(user.partition(",")[0]))
-    if (default := config.global_defs.default_interface) != GlobalDefs().default_interface:
+    default = config.global_defs.default_interface
+    if default != GlobalDefs().default_interface:
         yield Reference("interface", default, "default_interface")
     for delay in config.link_delays:
         yield Reference("interface", delay.interface, "interface_up_down_delays")
@@ -102,7 +105,9 @@ def references(config: Config) -> Iterator[Reference]:
 
 
 def _of_dataplane(config: Config) -> Iterator[Reference]:
-    if (daemon := config.global_defs.lvs_sync_daemon) is not None:
+    """Yield the interfaces that the kernel's dataplanes need in this network namespace."""
+    daemon = config.global_defs.lvs_sync_daemon
+    if daemon is not None:
         yield Reference("interface", daemon.interface, "lvs_sync_daemon")
     for instance in config.vrrp_instances.values():
         if name := instance.sync_daemon_interface:
@@ -114,23 +119,30 @@ def _of_dataplane(config: Config) -> Iterator[Reference]:
         for span in group.addresses:
             yield Reference("interface", getattr(span, "interface", ""), f"local_address_group {name}")
     blocks: tuple[Any, ...] = config.extensions.get("flowtable", ())
-    yield from (Reference("interface", name, "flowtable") for block in blocks for name in block.interfaces)
+    for block in blocks:
+        for name in block.interfaces:
+            yield Reference("interface", name, "flowtable")
 
 
 def _declared(block: Any) -> Iterator[Reference]:
+    """Yield the values of the `HostFile` and `HostInterface` keywords of a block and of its inner blocks."""
     for keyword in _referring(block.__class__):
-        if value := getattr(block, keyword.into, None):
-            entries = value if keyword.repeated else (value,)
-            for entry in entries:
-                if isinstance(keyword.kind, Block):
-                    yield from _declared(entry)
-                else:
-                    kind = "file" if isinstance(keyword.kind, HostFile) else "interface"
-                    yield Reference(kind, entry, keyword.name, getattr(block, "where", None))
+        value = getattr(block, keyword.into, None)
+        if not value:
+            continue
+        entries = value if keyword.repeated else (value,)
+        for entry in entries:
+            if isinstance(keyword.kind, Block):
+                yield from _declared(entry)
+            else:
+                kind = "file" if isinstance(keyword.kind, HostFile) else "interface"
+                yield Reference(kind, entry, keyword.name, getattr(block, "where", None))
 
 
 @cache
 def _referring(block: type) -> tuple[Keyword, ...]:
+    """Return the keywords of a block class that name a file or an interface, or contain a keyword that
+    does."""
     return tuple(
         keyword
         for keyword in keywords_of(block)

@@ -1,11 +1,12 @@
-"""Read a real server once if others have the same lines. Pure.
+"""An optimization: parse a `real_server` block once, and copy it for other blocks with the same body. Pure.
 
-On a large balancer most `real_server` blocks differ only in the address. The parser reads the first one. For
-every other block with the same lines after its own it makes a `RepeatedServer`, and `ServerCopies` copies the
-finished model with the new address and position. With 10,000 real servers that is a quarter of the time.
+On a large balancer most `real_server` blocks differ only in the address. The parser reads the first one,
+which becomes a *template*. For each further block with the same body it creates only a `RepeatedServer`.
+`ServerCopies` later copies the template's finished model, with the new address and position. With 10,000 real
+servers that is a quarter of the time.
 
-Problems are reported as if each block had been read: a block with a diagnostic is never repeated, and if one
-occurs while the model is built, the block is built from a draft of its own.
+Problems are reported as if each block had been parsed. A block with a diagnostic never becomes a template. If
+a diagnostic occurs while the model is built, the block is built from a draft of its own.
 """
 
 from __future__ import annotations
@@ -26,19 +27,22 @@ from keepalive_py.net import Endpoint, family_of, parse_address
 
 __all__ = ["RepeatedServer", "RepeatedServers", "ServerCopies"]
 
-# Words by which equal lines can mean something else elsewhere; `connect_ip` could name this very server.
+# With these, the same body can mean something else in another block. `connect_ip` could name this very
+# server.
 _VARIABLE: Final = re.compile(r"[$~@\\]|include|connect_ip")
+# The first line of a block. The groups are the indentation, the address and the port.
 _HEAD: Final = re.compile(
     r"([ \t]{0,99})real_server[ \t]{1,99}([0-9a-fA-F.:]+)[ \t]{1,99}([1-9][0-9]*)[ \t]{0,99}\{[ \t\r]{0,99}"
 )
+_PORT_GROUP: Final = 3
 
-MAX_TEMPLATES: Final = 1000  # blocks without equals would only need memory
-MAX_MISSES: Final = 16  # blocks in a row without a template; then only one in `SAMPLE` becomes one
+MAX_TEMPLATES: Final = 1000  # limits the memory if all blocks differ
+MAX_MISSES: Final = 16  # after so many blocks in a row without a template, only one in `SAMPLE` is recorded
 SAMPLE: Final = 61
 
 
 class RepeatedServer(NamedTuple):
-    """A real server with the lines of an earlier one. `template` is the draft of that one."""
+    """A real server with the same body as an earlier one, whose draft is `template`."""
 
     template: Draft
     head: Endpoint
@@ -48,7 +52,8 @@ class RepeatedServer(NamedTuple):
     def draft(self, service: Draft) -> Draft:
         """Return the draft that the parser would have made."""
         draft = _copy_draft(self.template, service, self.where)
-        draft.title, draft.head = self.title, self.head
+        draft.title = self.title
+        draft.head = self.head
         context = replace(self.template.context, server=self.head)
         draft.context = context
         for check in draft.values.get("checks", ()):
@@ -57,38 +62,41 @@ class RepeatedServer(NamedTuple):
 
 
 def _copy_draft(template: Draft, parent: Draft | None, where: Span) -> Draft:
-    """Copy a draft to another position. Completing a draft changes it."""
+    """Copy a draft to another position. A copy is needed because completing a draft changes it."""
     assert template.where is not None
-    lines = where.line - template.where.line
+    line_offset = where.line - template.where.line
     draft = Draft(template.block, template.title, where, template.diagnostics, template.head, parent)
-    draft.in_extension, draft.context = template.in_extension, template.context
-    draft.written = {name: _moved(span, where, lines) for name, span in template.written.items()}
+    draft.in_extension = template.in_extension
+    draft.context = template.context
+    draft.written = {name: _moved(span, where, line_offset) for name, span in template.written.items()}
     draft.values = {
-        name: [_copy_inner(item, draft, where, lines) for item in value] if type(value) is list else value
+        name: [_copy_inner(item, draft, where, line_offset) for item in value]
+        if type(value) is list
+        else value
         for name, value in template.values.items()
     }
     return draft
 
 
-def _copy_inner(item: Any, parent: Draft, where: Span, lines: int) -> Any:
+def _copy_inner(item: Any, parent: Draft, where: Span, line_offset: int) -> Any:
     if isinstance(item, Draft) and item.where is not None:
-        return _copy_draft(item, parent, _moved(item.where, where, lines))
+        return _copy_draft(item, parent, _moved(item.where, where, line_offset))
     return item
 
 
-def _moved(span: Span, where: Span, lines: int) -> Span:
-    """Return the position `lines` further down, in the file of `where`."""
-    return Span(where.origin, span.line + lines, span.column, span.end_column)
+def _moved(span: Span, where: Span, line_offset: int) -> Span:
+    """Return the position `line_offset` lines further down, in the file of `where`."""
+    return Span(where.origin, span.line + line_offset, span.column, span.end_column)
 
 
 class _Template(NamedTuple):
     draft: Draft
-    lines: list[str]  # those after the first one
-    method: tuple[object, object]  # forwarding of the virtual server at that line
+    lines: list[str]  # the body: the lines after the first one
+    method: tuple[object, object]  # the forwarding method and tunnel of the virtual server at that line
 
 
 class RepeatedServers:
-    """The real servers that the parser has read, by port and lines."""
+    """The templates that the parser has recorded, by port and body."""
 
     def __init__(self, reader: LineReader) -> None:
         self._reader = reader
@@ -96,23 +104,33 @@ class RepeatedServers:
         self._misses = 0
 
     def take(self, line: LogicalLine, service: Draft) -> list[RepeatedServer]:
-        """Return the real servers from `line` on whose other lines are known, and skip their lines. If there
-        is one, only the opening brace of the first is left."""
+        """Return the consecutive real servers from `line` on that have a template, and skip their lines.
+
+        If any is returned, the parser still has to consume the opening brace of the first."""
         lines = self._reader.lines_around(line)
         if lines is None:
             return []
-        origin, index = line.span.origin, line.span.line - 1
-        method, family = _method(service), service.values.get("family")
+        origin = line.span.origin
+        index = line.span.line - 1
+        method = _method(service)
+        family = service.values.get("family")
         servers: list[RepeatedServer] = []
-        template, known_port = None, ""
-        while index < len(lines) and (match := _HEAD.fullmatch(lines[index])):
+        template = None
+        template_port = ""
+        while index < len(lines):
+            match = _HEAD.fullmatch(lines[index])
+            if match is None:
+                break
             indent, text, port = match.groups()
+            body_start = index + 1
+            # Look a template up only if that of the previous server does not fit.
             if (
                 template is None
-                or port != known_port
-                or lines[index + 1 : index + 1 + len(template.lines)] != template.lines
+                or port != template_port
+                or lines[body_start : body_start + len(template.lines)] != template.lines
             ):
-                template, known_port = self._templates.get((port, *_lines_of_block(lines, index + 1))), port
+                template = self._templates.get((port, *_lines_of_block(lines, body_start)))
+                template_port = port
             if template is None or template.method != method:
                 break
             try:
@@ -121,7 +139,7 @@ class RepeatedServers:
                 break
             if family_of(address) is not family:
                 break
-            where = Span(origin, index + 1, len(indent) + 1, match.end(3) + 1)
+            where = Span(origin, index + 1, len(indent) + 1, match.end(_PORT_GROUP) + 1)
             head = Endpoint(address, template.draft.head.port)
             servers.append(RepeatedServer(template.draft, head, f"real_server {text} {port}", where))
             index += 1 + len(template.lines)
@@ -131,7 +149,7 @@ class RepeatedServers:
         return servers
 
     def remember(self, draft: Draft, line: LogicalLine, closing: LogicalLine | None) -> None:
-        """Note a server that was read without a diagnostic, unless it means something else elsewhere."""
+        """Record a server that was parsed without a diagnostic as a template, if its body can be reused."""
         self._misses += 1
         if self._misses > MAX_MISSES and self._misses % SAMPLE:
             return
@@ -139,20 +157,20 @@ class RepeatedServers:
         if lines is None or closing is None or draft.where is None:
             return
         match = _HEAD.fullmatch(lines[line.span.line - 1])
-        text = _lines_of_block(lines, line.span.line)
+        body = _lines_of_block(lines, line.span.line)
         if (
             match
             and closing.span.origin is line.span.origin
-            and closing.span.line == line.span.line + len(text)
-            and text[-1].strip() == "}"
-            and not any(map(_VARIABLE.search, text))
+            and closing.span.line == line.span.line + len(body)
+            and body[-1].strip() == "}"
+            and not any(map(_VARIABLE.search, body))
             and _is_independent(draft)
         ):
             assert draft.parent is not None
             if len(self._templates) == MAX_TEMPLATES:
                 self._templates.clear()
-            template = _Template(_copy_draft(draft, None, draft.where), text, _method(draft.parent))
-            self._templates[match[3], *text] = template
+            template = _Template(_copy_draft(draft, None, draft.where), body, _method(draft.parent))
+            self._templates[match[_PORT_GROUP], *body] = template
 
 
 def _method(service: Draft) -> tuple[object, object]:
@@ -162,14 +180,15 @@ def _method(service: Draft) -> tuple[object, object]:
 def _is_independent(server: Draft) -> bool:
     """Tell whether a real server has no scripts, which have a position of their own, and only checks that do
     not refer to other blocks."""
-    return all(issubclass(check.block, NetworkCheckConfig) for check in server.values.get("checks", ())) and (
-        not any(isinstance(value, Script) for value in server.values.values())
-    )
+    if not all(issubclass(check.block, NetworkCheckConfig) for check in server.values.get("checks", ())):
+        return False
+    return not any(isinstance(value, Script) for value in server.values.values())
 
 
 def _lines_of_block(lines: list[str], start: int) -> list[str]:
-    """Return the lines from index `start` to the one that closes the block. A brace in a comment can lead to
-    another end, but to the same one for equal lines."""
+    """Return the lines from index `start` to the one that closes the block.
+
+    A brace in a comment can give a wrong end, but equal bodies still get the same end."""
     depth = 1
     for end in range(start, len(lines)):
         line = lines[end]
@@ -191,7 +210,7 @@ class _Model(NamedTuple):
 
 
 class ServerCopies:
-    """Finished real servers of which others are copies. They hold for virtual servers with equal settings."""
+    """The finished models of templates. They are valid while the virtual servers have equal settings."""
 
     def __init__(self) -> None:
         self._settings: Mapping[str, Any] = {}
@@ -203,7 +222,8 @@ class ServerCopies:
         port = None if endpoint is None else endpoint.port
         settings = {**service.values, "endpoint": port, "group_index": 0}
         if settings != self._settings:
-            self._settings, self._models = settings, {}
+            self._settings = settings
+            self._models = {}
 
     def add(self, template: Draft, server: RealServer) -> None:
         assert server.where is not None
@@ -211,18 +231,19 @@ class ServerCopies:
         self._models[template] = _Model(server.where.line, _values(server), checks)
 
     def copy(self, repeated: RepeatedServer) -> RealServer | None:
-        """Return the model of a repeated server, if that of another one with its lines is known."""
+        """Return the model of a repeated server, or None if its template has not been built yet."""
         model = self._models.get(repeated.template)
         if model is None:
             return None
-        endpoint, where = repeated.head, repeated.where
-        lines = where.line - model.line
+        endpoint = repeated.head
+        where = repeated.where
+        line_offset = where.line - model.line
         checks = []
         for kind, values in model.checks:
             port = values["target"].port
             target = endpoint if port == endpoint.port else Endpoint(endpoint.address, port)
-            place = _moved(values["where"], where, lines)
-            checks.append(kind(**{**values, "target": target, "where": place}))
+            check_where = _moved(values["where"], where, line_offset)
+            checks.append(kind(**{**values, "target": target, "where": check_where}))
         return RealServer(**{**model.values, "endpoint": endpoint, "checks": tuple(checks), "where": where})
 
 

@@ -10,7 +10,8 @@ from typing import Final
 
 __all__ = ["ROUTING_DAEMONS"]
 
-# By name, which is also the name of its module in `announcer/routing/`: where to reach it, an optional word.
+# For each daemon, the placeholder of the optional argument that says where to reach it. The key is also the
+# name of its module in `announcer/routing/`.
 ROUTING_DAEMONS: Final = {
     "bird": "SOCKET",
     "frr": "PATHSPACE",

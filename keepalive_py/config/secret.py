@@ -1,4 +1,8 @@
-"""A value of the configuration that no output shows. Pure."""
+"""`Secret`, a value of the configuration that no output shows, and functions that hide it in texts. Pure.
+
+Servers and other programs may quote a secret in their messages, often escaped. `hide` therefore builds a
+regular expression that matches every character in any of its escaped forms.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +17,17 @@ from keepalive_py.text import decode_text, encode_text
 __all__ = ["HIDDEN", "Secret", "hide", "hide_in_reply", "secrets_of"]
 
 HIDDEN: Final = "********"
-PIECE, OVERLAP = 12, 4  # characters of a secret in one pattern: a whole key would take seconds to compile
+# A whole key as one pattern would take seconds to compile, so a secret is matched piece by piece.
+PIECE: Final = 12  # the characters that one pattern consumes
+OVERLAP: Final = 4  # the characters of the next piece for which it looks ahead
 MIN_PART: Final = 8  # characters; a shorter part of a secret is more likely an ordinary word
 BACKSLASH: Final = r"\\{1,4}"  # an escaped text may be escaped again
 PERCENT: Final = "%(?:25){0,2}"
 # Between two letters or digits, or at a dot of a number or an address.
 INSIDE_WORD: Final = re.compile(r"(?<=[^\W_])[^\W_]|(?<=\d)\.\d|(?<=\d\.)\d")
+# An escape such as `\n` or `%20` ends with a letter or digit, but the text after it may begin a word.
 ESCAPE_AT_END: Final = re.compile(r"(?:\\[nrtbf]|(?:\\x|\\u..|%(?:25)?)[0-9a-fA-F]{2})\Z")
+LONGEST_ESCAPE: Final = 6  # characters
 OTHER_FORMS: Final = {
     "\n": BACKSLASH + "n", "\r": BACKSLASH + "r", "\t": BACKSLASH + "t", "\b": BACKSLASH + "b",
     "\f": BACKSLASH + "f", " ": r"\+|%2B", "+": " |%20",
@@ -44,36 +52,48 @@ class Secret:
 
 
 def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
-    """Replace the secrets in a text of another program. Each character may be escaped as in a URL, in Python,
-    JSON, SQL or HTML, and in either case. A secret below `shortest_part` is hidden only as a whole word."""
-    forms = {form for secret in secrets if secret and text for form in (secret, _unquote(secret))}
+    """Replace the secrets in a text from another program.
+
+    Each character may be escaped as in a URL, Python, JSON, SQL or HTML, and may be upper or lower case. A
+    secret shorter than `shortest_part` is hidden only where it is a whole word."""
+    if not text:
+        return text
+    forms: set[str] = set()
+    for secret in filter(None, secrets):
+        forms.update((secret, _unquote(secret)))
     for form in sorted(forms, key=len, reverse=True):
-        parts, shown, position = [], 0, 0
+        parts = []
+        copied = 0  # the text before this index is in `parts`
+        position = 0  # where the search continues
         is_short = len(form) < shortest_part
-        while first := _pattern(form[: PIECE + OVERLAP]).search(text, position):
-            position = first.start() + 1
-            if is_short and _is_inside_word(text, *first.span()):
+        while first_piece := _pattern(form[: PIECE + OVERLAP]).search(text, position):
+            position = first_piece.start() + 1
+            if is_short and _is_inside_word(text, *first_piece.span()):
                 continue
-            if (end := _match_rest(form, text, first.end())) is not None:
-                parts += [text[shown : first.start()], HIDDEN]
-                shown = position = end
-        text = "".join([*parts, text[shown:]])
+            end = _match_rest(form, text, first_piece.end())
+            if end is not None:
+                parts += [text[copied : first_piece.start()], HIDDEN]
+                copied = end
+                position = end
+        text = "".join([*parts, text[copied:]])
         if not is_short:
             text = text.replace(form, HIDDEN)
     return text
 
 
 def _is_inside_word(text: str, start: int, end: int) -> bool:
-    is_after_escape = ESCAPE_AT_END.search(text, max(start - 6, 0), start)
+    is_after_escape = ESCAPE_AT_END.search(text, max(start - LONGEST_ESCAPE, 0), start)
     return bool(INSIDE_WORD.match(text, end) or (INSIDE_WORD.match(text, start) and not is_after_escape))
 
 
 def hide_in_reply(text: str, secrets: Iterable[str], shortest_word: int = MIN_PART) -> str:
-    """Hide secrets in a text with a server's reply, which may also have only a word or the start of one."""
-    parts, lowered = [], text.lower()
+    """Hide secrets in a text with a server's reply, which may quote only a word or the start of a secret."""
+    parts = []
+    lowered = text.lower()
     for secret in secrets:
         words = (word.strip("\"'") for word in secret.split())
         parts += [secret.strip(), *(word for word in words if len(word) >= shortest_word)]
+        # Find the longest start of the secret that the text has.
         length = MIN_PART
         while length <= len(secret) and secret[:length].lower() in lowered:
             length += 1
@@ -87,8 +107,8 @@ def secrets_of(value: Any) -> Iterator[str]:
     if isinstance(value, Secret):
         yield value.text
     elif isinstance(value, tuple):
-        for each in value:
-            yield from secrets_of(each)
+        for item in value:
+            yield from secrets_of(item)
     elif is_dataclass(value):
         for declared in fields(value):
             if declared.compare:
@@ -96,26 +116,30 @@ def secrets_of(value: Any) -> Iterator[str]:
 
 
 def _unquote(secret: str) -> str:
-    data = re.sub(rb"%([0-9a-fA-F]{2})", lambda found: bytes([int(found[1], 16)]), Secret(secret).encode())
+    """Decode the percent escapes of a URL."""
+    data = re.sub(rb"%([0-9a-fA-F]{2})", lambda match: bytes([int(match[1], 16)]), Secret(secret).encode())
     return decode_text(data)
 
 
 def _match_rest(secret: str, text: str, position: int) -> int | None:
+    """Match the pieces after the first one at `position`. Return where the secret ends, or None."""
     for index in range(PIECE, len(secret), PIECE):
-        if (found := _pattern(secret[index : index + PIECE + OVERLAP]).match(text, position)) is None:
+        match = _pattern(secret[index : index + PIECE + OVERLAP]).match(text, position)
+        if match is None:
             return None
-        position = found.end()
+        position = match.end()
     return position
 
 
 @lru_cache(maxsize=4096)
 def _pattern(characters: str) -> re.Pattern[str]:
     """Match the first PIECE characters, if the others follow."""
-    forms = [_forms(each) for each in characters]
+    forms = [_forms(character) for character in characters]
     return re.compile(f"{''.join(forms[:PIECE])}(?={''.join(forms[PIECE:])})", re.IGNORECASE)
 
 
 def _forms(character: str) -> str:
+    """Return a regular expression for one character, plain or escaped."""
     code = ord(character)
     units = [code] if code <= 0xFFFF else [0xD7C0 + (code >> 10), 0xDC00 + (code & 0x3FF)]  # UTF-16
     escapes = [

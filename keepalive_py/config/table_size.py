@@ -14,13 +14,14 @@ MAX_ENTRIES: Final = 2_000_000  # services and their destinations
 def check_table_size(config: Config) -> Iterator[Diagnostic]:
     """Yield a fatal error at the virtual server that exceeds the limit."""
     groups = {} if config.global_defs.nftables_ipvs else config.groups
-    services = {
-        name: sum(
-            1 if each.addresses is None else int(each.addresses.last) - int(each.addresses.first) + 1
-            for each in group.members
-        )
-        for name, group in groups.items()
-    }
+    services: dict[str, int] = {}  # the number of services of each group
+    for name, group in groups.items():
+        services[name] = 0
+        for member in group.members:
+            if member.addresses is None:  # a firewall mark
+                services[name] += 1
+            else:
+                services[name] += int(member.addresses.last) - int(member.addresses.first) + 1
     total = 0
     for vs in config.virtual_servers:
         total += services.get(vs.group or "", 1) * (1 + len(vs.real_servers))

@@ -1,4 +1,8 @@
-"""Several blocks for one virtual server. The kernel has one destination for a real server of both. Pure."""
+"""Rules for "twins": several `virtual_server` blocks that describe the same IPVS service. Pure.
+
+The kernel has only one destination for a real server that is in several such blocks. So the blocks must agree
+on its health (`with_joint_checks`), and they should not have different names (`check_names`).
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,13 @@ __all__ = ["check_names", "twin_key", "with_joint_checks"]
 
 
 def twin_key(vs: VirtualServer) -> Hashable:
+    """Return a key that is equal for twins."""
     return vs.endpoint, vs.fwmark, vs.group, vs.family, vs.protocol
 
 
 def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:
-    """Give each definition of a real server the checks of all, so that they agree on its health."""
+    """Give a real server in each twin the checks that it has in all twins, so that they agree on its
+    health."""
     counts = Counter(map(twin_key, services))
     joint: dict[Hashable, dict[Hashable, CheckConfig]] = {}
     for vs in services:
@@ -34,16 +40,16 @@ def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:
         more = [check for key, check in joint[twin_key(vs), rs.endpoint].items() if key not in own]
         return replace(rs, checks=(*rs.checks, *more)) if more else rs
 
-    return [
-        replace(vs, real_servers=tuple(completed(vs, rs) for rs in vs.real_servers))
-        if joint and counts[twin_key(vs)] > 1
-        else vs
-        for vs in services
-    ]
+    result = []
+    for vs in services:
+        if joint and counts[twin_key(vs)] > 1:
+            vs = replace(vs, real_servers=tuple(completed(vs, rs) for rs in vs.real_servers))
+        result.append(vs)
+    return result
 
 
 class _Claim(NamedTuple):
-    """The addresses or firewall marks from `first` to `last`, which a named block serves."""
+    """A range of addresses or firewall marks that a virtual server with a `name` serves."""
 
     first: int
     last: int
@@ -52,26 +58,28 @@ class _Claim(NamedTuple):
 
 
 def check_names(config: Config) -> Iterator[Diagnostic]:
-    """Yield a loss for each further name of a service, as in a copied block that has kept its address.
+    """Yield a warning if one service has several names, as after copying a block and keeping its address.
 
-    The summary has no names, so that a reload takes it for the same mistake after one of them has changed."""
+    The summary does not contain the names, so a reload sees the same mistake even if a name has changed."""
     blocks = config.virtual_servers
     claims: dict[Hashable, list[_Claim]] = {}
     for position, vs in enumerate(blocks):
         if vs.name is not None:
-            for space, claim in _claims_of(vs, position, config):
-                claims.setdefault(space, []).append(claim)
+            for scope, claim in _claims_of(vs, position, config):
+                claims.setdefault(scope, []).append(claim)
     pairs: dict[tuple[int, int], _Claim] = {}
     for comparable in claims.values():
-        for rival, claim in _overlaps(comparable, config):
-            earlier, later = sorted((rival.position, claim.position))
+        for other_claim, claim in _overlaps(comparable, config):
+            earlier, later = sorted((other_claim.position, claim.position))
             pairs.setdefault((earlier, later), claim)
     for (earlier, later), claim in sorted(pairs.items()):
         yield _two_names(blocks[earlier], blocks[later], claim)
 
 
 def _claims_of(vs: VirtualServer, position: int, config: Config) -> Iterator[tuple[Hashable, _Claim]]:
-    """Yield each claim after what the kernel tells services apart by, besides the address or mark."""
+    """Yield the claims of a virtual server, each with its scope. Only claims of one scope can collide.
+
+    The scope of addresses is family, protocol and port. That of firewall marks is the family."""
     if vs.endpoint is not None:
         number = int(vs.endpoint.address)
         yield (
@@ -91,10 +99,10 @@ def _claims_of(vs: VirtualServer, position: int, config: Config) -> Iterator[tup
 
 
 def _overlaps(claims: list[_Claim], config: Config) -> Iterator[tuple[_Claim, _Claim]]:
-    """Yield the pairs in which the second claim brings one more name to a service of the first."""
-    by_name: dict[str | None, _Claim] = {}  # the claims that reach the present address
-    for claim in sorted(claims, key=lambda each: each.first):
-        by_name = {name: each for name, each in by_name.items() if each.last >= claim.first}
+    """Yield the pairs of overlapping claims in which the second adds a further name to a service."""
+    by_name: dict[str | None, _Claim] = {}  # the earlier claims that reach the start of the current one
+    for claim in sorted(claims, key=lambda other: other.first):
+        by_name = {name: other for name, other in by_name.items() if other.last >= claim.first}
         name = config.virtual_servers[claim.position].name
         if by_name and name not in by_name:
             yield next(iter(by_name.values())), claim

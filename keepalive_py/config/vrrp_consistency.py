@@ -1,6 +1,6 @@
 """Keywords of a VRRP instance that do not fit together, as `-t` of keepalived reports them. Pure.
 
-Both versions 2.2.7 and 2.4.3 end with status 5 for each. The instance runs all the same.
+keepalived 2.2.7 and 2.4.3 both end with status 5 for each of these. The instance still runs.
 """
 
 from __future__ import annotations
@@ -21,6 +21,8 @@ __all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
 
 MTU: Final = 1500  # bytes, of Ethernet
 MAX_INTERVAL: Final = 40.95  # s, 12 bits of centiseconds (RFC 9568 section 5.2.7)
+HMAC_BYTES: Final = 28  # what `auth_hmac` adds to an advert
+AH_BYTES: Final = 24  # what the AH header adds
 
 
 def first_set(*values: Any) -> Any:
@@ -40,8 +42,8 @@ def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
 
 
 def check_vrrp(config: Config) -> Iterator[Diagnostic]:
-    """Yield a warning for each keyword without effect. One that another line overrules is no loss."""
-    vmacs: dict[str, str] = {}
+    """Yield a warning for each keyword without effect. A keyword that another line overrules is no loss."""
+    vmacs: dict[str, str] = {}  # the first instance with each VMAC interface
     for instance in config.vrrp_instances.values():
         texts = [*_preemption(instance), *_packets(instance, config.global_defs), *_interfaces(instance)]
         if is_strict(instance, config.global_defs):
@@ -49,16 +51,16 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        found = [(text, False) for text in texts] + list(ignored_weights(instance, config))
-        found += [(text, True) for text in _beyond_version(instance, config.global_defs)]
-        for text, loses in (*found, *unknown_services(instance, config)):
+        findings = [(text, False) for text in texts] + list(ignored_weights(instance, config))
+        findings += [(text, True) for text in _beyond_version(instance, config.global_defs)]
+        for text, loses in (*findings, *unknown_services(instance, config)):
             yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where, loses)
     yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
-        found = [(text, True) for text in cleared_weights(group, config)]
-        for text, loses in (*found, *unknown_services(group, config)):
+        findings = [(text, True) for text in cleared_weights(group, config)]
+        for text, loses in (*findings, *unknown_services(group, config)):
             yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where, loses)
-    interfaces = Counter(name for each in config.garp_groups for name in each.interfaces)
+    interfaces = Counter(name for garp_group in config.garp_groups for name in garp_group.interfaces)
     for name, count in interfaces.items():
         if count > 1:
             yield _warning(f"the interface {name} is in more than one garp_group", None)
@@ -71,18 +73,25 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
         Family.INET: defs.vrrp_mcast_group4 or "224.0.0.18",
         Family.INET6: defs.vrrp_mcast_group6 or "ff02::12",
     }
-    first: dict[tuple[object, ...], str] = {}
-    for each in (instance for instance in config.vrrp_instances.values() if instance.is_complete):
-        paths = [f"{each.source} {peer.address}" for peer in each.unicast_peers]
-        paths = paths or [str(each.multicast_group or groups[each.family])]
-        keys = [(each.virtual_router_id, each.interface or each.vrf, path) for path in paths]
-        if others := {first.setdefault(key, each.name) for key in keys} - {each.name}:
+    first: dict[tuple[object, ...], str] = {}  # the first instance with each VRID, interface and path
+    for instance in config.vrrp_instances.values():
+        if not instance.is_complete:
+            continue
+        paths = [f"{instance.source} {peer.address}" for peer in instance.unicast_peers]
+        if not paths:
+            paths = [str(instance.multicast_group or groups[instance.family])]
+        others = set()
+        for path in paths:
+            key = (instance.virtual_router_id, instance.interface or instance.vrf, path)
+            others.add(first.setdefault(key, instance.name))
+        others.discard(instance.name)
+        if others:
             text = (
-                f"vrrp_instance {each.name} has virtual_router_id {each.virtual_router_id}, as {min(others)} "
-                "on the same interface: give it another one"
+                f"vrrp_instance {instance.name} has virtual_router_id {instance.virtual_router_id}, "
+                f"as {min(others)} on the same interface: give it another one"
             )
             yield Diagnostic(
-                Severity.ERROR, "duplicate-vrid", text, subject=each.where, exit_class=ExitClass.GENERAL
+                Severity.ERROR, "duplicate-vrid", text, subject=instance.where, exit_class=ExitClass.GENERAL
             )
 
 
@@ -105,7 +114,9 @@ def _preemption(instance: VrrpInstance) -> Iterator[str]:
 
 
 def _beyond_version(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
-    version, interval = version_of(instance, defs), instance.advert_interval
+    """Yield the settings that the instance's version of VRRP cannot express."""
+    version = version_of(instance, defs)
+    interval = instance.advert_interval
     if version == 3 and instance.authentication is not None:
         yield "version 3 has no authentication: use auth_hmac"
     if version == 2 and interval != int(interval):
@@ -118,11 +129,11 @@ def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     version = version_of(instance, defs)
     is_signed = instance.hmac is not None and instance.hmac.mode != "receive-only"
     is_ah = version == 2 and instance.authentication is not None and instance.authentication.type == "AH"
-    capacity = advert_capacity(instance.family, version, MTU, 28 * is_signed + 24 * is_ah)
+    capacity = advert_capacity(instance.family, version, MTU, HMAC_BYTES * is_signed + AH_BYTES * is_ah)
     if len(instance.virtual_addresses) > capacity:
         yield f"an advert has room for {capacity} addresses: the others are not in it"
-    is_plain = version == 3 and first_set(instance.checksum_as_version_2, defs.v3_checksum_as_v2)
-    if is_plain and instance.family is Family.INET and len(instance.unicast_peers) > 1:
+    has_v2_checksum = version == 3 and first_set(instance.checksum_as_version_2, defs.v3_checksum_as_v2)
+    if has_v2_checksum and instance.family is Family.INET and len(instance.unicast_peers) > 1:
         yield "with v3_checksum_as_v2, keepalived sends wrong checksums to all peers but the first"
     has_peers = instance.unicast_peers or instance.unicast_fault_no_peer
     if not has_peers and instance.unicast_ttl is not None:

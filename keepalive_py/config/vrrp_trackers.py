@@ -1,7 +1,8 @@
 """Which tracked objects count for a VRRP instance, and with which weight, by the rules of keepalived. Pure.
 
-The members of a sync group should have one priority, and the owner of an address always has 255. So some of
-their own weights do not count. Those of the group count for all members, unless one is an owner.
+The members of a sync group should have the same priority, and an address owner always has priority 255. So
+some weights of such an instance do not count: they are *restricted*. The weights of the sync group count for
+all members, unless a member is an address owner.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ NO_OWNER: Final = "weights need priorities below 255"
 
 
 class Tracker(NamedTuple):
+    """A tracked object. `kind` is the keyword without `track_`, such as "interface"."""
+
     kind: str
     name: str
     weight: int
@@ -30,24 +33,29 @@ class Tracker(NamedTuple):
 
 
 def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> list[Tracker]:
-    """Of an object that both track, the weight of the group counts, unless the instance has none."""
+    """Return the trackers that count for an instance: its own, and those of its sync group.
+
+    If both track an object, the group's tracker counts, unless the instance tracks it with weight 0."""
     own = _written(instance, config)
     if _restriction(instance, group):
         own = filter(None, map(_restricted, own))
-    found = {tracker[:2]: tracker for tracker in own}
+    trackers = {(tracker.kind, tracker.name): tracker for tracker in own}
     if group is not None:
         has_owner = _has_owner(group, config)
         for tracker in _written(group, config):
-            if tracker[:2] not in found or found[tracker[:2]].weight:
-                found[tracker[:2]] = tracker._replace(weight=0) if has_owner else tracker
-    return list(found.values())
+            key = (tracker.kind, tracker.name)
+            if key not in trackers or trackers[key].weight:
+                trackers[key] = tracker._replace(weight=0) if has_owner else tracker
+    return list(trackers.values())
 
 
 def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[tuple[str, bool]]:
-    """Yield what happens to each weight that does not count, and whether its tracker is lost."""
-    group = next((each for each in config.vrrp_groups.values() if instance.name in each.members), None)
+    """Yield a warning for each weight that does not count, and whether its whole tracker is ignored."""
+    group = next((group for group in config.vrrp_groups.values() if instance.name in group.members), None)
     reason = _restriction(instance, group)
-    for tracker in _written(instance, config) if reason else ():
+    if not reason:
+        return
+    for tracker in _written(instance, config):
         used = _restricted(tracker)
         if used != tracker:
             effect = "is ignored, because it has a weight" if used is None else "counts as with weight 0"
@@ -55,26 +63,35 @@ def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[tuple[st
 
 
 def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
-    for tracker in _written(group, config) if _has_owner(group, config) else ():
+    """Yield a warning for each weight of a sync group that does not count because of an address owner."""
+    if not _has_owner(group, config):
+        return
+    for tracker in _written(group, config):
         if tracker.weight:
             yield f"the tracked {tracker.kind} `{tracker.name}` counts as with weight 0; {NO_OWNER}"
 
 
 def tracked_name(vs: VirtualServer) -> str:
-    """Return the name by which `track_service` means a virtual server."""
+    """Return the name by which `track_service` refers to a virtual server."""
     if vs.group is not None:
         return vs.group
     return f"fwmark:{vs.fwmark}" if vs.endpoint is None else str(vs.endpoint)
 
 
 def unknown_services(block: StateKeywords, config: Config) -> Iterator[tuple[str, bool]]:
-    """Yield each text, and whether it is a loss: the pool of a tracked service may be emptied."""
+    """Yield a warning for each tracked service that does not exist, and whether that is a loss.
+
+    It is no loss if the service is only left out for its empty pool: a pool may be emptied."""
     for entry in block.track_service:
         if not _has_service(entry.name, config):
             close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
-            hint = f"did you mean `{close}`?" if close else "define it, or remove the line"
             is_empty = entry.name in map(tracked_name, config.empty_services)
-            hint = "give it a real server, or `allow_empty`" if is_empty else hint
+            if is_empty:
+                hint = "give it a real server, or `allow_empty`"
+            elif close:
+                hint = f"did you mean `{close}`?"
+            else:
+                hint = "define it, or remove the line"
             yield f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}", not is_empty
 
 
@@ -90,6 +107,7 @@ def _restriction(instance: VrrpInstance, group: SyncGroup | None) -> str:
 
 
 def _restricted(tracker: Tracker) -> Tracker | None:
+    """Return the tracker as it counts for an instance with restricted weights, or None if it is ignored."""
     if not tracker.weight or tracker.kind in ALWAYS_WEIGHTED:
         return tracker
     is_default = tracker.kind == "file" and tracker.weight == DEFAULT_FILE_WEIGHT
@@ -102,15 +120,18 @@ def _has_owner(group: SyncGroup, config: Config) -> bool:
 
 
 def _written(block: StateKeywords, config: Config) -> Iterator[Tracker]:
-    """Yield the lines of a block, with the defaults of each object's own block."""
+    """Yield the trackers as a block lists them. Weight and `reverse` default to the object's definition."""
     for field in TRACK_FIELDS:
         for entry in getattr(block, field):
-            weight, reverse = 0, False
+            weight = 0
+            reverse = False
             if field in DEFINITIONS:
-                definition = getattr(config, DEFINITIONS[field][1]).get(entry.name)
+                _, config_field = DEFINITIONS[field]
+                definition = getattr(config, config_field).get(entry.name)
                 if definition is None:
                     continue
-                weight, reverse = definition.weight, definition.reverse
+                weight = definition.weight
+                reverse = definition.reverse
             elif field == "track_service" and not _has_service(entry.name, config):
                 continue
             yield Tracker(

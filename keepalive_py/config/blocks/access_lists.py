@@ -17,7 +17,8 @@ from keepalive_py.config.schema.value_types import Flag, Lines, Report, Word, on
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.net import AddressRange, parse_address
 
-ALLOW, DENY = "allow_address_group", "deny_address_group"
+ALLOW: Final = "allow_address_group"
+DENY: Final = "deny_address_group"
 NOT_SERVED: Final = "a virtual server whose list cannot be installed is not served"
 UNREAD: Final = "not-read-whole"
 LIST_FIELDS: Final = {"allow_list": ALLOW, "deny_list": DENY}  # of a virtual server
@@ -29,8 +30,10 @@ EVERYBODY: Final = {
 
 @dataclass(frozen=True, slots=True)
 class AccessList:
-    """A line that cannot be read stays as its text: without it a list would admit other clients. Lines
-    that never reached the list leave the entry UNREAD, and their cause in `loss`."""
+    """A named list of client addresses.
+
+    An invalid line stays in `entries` as its text, because without it the list would admit other clients. If
+    lines were lost before they reached the list, it has the entry UNREAD, and `loss` says why."""
 
     name: str
     entries: tuple[AddressRange | str, ...]
@@ -51,7 +54,8 @@ class ClientLine(Kind):
                 raise BadValue("the sets of DPVS cannot be used", expected="the addresses of the set", word=0)
             return EVERYBODY[text] if text in EVERYBODY else read_range(text)
         except BadValue as bad:
-            bad.used, bad.notes = " ".join(line.texts), (NOT_SERVED,)
+            bad.used = " ".join(line.texts)
+            bad.notes = (NOT_SERVED,)
             raise
 
     def write(self, value: AddressRange | str) -> str:
@@ -62,13 +66,16 @@ def _made(head: str, entries: list[Any], report: Report) -> AccessList:
     return AccessList(head, tuple(entries))
 
 
-def _checked(found: AccessList, draft: Draft, loss: str, has_empty_include: bool) -> AccessList:
-    if has_empty_include and not found.entries and draft.title.startswith(ALLOW):  # it would admit everybody
+def _checked(access_list: AccessList, draft: Draft, loss: str, has_empty_include: bool) -> AccessList:
+    """Mark a list that may have lost lines. See `Lines.checked`."""
+    if (
+        has_empty_include and not access_list.entries and draft.title.startswith(ALLOW)
+    ):  # it would admit everybody
         loss = loss or "its `include` matches no file"
     if loss:
         draft.report("incomplete-list", f"{draft.title} was not read whole: {loss}", NOT_SERVED)
-        found = replace(found, entries=(*found.entries, UNREAD), loss=loss)
-    return replace(found, where=found.where or draft.where)
+        access_list = replace(access_list, entries=(*access_list.entries, UNREAD), loss=loss)
+    return replace(access_list, where=access_list.where or draft.where)
 
 
 CLIENT_LINES: Final = Lines(ClientLine(), _made, head=Word(alone=True), keyed=True, checked=_checked)
@@ -87,13 +94,13 @@ class ListNames(Kind):
 
 
 def with_earlier_lists(into: str, names: tuple[str, ...], draft: Draft) -> tuple[str, ...]:
-    """A further line adds its lists."""
+    """Return the lists of earlier lines together with `names`: each further line adds its lists."""
     return tuple(dict.fromkeys((*draft.values.get(into, ()), *names)))
 
 
 @dataclass(frozen=True, kw_only=True)
 class AccessKeywords:
-    """The keywords of a virtual server."""
+    """The keywords that attach access lists to a virtual server."""
 
     __slots__ = ()
 
@@ -120,12 +127,12 @@ class AccessKeywords:
         Flag(),
         default=False,
         since="ours",
-        doc="Accept that the nftables dataplane serves clients whom the host's `input` filters bar.",
+        doc="Accept that the nftables dataplane serves clients that the host's `input` filters deny.",
     )
 
 
 def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Collection[str]) -> None:
-    """`allow_lists` tells by name whether a list has lines."""
+    """Report unknown lists, and empty allow lists. `allow_lists` says for each name whether it has lines."""
     for into, known in (("allow_list", allow_lists), ("deny_list", deny_lists)):
         for name in draft.values.get(into, ()):
             if name not in known:
@@ -133,21 +140,24 @@ def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Colle
                     "unknown-group", f"there is no {LIST_FIELDS[into]} {name}", NOT_SERVED, field=into
                 )
     names = draft.values.get("allow_list", ())
-    for name in () if any(allow_lists.get(name, True) for name in names) else names:
+    if any(allow_lists.get(name, True) for name in names):
+        return
+    for name in names:
         note = f"{draft.title} admits all clients: fill the list, or remove `waddr_group_name`"
         draft.warn(
-            "empty-allow-list", f"{ALLOW} {name} has no lines: it bars nobody", note, field="allow_list"
+            "empty-allow-list", f"{ALLOW} {name} has no lines: it denies nobody", note, field="allow_list"
         )
 
 
 def unattached_lists(
     services: Collection[AccessKeywords], allow: Mapping[str, AccessList], deny: Mapping[str, AccessList]
 ) -> Iterator[Diagnostic]:
+    """Yield a warning for each list that no virtual server uses."""
     for block, word, lists, attached in (
         (ALLOW, "waddr_group_name", allow, {name for vs in services for name in vs.allow_list or ()}),
         (DENY, "daddr_group_name", deny, {name for vs in services for name in vs.deny_list or ()}),
     ):
         for name in sorted(lists.keys() - attached):
-            summary = f"no virtual server has {block} {name}: it bars nobody"
+            summary = f"no virtual server has {block} {name}: it denies nobody"
             notes = (f"add `{word} {name}` to a virtual_server, or remove the list",)
             yield Diagnostic(Severity.WARNING, "unattached-list", summary, lists[name].where, notes=notes)

@@ -108,7 +108,7 @@ class MethodWords(Choice):
         text = " ".join(word.text for word in line.words[1:])
         method: Authentication | None = self.values.get(text)
         if method is None:
-            names = ", ".join(self.values)  # `text` is not quoted: a password may have slipped into it
+            names = ", ".join(self.values)  # the message omits `text`, which may contain a password
             raise BadValue(f"`{line.keyword}` is one of {names}", expected=names, code="unknown-choice")
         return method
 
@@ -134,7 +134,8 @@ class KeyLine(Kind):
     name: str = "ID TEXT, or ID file PATH"
 
     def parse(self, line: LogicalLine) -> BfdKey:
-        text, path = line.text(2), line.text(3)
+        text = line.text(2)
+        path = line.text(3)
         if text is None:
             raise MissingValue(line.keyword, self.name)
         number = Integer(0, MAX_KEY_ID).read(line.words[1].text)
@@ -227,7 +228,8 @@ class BfdInstance:
         values = draft.values
         values["name"] = draft.head
         values["weight"], values["reverse"] = values.get("weight_line", (0, False))
-        neighbor, source = values.get("neighbor"), values.get("source")
+        neighbor = values.get("neighbor")
+        source = values.get("source")
         if neighbor is None:
             draft.refuse("no-neighbor", f"bfd_instance {draft.head} has no neighbor_ip: it is left out")
         elif source is not None and family_of(source) is not family_of(neighbor):
@@ -249,9 +251,10 @@ def _find_same_session(draft: Draft) -> BfdInstance | None:
     """Return an instance above this one that would receive the same packets: it has the same neighbor,
     and the same local address unless one of them has none."""
     values = draft.values
-    source, multihop = values.get("source"), values.get("multihop", False)
-    everything = draft.parent.values if draft.parent else {}
-    above: Iterable[BfdInstance] = everything.get("bfd_instances", {}).values()
+    source = values.get("source")
+    multihop = values.get("multihop", False)
+    top_level = draft.parent.values if draft.parent else {}
+    above: Iterable[BfdInstance] = top_level.get("bfd_instances", {}).values()
     for instance in above:
         same_neighbor = (instance.neighbor, instance.multihop) == (values["neighbor"], multihop)
         if same_neighbor and (None in (source, instance.source) or source == instance.source):

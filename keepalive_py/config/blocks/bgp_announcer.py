@@ -84,8 +84,9 @@ class PrefixKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class QuorumRule:
-    """The number of services of a virtual address that need quorum. `at_least` 0: all of them; None: all of
-    one name."""
+    """How many services of a virtual address need quorum.
+
+    `at_least` is 0 for all of them, and None for `auto`: all services with the same `name`."""
 
     at_least: int | None = 0
 
@@ -134,7 +135,8 @@ class ServiceNameKind(Kind):
     name: str = "tcp|udp|sctp PORT | fwmark N"
 
     def parse(self, line: LogicalLine) -> ServiceName:
-        word, number = only_word(line, self.name).lower(), line.text(2) or ""
+        word = only_word(line, self.name).lower()
+        number = line.text(2) or ""
         if word == "fwmark":
             return ServiceName(fwmark=Integer(1).read(number, 2))
         if word in PROTOCOLS:
@@ -267,7 +269,8 @@ class BgpPeer:
     def on_finish(cls, draft: Draft) -> None:
         values = draft.values
         values["name"] = draft.head
-        address, local = values.get("address"), values.get("local")
+        address = values.get("address")
+        local = values.get("local")
         if address is None:
             draft.refuse("no-address", f"peer {draft.head} has no address: it is left out")
         elif local is not None and family_of(local) is not family_of(address):

@@ -1,4 +1,4 @@
-"""The BGP attributes of an announced address: their syntax in the configuration and for the feed. Pure."""
+"""The BGP attributes of an announced address, and their syntax in the configuration and in the feed. Pure."""
 
 from __future__ import annotations
 
@@ -19,11 +19,8 @@ __all__ = [
 ]
 
 MAX_NUMBER: Final = 2**32 - 1
-ORIGINS: Final = (
-    "igp",
-    "egp",
-    "incomplete",
-)  # in the order of their codes; a peer prefers the lowest (RFC 4271)
+# In the order of their codes. A peer prefers the lowest (RFC 4271).
+ORIGINS: Final = ("igp", "egp", "incomplete")
 GRACEFUL_SHUTDOWN: Final = (65535, 0)  # RFC 8326
 WELL_KNOWN: Final = {"no-export": (65535, 65281), "no-export-subconfed": (65535, 65283)}  # RFC 1997
 
@@ -40,12 +37,12 @@ def parse_large_community(text: str) -> Community:
     return _numbers(text, 3, MAX_NUMBER)
 
 
-def _numbers(text: str, count: int, most: int) -> Community:
+def _numbers(text: str, count: int, limit: int) -> Community:
     parts = text.split(":")
     if len(parts) != count or not all(
-        part.isascii() and part.isdecimal() and int(part) <= most for part in parts
+        part.isascii() and part.isdecimal() and int(part) <= limit for part in parts
     ):
-        raise ValueError(f"{count} numbers up to {most}, with colons between them")
+        raise ValueError(f"{count} numbers up to {limit}, with colons between them")
     return tuple(map(int, parts))
 
 
@@ -73,7 +70,8 @@ class CommunityKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class RouteAttributes:
-    """None: the routing daemon chooses. Communities are sorted, so that equal attributes compare equal."""
+    """The attributes of a route. With None, the routing daemon chooses. Communities are sorted, so that equal
+    attributes compare equal."""
 
     communities: tuple[Community, ...] = ()
     large_communities: tuple[Community, ...] = ()
@@ -81,7 +79,8 @@ class RouteAttributes:
     med: int | None = None
 
     def merged(self, own: RouteAttributes) -> RouteAttributes:
-        """Return these with those of one address: communities add up, numbers are replaced."""
+        """Return these attributes combined with `own`, those of one address. Communities add up, and the
+        numbers of `own` take precedence."""
         return RouteAttributes(
             tuple(sorted({*self.communities, *own.communities})),
             tuple(sorted({*self.large_communities, *own.large_communities})),
@@ -90,6 +89,7 @@ class RouteAttributes:
         )
 
     def draining(self) -> RouteAttributes:
-        """A high local preference would keep the traffic on a draining node."""
+        """Return the attributes while draining. A high local preference would keep the traffic on the
+        node."""
         lowered = replace(self, local_preference=None if self.local_preference is None else 0)
         return lowered.merged(RouteAttributes((GRACEFUL_SHUTDOWN,)))

@@ -1,7 +1,7 @@
 """Keywords of every `*_CHECK` block: timing, target and source. Pure.
 
-The classes of the checkers are in `checkers/`. They inherit from these two, and the parser gets them from a
-registry.
+The classes of the checkers are in `checkers/`. They inherit from `CheckConfig` or `NetworkCheckConfig`, and
+the parser gets them from a registry.
 """
 
 from __future__ import annotations
@@ -75,29 +75,24 @@ class CheckContext:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckConfig:
-    """The base of every `*_CHECK` block.
+    """The base class of every `*_CHECK` block. A subclass describes its kind of check in the class
+    variables."""
 
-    `KIND` is the block's name in the file. `identity()` is what keepalived compares at a
-    reload to decide that a checker is the same and keeps its state: timing is not part of it.
-    `DEFAULTS` are the type's own defaults of inherited keywords, over those of its bases.
-    `WITHOUT` names keywords of the base classes that this type does not know (`TIMING`: all here).
-    `MESSAGES` (a `CheckMessages`) and `BEHAVIOUR` (a `CheckBehaviour`) are for `health`, whose types
-    cannot be imported here; None: the defaults there.
-    """
-
-    KIND: ClassVar[str] = ""
+    KIND: ClassVar[str] = ""  # the block's name in the file
     SUMMARY: ClassVar[str] = "A health check."  # its row in the reference
     EXAMPLE: ClassVar[str] = ""  # typical lines of its block for the reference, with `; ` between them
     GUIDE: ClassVar[str] = "[Checks](checks.md#examples)"  # a link, relative to docs/
-    SINCE: ClassVar[str] = ""  # as of a keyword: "ours" if keepalived does not have this check
+    SINCE: ClassVar[str] = ""  # like `Keyword.since`: "ours" if keepalived does not have this check
+    # Its own defaults for inherited keywords. They override those of its base classes.
     DEFAULTS: ClassVar[Mapping[str, Any]] = {"warmup": SameAs("delay_loop")}
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (guards.FALL,)
-    WITHOUT: ClassVar[tuple[str, ...]] = ()
+    WITHOUT: ClassVar[tuple[str, ...]] = ()  # keywords of the base classes that it lacks, such as `TIMING`
     PORTLESS: ClassVar[bool] = False  # a network check that needs no port
     OVER_UDP: ClassVar[bool] = False  # a network check that sends datagrams
-    TESTS_UDP: ClassVar[bool] = False  # suits a UDP service without that; for `config lint`
-    NAMES_A_BLOCK: ClassVar[bool] = False  # means something else if a block above it changes
+    TESTS_UDP: ClassVar[bool] = False  # it suits a UDP service even without OVER_UDP; for `config lint`
+    NAMES_A_BLOCK: ClassVar[bool] = False  # it refers to an earlier block, so it changes with that block
     IN_WORKER: ClassVar[bool] = False  # a Python function, which `python_checks` calls
+    # A `CheckMessages` and a `CheckBehaviour` of `health`, which cannot be imported here. None: the defaults.
     MESSAGES: ClassVar[Any] = None
     BEHAVIOUR: ClassVar[Any] = None
 
@@ -154,6 +149,8 @@ class CheckConfig:
         """Check and repair the block; see `schema/declarations.py`."""
 
     def identity(self) -> tuple[object, ...]:
+        """Return what keepalived compares at a reload to decide that a check is the same and keeps its state.
+        The timing is not part of it."""
         return (self.KIND,)
 
     def reload_identity(self) -> tuple[object, ...]:
@@ -170,11 +167,11 @@ class CheckConfig:
         return (self,)
 
     def for_member(self, endpoint: Endpoint, weight: int) -> CheckConfig:
-        """Return this check of a `dns_pool` with what it has to know about one member, except its target."""
+        """Return this check of a `dns_pool`, adapted to one member. The caller sets its target."""
         return self
 
     def carry_weight(self, former: CheckConfig, requested: int) -> int:
-        """Return what a weight that the `former` version of this check has requested means now."""
+        """Convert a weight that the `former` version of this check has requested to its present meaning."""
         return requested
 
     def partial_delay(self) -> float:
@@ -209,7 +206,8 @@ class ServicePath(NamedTuple):
 
     @property
     def checksum(self) -> int:
-        """Stands for the path in the identity of a check. The saved health has it, so it cannot change."""
+        """A number for the path in the identity of a check. It is in the saved health, so it must not
+        change."""
         tunnel = self.tunnel and (self.tunnel.type.value, self.tunnel.port, self.tunnel.checksum.value)
         return zlib.crc32(self.virtual.packed + repr(tunnel).encode()) & 0x3FF33FFF | 0x40000000
 
@@ -263,8 +261,8 @@ class NetworkCheckConfig(CheckConfig):
         return cls.SPEAKS or cls.KIND.removesuffix("_CHECK").lower()
 
     def ticket(self) -> bytes:
-        """Return the name by which the check asks the relay for its `service_path`, the same in each
-        process."""
+        """Return the token by which the check asks the relay for its `service_path`. Every process computes
+        the same token."""
         name = repr((self.KIND, self.label(), self.target, self.service_path)).encode()
         return zlib.crc32(name).to_bytes(4) + zlib.crc32(name[::-1]).to_bytes(4)  # hashlib would load OpenSSL
 
@@ -284,7 +282,7 @@ def build_check(draft: Draft, outer: Sequence[Mapping[str, Any]]) -> CheckConfig
     """Build the check; return None if it is refused. `outer` are the sources of inherited values in
     order: real server, virtual server, global_defs."""
     inherit(draft.block, draft.values, outer)
-    if issubclass(draft.block, NetworkCheckConfig) and not _aim(draft):
+    if issubclass(draft.block, NetworkCheckConfig) and not _set_target(draft):
         return None
     result: CheckConfig | None = finish_block(draft)
     return result
@@ -292,7 +290,7 @@ def build_check(draft: Draft, outer: Sequence[Mapping[str, Any]]) -> CheckConfig
 
 def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, Any]]) -> None:
     """Add inherited values and defaults to `values`."""
-    later: list[tuple[str, str]] = []
+    later: list[tuple[str, str]] = []  # fields whose default is another field, which may not be set yet
     for name, inherits, value in _defaults(block):
         if name in values:
             continue
@@ -327,13 +325,15 @@ def _defaults(block: type) -> tuple[tuple[str, bool, Any], ...]:
     )
 
 
-def _aim(draft: Draft) -> bool:
+def _set_target(draft: Draft) -> bool:
     """Set `target`; return False if the check is refused."""
-    values, context = draft.values, draft.context
+    values = draft.values
+    context = draft.context
     address = values.get("connect_ip", context.server.address)
     port = values.get("connect_port", context.server.port)
     default_target = address is context.server.address and port == context.server.port
-    values["target"] = target = context.server if default_target else Endpoint(address, port)
+    target = context.server if default_target else Endpoint(address, port)
+    values["target"] = target
     if address.is_link_local and address.version == 6 and values["bind_if"] is None:
         draft.refuse("no-bind-if", f"{address} is link-local and needs bind_if", "the check is left out")
     elif target.port == 0 and not context.gets_port_later and not getattr(draft.block, "PORTLESS", False):

@@ -1,4 +1,4 @@
-"""The extension block `cluster { }`: nodes that share overrides and their state by etcd. Pure.
+"""The extension block `cluster { }`: nodes that share overrides and their state through etcd. Pure.
 
 ```
 cluster {
@@ -121,8 +121,8 @@ class Cluster:
         "max_lease_removals",
         Integer(0, 100),
         default=20,
-        doc="Percentage of a pool of registered servers that may leave within `lease_removal_window` because "
-        "their leases ran out. The others stay while their checks pass.",
+        doc="Percentage of a pool of registered servers that may be removed within `lease_removal_window` "
+        "because their leases expired. Further servers stay while their checks pass.",
     )
     lease_removal_window: float = keyword(
         "lease_removal_window",

@@ -52,7 +52,8 @@ class EndpointKind(Kind):
     def parse(self, line: LogicalLine) -> Endpoint:
         head, _, port = only_word(line, self.name).rpartition(":")
         if line.text(2) is not None:
-            head, port = only_word(line, self.name), line.text(2) or ""
+            head = only_word(line, self.name)
+            port = line.text(2) or ""
         try:
             address = parse_address(head.removeprefix("[").removesuffix("]"))
         except ValueError:

@@ -1,8 +1,8 @@
 """`dns_pool NAME [PORT] { }` in a virtual_server: real servers that come from DNS. Pure.
 
-In the model of the files, a pool stands among the real servers as the pattern of its members. So each rule
-for real servers applies to it, such as inheritance and script security. `pools` replaces the pattern by the
-members, and must do so before a table is made of the model.
+In the model of the files, a pool is listed among the real servers, as the *pattern* for its members. So every
+rule for real servers applies to it, such as inheritance and script security. The package `pools` replaces the
+pattern by the members, and must do so before a table is computed from the model.
 """
 
 from __future__ import annotations
@@ -127,8 +127,8 @@ class Percent(Integer):
         return self.read(text.removesuffix("%") or text)
 
 
-def _aim_at_family(draft: Draft, family: Family) -> None:
-    """Give the pattern an address that no server has. It differs between pools, as that of servers does."""
+def _set_placeholder_address(draft: Draft, family: Family) -> None:
+    """Give the pattern a placeholder address that no server has. Like that of servers, it differs by pool."""
     name = draft.values["name"]
     port = draft.values["port"]
     offset = zlib.crc32(encode_text(f"{name} {port}")) % UNUSED_ADDRESSES
@@ -142,7 +142,7 @@ def _take_family(network: Network, draft: Draft) -> Network:
     if earlier and earlier[0].version != network.version:
         notes = ("use one dns_pool for IPv4, and another for IPv6",)
         raise BadValue(f"`{network}` is not of the family of {earlier[0]}", code="family", notes=notes)
-    _aim_at_family(draft, family_of(network.network_address))
+    _set_placeholder_address(draft, family_of(network.network_address))
     return network
 
 
@@ -150,7 +150,7 @@ def _take_family(network: Network, draft: Draft) -> Network:
 class DnsPool(RealServer):
     """The real servers that the records of a name list, and the settings that each of them gets.
 
-    `port` is as written; without one the pool has SRV records. `endpoint` only stands for that of a member.
+    `port` is 0 if none is written; the pool then uses SRV records. `endpoint` is only a placeholder.
     """
 
     name: str
@@ -176,20 +176,20 @@ class DnsPool(RealServer):
         Seconds(0.1, MAX_TTL),
         default=5.0,
         unit="s",
-        doc="Shortest time from one question to the next, and the time after a failure.",
+        doc="Shortest time between two DNS queries, and the delay after a failed query.",
     )
     max_ttl: float = keyword(
         "max_ttl",
         Seconds(0.1, MAX_TTL),
         default=60.0,
         unit="s",
-        doc="Longest time from one question to the next, whatever the TTL of the records is.",
+        doc="Longest time between two DNS queries, regardless of the TTL of the records.",
     )
     max_servers: int = keyword(
         "max_servers",
         Integer(1, MAX_SERVERS),
         default=1000,
-        doc="Number of servers beyond which those of an answer are left out.",
+        doc="Maximum number of servers. Further servers in an answer are left out.",
     )
     max_removals: int = keyword(
         "max_removals",
@@ -203,8 +203,8 @@ class DnsPool(RealServer):
         Seconds(0.0, MAX_TTL),
         default=0.0,
         unit="s",
-        doc="Time for which a healthy server stays while the answers lack it; for name servers that give "
-        "only a part of their records.",
+        doc="Time for which a healthy server stays in the pool while it is missing from the answers. Use it "
+        "for name servers that return only some of their records.",
     )
 
     @property
@@ -237,7 +237,7 @@ class DnsPool(RealServer):
         draft.head = Endpoint(FIRST_UNUSED_ADDRESS[family], head.port)
         RealServer.on_open(draft)
         draft.context.gets_port_later = head.port == 0
-        _aim_at_family(draft, family)
+        _set_placeholder_address(draft, family)
 
     @classmethod
     def on_close(cls, draft: Draft) -> None:
@@ -255,7 +255,7 @@ class DnsPool(RealServer):
 
 
 def _order_ttls(draft: Draft) -> None:
-    """Let a written limit move the default of the other one, and report two that contradict each other."""
+    """Ensure min_ttl <= max_ttl. A default adapts to a written limit; two written limits are an error."""
     defaults = DnsPool(endpoint=draft.head, name="")
     shortest = draft.values.get("min_ttl", defaults.min_ttl)
     longest = draft.values.get("max_ttl", defaults.max_ttl)

@@ -43,7 +43,7 @@ class AgentAddress(Kind):
 
 @dataclass(frozen=True, slots=True)
 class DpvsAddress:
-    """An address of DPVS itself, with its network. Without `device` it is on that of the block."""
+    """An address of DPVS itself, with its network. Without `device` it uses the device of the block."""
 
     interface: IPv4Interface | IPv6Interface
     device: str = ""
@@ -54,7 +54,7 @@ class DpvsAddress:
 
 @dataclass(frozen=True, slots=True)
 class DpvsRoute:
-    """A route of DPVS. Without `device` it is on that of the block."""
+    """A route of DPVS. Without `device` it uses the device of the block."""
 
     network: IPv4Network | IPv6Network
     gateway: Address
@@ -152,12 +152,17 @@ class DpvsAgent:
         doc="An address of DPVS itself, which is added before the services, also after each restart of DPVS.",
     )
     routes: tuple[DpvsRoute, ...] = keyword(
-        "route", RouteLine(), default=(), repeated=True, doc="A route of DPVS, which is added likewise."
+        "route",
+        RouteLine(),
+        default=(),
+        repeated=True,
+        doc="A route of DPVS, which is added before the services, also after each restart of DPVS.",
     )
     control_socket: str = keyword(
         "control_socket",
         Word(),
         default=CONTROL_SOCKET,
-        doc="Socket of a DPVS on this host (its `--ipc-file`), which shows its end without the agent.",
+        doc="Socket of a DPVS on this host (its `--ipc-file`). "
+        "It shows without the agent that DPVS has stopped.",
     )
     where: Span | None = field(default=None, compare=False)

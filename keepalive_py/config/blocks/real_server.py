@@ -1,8 +1,8 @@
 """`real_server IP [PORT] { }` in a virtual_server. Pure.
 
-Keywords with `inherit=True` take the value of the virtual server's keyword for the same field. Its lines may
-still follow, so a real server is built when the whole file is known. Only the forwarding method is copied
-when the block opens, as it is at that line.
+A keyword with `inherit=True` defaults to the virtual server's value of the same field. That line may come
+after the real server, so a real server is built only when the whole file is known. The exception is the
+forwarding method, which is copied when the block opens.
 """
 
 from __future__ import annotations
@@ -56,8 +56,11 @@ LENIENT_PORT: Final = Integer(0, 65535, lenient=True)
 
 
 def read_port(text: str, word: int) -> int:
-    """Read a port; raise BadValue. As in keepalived, `80;` is used as 80, but `0x50` not as all ports."""
-    return (LENIENT_PORT if "1" <= text.lstrip("0")[:1] <= "9" else PORT).read(text, word)
+    """Read a port; raise BadValue. As in keepalived, `80;` is used as 80. But `0x50` is not used as 0, which
+    would mean all ports."""
+    has_nonzero_start = "1" <= text.lstrip("0")[:1] <= "9"
+    kind = LENIENT_PORT if has_nonzero_start else PORT
+    return kind.read(text, word)
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +71,8 @@ class ServerHead(Kind):
     name: str = "IP [port]"
 
     def parse(self, line: LogicalLine) -> Endpoint:
-        address, port = line.text(1), line.text(2)
+        address = line.text(1)
+        port = line.text(2)
         if address is None:
             raise MissingValue(line.keyword, "an IP address")
         if joined := WITH_PORT.fullmatch(address):
@@ -104,7 +108,8 @@ CHECK_DEFAULTS: Final = (
 
 
 class Departure(enum.Enum):
-    """How far a server has left that its source does not list any more; see `pools/roster.py`."""
+    """The removal state of a server that its source (DNS or etcd) no longer lists. The package `pools` sets
+    it."""
 
     NONE = "none"
     STANDING_IN = "standing_in"
@@ -114,7 +119,8 @@ class Departure(enum.Enum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RealServer:
-    """`endpoint` is the destination in the kernel, after keepalived's repairs of ports."""
+    """A `real_server` block. `endpoint` is the destination in the kernel, with its port corrected as
+    keepalived does."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
@@ -144,7 +150,8 @@ class RealServer:
         "uthreshold",
         Integer(0, UINT32, lenient=True),
         default=0,
-        doc="Connections, also recently closed ones, at which the server gets no new ones; 0: no limit.",
+        doc="Number of connections, including recently closed ones, at which the server gets no new ones. "
+        "0: no limit.",
     )
     lthreshold: int = keyword(
         "lthreshold",
@@ -195,8 +202,8 @@ class RealServer:
     )
     checks: tuple[CheckConfig, ...] = ()
     is_backup: bool = False
-    unproven: bool = False  # a check with alpha cannot run on this host, so it never passes
-    checks_left_out: int = 0  # their scripts cannot run on this host
+    unproven: bool = False  # a check with `alpha` cannot run on this host, so it never passes
+    checks_left_out: int = 0  # the number of checks whose scripts cannot run on this host
     source: str = ""  # the pool that it comes from, such as "dns NAME"; only a running daemon sets it
     departure: Departure = Departure.NONE
     awaits_dns: bool = False  # it comes from the saved pools, and DNS has not replied since the start
@@ -213,7 +220,7 @@ class RealServer:
 
     @property
     def is_pattern(self) -> bool:
-        """Whether it is no server itself, but stands for those of a `dns_pool`."""
+        """Whether this is a `dns_pool`: not a server itself, but the pattern for the pool's members."""
         return False
 
     @property
@@ -241,9 +248,9 @@ class RealServer:
         endpoint = draft.head
         if endpoint.port == 0 and service.head.endpoint is not None:
             endpoint = Endpoint(endpoint.address, service.head.endpoint.port)
-        everything = service.parent.values if service.parent else {}
+        top_level = service.parent.values if service.parent else {}
         draft.context = CheckContext(
-            endpoint, everything.get("track_files", NO_BLOCKS), everything.get("bfd_instances", NO_BLOCKS)
+            endpoint, top_level.get("track_files", NO_BLOCKS), top_level.get("bfd_instances", NO_BLOCKS)
         )
 
     @classmethod
@@ -253,7 +260,7 @@ class RealServer:
     @classmethod
     def check_against_service(cls, draft: Draft, address: str) -> None:
         """Refuse a server of another family than the virtual server's, unless a tunnel leads to it. NAT64
-        is judged when the whole file is known."""
+        is validated later, when the whole file is known."""
         if draft.values.get("lthreshold", 0) > draft.values.get("uthreshold", 0):
             draft.warn("thresholds", "IPVS refuses an lthreshold above the uthreshold", field="lthreshold")
         service = draft.parent

@@ -1,8 +1,8 @@
-"""The extension block `session_replication { }`: connections survive the death of their node. Pure.
+"""The extension block `session_replication { }`: connections survive the failure of their node. Pure.
 
 ```
 session_replication {
-    member 10.2.0.1                              # all nodes, in the same order or not
+    member 10.2.0.1                              # all nodes, in any order
     member 10.2.0.2
     member 10.2.0.3
     local_range 10.200.0.0/16                    # the local addresses of all nodes
@@ -78,8 +78,8 @@ class SessionReplication:
         Seconds(0, 3600),
         default=0.25,
         unit="s",
-        doc="Copy only connections that last longer. Most end before, and cost no copy. Younger ones die "
-        "with their node.",
+        doc="Copy only connections that last longer than this. Most connections end earlier and need no "
+        "copy. Younger connections are lost if their node fails.",
     )
     start_timeout: float = keyword(
         "start_timeout",

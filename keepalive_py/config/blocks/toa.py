@@ -1,7 +1,7 @@
 """The extension block `toa { }`: the client's address behind FULLNAT. Pure.
 
-`insert` is for the balancer, modules are for real servers. A module can also be an eBPF program that does the
-same.
+`insert` is for the balancer, which puts the client's address into a TCP option. `module` is for real servers,
+where a kernel module or our eBPF program reads that option.
 
 ```
 toa {
@@ -92,7 +92,8 @@ class SourceOfModule(Kind):
     name: str = "modprobe [NAME] | file PATH | dkms [NAME] | program"
 
     def parse(self, line: LogicalLine) -> Source:
-        word, where = only_word(line, self.name), line.text(2) or ""
+        word = only_word(line, self.name)
+        where = line.text(2) or ""
         try:
             kind = SourceKind(word)
         except ValueError:
@@ -127,7 +128,8 @@ class ParameterKind(Kind):
     name: str = "NAME VALUE"
 
     def parse(self, line: LogicalLine) -> Parameter:
-        name, value = only_word(line, self.name), line.text(2)
+        name = only_word(line, self.name)
+        value = line.text(2)
         if not _PARAMETER.fullmatch(name):
             raise BadValue(f"`{name}` is not the name of a parameter", expected=self.name)
         if value is None or not re.fullmatch(r"[^\s\"']+", value):
@@ -197,7 +199,8 @@ class ListenAddress(Kind):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToaModule:
-    """What reads the option on this host: a module or program. `layouts` None: those of its flavour."""
+    """A kernel module or eBPF program that reads the option. With `layouts` None, its flavour decides
+    them."""
 
     name: str
     flavour: str = keyword(
@@ -220,7 +223,7 @@ class ToaModule:
         PrefixKind(),
         repeated=True,
         default=(),
-        doc="Network of balancers that `source program` believes; by default loopback, 10.0.0.0/8, "
+        doc="Network of balancers that `source program` trusts; by default loopback, 10.0.0.0/8, "
         "172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10 and fc00::/7.",
     )
     optional: bool = keyword(
@@ -267,7 +270,7 @@ class ToaModule:
             draft.report("no-parameter", "`source program` has no parameters: ignored", field="parameters")
             draft.values["parameters"] = ()
         if not is_program and draft.values.get("trust"):
-            draft.warn("no-trust", "a kernel module believes every sender: `trust` needs `source program`")
+            draft.warn("no-trust", "a kernel module trusts every sender: `trust` needs `source program`")
 
 
 # IANA assigns the kinds of TCP options from 0 up; 69 is the highest so far.
@@ -297,7 +300,7 @@ class ToaInsert:
         Integer(576, 65535),
         default=1280,
         unit="bytes",
-        doc="Largest packet that gets the option; at most the MTU of the way to the real servers.",
+        doc="Largest packet that gets the option; at most the MTU of the path to the real servers.",
     )
     where: Span | None = field(default=None, compare=False)
 

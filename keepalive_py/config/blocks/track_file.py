@@ -61,8 +61,10 @@ class InitLine(Kind):
     name: str = "[number] [overwrite]"
 
     def parse(self, line: LogicalLine) -> tuple[int, bool]:
-        """As in keepalived, an invalid word does not cost the others."""
-        value, overwrite, errors = 0, False, []
+        """As in keepalived, the valid words are used even if another word is invalid."""
+        value = 0
+        overwrite = False
+        errors = []
         for index, word in enumerate(line.texts[1:], 1):
             if word == "overwrite":
                 overwrite = True
@@ -89,8 +91,9 @@ class InitLine(Kind):
 
 
 def _keep_weight(weight: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
-    """Only the default can be replaced, as in keepalived."""
-    if draft.values.get("weight_line", (1,))[0] != 1:
+    """Refuse a second `weight` line unless the first had the default, 1, as keepalived does."""
+    earlier_weight, _ = draft.values.get("weight_line", (1, False))
+    if earlier_weight != 1:
         raise BadValue("`weight` is already set", word=0, code="repeated", notes=("the first one counts",))
     return weight
 

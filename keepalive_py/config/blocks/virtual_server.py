@@ -265,11 +265,10 @@ class VirtualServer(
     only_marks: bool = field(default=False, compare=False)
     moves_flows: bool = field(default=False, compare=False)  # lvs_move_flows of global_defs
     has_nat64: bool = field(default=False, compare=False)  # its IPv6 addresses have IPv4 servers, for DPVS
-    # Defaults for its servers and checks as they are written. Those have them already: this is for display.
+    # The written defaults for its servers and checks. They have already inherited them: this is for display.
     defaults: tuple[tuple[str, float], ...] = field(default=(), compare=False, repr=False)
-    unwritten: tuple[str, ...] = field(
-        default=(), compare=False, repr=False
-    )  # required fields with a default
+    # The required fields that were not written, and got their default.
+    unwritten: tuple[str, ...] = field(default=(), compare=False, repr=False)
     family: Family = keyword(
         "ip_family",
         Choice(FAMILIES),
@@ -315,7 +314,7 @@ class VirtualServer(
         GranularityKind(),
         default=None,
         check=read_granularity,
-        doc="Netmask or IPv6 prefix length of clients that stay together.",
+        doc="Netmask or IPv6 prefix length. The clients of one such network stay with the same real server.",
     )
     delay_loop: float = keyword(
         "delay_loop", INTERVAL, default=60.0, unit="s", doc="Time from one check to the next."
@@ -404,14 +403,14 @@ class VirtualServer(
     where: Span | None = field(default=None, compare=False)
     has_python_checks: bool = field(default=False, init=False, compare=False, repr=False)
     has_dns_pools: bool = field(default=False, init=False, compare=False, repr=False)
-    # The members of its `dns_pool` blocks have taken their place among the real servers.
+    # Its `dns_pool` blocks have been replaced by their members.
     is_filled_from_dns: bool = field(default=False, compare=False, repr=False)
     # Quorum and hysteresis before they were lowered to the total weight. Registered servers restore them.
     written_quorum: tuple[int, int] | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
-        found = any(each.IN_WORKER for rs in self.real_servers for each in rs.checks)
-        object.__setattr__(self, "has_python_checks", found)
+        has_python_checks = any(check.IN_WORKER for rs in self.real_servers for check in rs.checks)
+        object.__setattr__(self, "has_python_checks", has_python_checks)
         object.__setattr__(self, "has_dns_pools", any(rs.is_pattern for rs in self.real_servers))
 
     @property
@@ -420,7 +419,7 @@ class VirtualServer(
 
     def is_udp_only(self, members: Iterable[GroupMember]) -> bool:
         """Tell whether all its traffic is UDP. A fwmark, also among `members`, can stand for any protocol."""
-        return self.protocol is Protocol.UDP and not self.fwmark and not any(each.fwmark for each in members)
+        return self.protocol is Protocol.UDP and not self.fwmark and not any(line.fwmark for line in members)
 
     def extra_values(self) -> Iterator[tuple[str, Any]]:
         for name, bit in PLAIN_FLAGS.items():
@@ -444,11 +443,12 @@ class VirtualServer(
         """Drop the limits of SCTP, and a sorry server of another family than the one known now."""
         refuse_limits_of_sctp(draft)
         values = draft.values
-        sorry, family = values.get("sorry_endpoint"), values.get("family")
+        sorry = values.get("sorry_endpoint")
+        family = values.get("family")
         method = values["sorry_method"].forwarding if "sorry_method" in values else None
         method = method or values.get("sorry_inherited", {}).get("forwarding")
         if sorry and family is Family.INET6 and method is Forwarding.FNAT:
-            return  # NAT64 is judged when the whole file is known
+            return  # NAT64 is validated when the whole file is known
         if sorry and family and sorry.family is not family and method is not Forwarding.TUN:
             draft.report(
                 "family",

@@ -102,14 +102,20 @@ def _ordered(first: Address, last: Address, text: str, word: int) -> AddressRang
 def _read_short_range(first: Address, end: str, text: str, word: int) -> AddressRange:
     """Read a range whose end is the last byte of an IPv4 address, or the last 16 bits of an IPv6 one in
     hex."""
-    base, most = (10, 0xFF) if isinstance(first, IPv4Address) else (16, 0xFFFF)
-    digits = r"[0-9]{1,9}" if base == 10 else r"[0-9A-Fa-f]{1,9}"
+    if isinstance(first, IPv4Address):
+        base = 10
+        mask = 0xFF
+        digits = r"[0-9]{1,9}"
+    else:
+        base = 16
+        mask = 0xFFFF
+        digits = r"[0-9A-Fa-f]{1,9}"
     value = int(end, base) if re.fullmatch(digits, end) else -1
-    if value > most:
+    if value > mask:
         raise BadValue(f"the end of `{text}` is too large", word=word, code="bad-range")
-    if value <= int(first) & most:
+    if value <= int(first) & mask:
         raise BadValue(f"`{text}` must end above its start", word=word, code="bad-range")
-    return AddressRange(first, type(first)((int(first) & ~most) | value))
+    return AddressRange(first, type(first)((int(first) & ~mask) | value))
 
 
 def _read_prefix(text: str, word: int) -> AddressRange:
@@ -140,7 +146,12 @@ class MemberLine(Kind):
         port = line.text(1)
         fits = int(addresses.last) - int(addresses.first) < MAX_SERVICES
         with used_as(lambda used: GroupMember(addresses, used, where=line.span)):
-            number = 0 if port is None else read_port(port, 1) if fits else PORT.read(port, 1)
+            if port is None:
+                number = 0
+            elif fits:
+                number = read_port(port, 1)
+            else:
+                number = PORT.read(port, 1)
         if fits:
             return GroupMember(addresses, number, where=line.span)
         fewer = AddressRange(addresses.first, addresses.first + (MAX_SERVICES - 1))

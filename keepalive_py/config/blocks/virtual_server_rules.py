@@ -1,4 +1,8 @@
-"""Complete a virtual server when the whole file is known, with the same repairs as keepalived. Pure."""
+"""Build a virtual server from its draft when the whole file is known. Pure.
+
+This applies the defaults and validates the keywords against each other. Invalid combinations are reported,
+and corrected in the same way as keepalived does. `config.build` calls `build_virtual_server` for each block.
+"""
 
 from __future__ import annotations
 
@@ -44,13 +48,15 @@ class BuildContext:
 
 def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopies) -> VirtualServer | None:
     """Build the virtual server; return None if it is refused. Mistakes are repaired as in keepalived."""
-    values, head = draft.values, draft.head
+    values = draft.values
+    head = draft.head
     group = context.groups.get(head.group) if head.group is not None else None
     if head.group is not None and group is None:
         summary = f"there is no virtual_server_group {head.group}: it is left out"
         draft.warn("unknown-group", summary, drops_block=True)
         return None
-    primaries, backups = values.pop("real_servers", []), values.pop("backup_servers", [])
+    primaries = values.pop("real_servers", [])
+    backups = values.pop("backup_servers", [])
     primaries += values.pop("dns_pools", [])
     has_dpvs = context.service_defaults.get("has_dpvs", False)
     if not has_dpvs:
@@ -60,7 +66,7 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         backup.values["is_backup"] = True
     servers = _drop_duplicates(draft, primaries + backups)
     if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
-        # A server that is lost to an error has a diagnostic of its own.
+        # This is no loss by itself: a server that was dropped for an error has its own diagnostic.
         summary = f"{draft.title} has no real servers: it is left out"
         draft.report(
             "no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups), drops_block=True
@@ -115,7 +121,7 @@ def _build_servers(
             draft = repeated.draft(service)
         else:
             draft = repeated
-        problems = draft.diagnostics.count
+        count_before = draft.diagnostics.count
         server = build_real_server(draft, service.values, context.server_defaults)
         server = _repair_port(draft, server, service, group)
         if server.endpoint in servers:
@@ -123,7 +129,7 @@ def _build_servers(
             summary = f"{draft.title} is {server.endpoint}, like one above: left out"
             draft.warn("duplicate", summary, note, drops_block=True)
         servers.setdefault(server.endpoint, server)
-        if isinstance(repeated, RepeatedServer) and draft.diagnostics.count == problems:
+        if isinstance(repeated, RepeatedServer) and draft.diagnostics.count == count_before:
             copies.add(repeated.template, server)
     return list(servers.values())
 
@@ -132,7 +138,8 @@ def _without_nat64(servers: list[Any]) -> list[Any]:
     """Refuse the IPv4 servers of an IPv6 service."""
     kept = []
     for server in servers:
-        if isinstance(server, Draft) and (address := server.values.get("nat64_address")):
+        address = server.values.get("nat64_address") if isinstance(server, Draft) else None
+        if address:
             summary = f"{address} is not of the virtual server's family"
             server.report("family", summary, f"the server is left out: {NAT64_NEEDS}", drops_block=True)
         else:
@@ -195,8 +202,11 @@ def _drop_duplicates(
 
 
 def _set_identity(draft: Draft, context: BuildContext) -> None:
-    head, values = draft.head, draft.values
-    values["endpoint"], values["fwmark"], values["group"] = head.endpoint, head.fwmark, head.group
+    head = draft.head
+    values = draft.values
+    values["endpoint"] = head.endpoint
+    values["fwmark"] = head.fwmark
+    values["group"] = head.group
     if head.group is not None:
         values["group_index"] = context.group_uses[head.group]
         context.group_uses[head.group] += 1
@@ -259,7 +269,7 @@ def _resolve_persistence(draft: Draft, group: VirtualServerGroup | None) -> None
 
 
 def _family_of_servers(servers: list[Draft | RepeatedServer]) -> Family:
-    """Return the family of servers that all use tunnels; for others it is known already."""
+    """Return the family of the servers. This matters only if all use tunnels; otherwise it is already set."""
     families = {server.head.family for server in servers}
     return families.pop() if len(families) == 1 else Family.INET
 
@@ -301,7 +311,8 @@ def _resolve_quorum(draft: Draft) -> None:
     """Lower a quorum that the weights cannot reach. These are warnings, so that a reload which drains a
     server by weight 0 is not refused."""
     values = draft.values
-    quorum, hysteresis = values.get("quorum", 1), values.get("hysteresis", 0)
+    quorum = values.get("quorum", 1)
+    hysteresis = values.get("hysteresis", 0)
     weights = [server.weight for server in values["real_servers"] if not server.is_backup]
     if not weights:
         return  # the quorum stays out of reach
@@ -332,7 +343,8 @@ def _resolve_quorum(draft: Draft) -> None:
             f"quorum, once lost, is out of reach: {quorum} + {hysteresis} is above the total weight {total}",
             field="hysteresis",
         )
-    values["quorum"], values["hysteresis"] = quorum, hysteresis
+    values["quorum"] = quorum
+    values["hysteresis"] = hysteresis
 
 
 def _build_sorry_server(draft: Draft, group: VirtualServerGroup | None) -> SorryServer | None:
@@ -353,6 +365,7 @@ def _build_sorry_server(draft: Draft, group: VirtualServerGroup | None) -> Sorry
 
 
 def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualServerGroup | None) -> int:
+    """Return the port that the kernel gets for the sorry server. Only NAT can change the port of a packet."""
     service = draft.head.endpoint
     if port == 0:
         return service.port if service else 0

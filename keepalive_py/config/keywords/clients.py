@@ -1,4 +1,8 @@
-"""Keywords that judge servers by what their clients get. Pure. `observer/` implements them."""
+"""The keywords that evaluate real servers by the connections of clients. Pure. `observer/` implements them.
+
+With `check_via_service`, a check of a DR or TUN server is *relayed*: it goes to the virtual address, along
+the path that the packets of clients take (`ServicePath`).
+"""
 
 from __future__ import annotations
 
@@ -31,22 +35,22 @@ class ClientKeywords:
         Switch(),
         default=False,
         since="ours",
-        doc="Eject a real server at which the TCP handshakes of clients fail. global_defs has the default.",
+        doc="Eject a real server if the TCP handshakes of clients fail there. global_defs has the default.",
     )
     redispatch: bool = keyword(
         "redispatch",
         Switch(),
         default=False,
         since="ours",
-        doc="Observe clients, and send the next SYN of a failed one to another server. global_defs has the "
-        "default.",
+        doc="Observe clients, and send the next SYN of a client whose handshake failed to another server. "
+        "global_defs has the default.",
     )
     check_via_service: bool = keyword(
         "check_via_service",
         Switch(),
         default=False,
         since="ours",
-        doc="Let checks by TCP travel as the packets of clients do. global_defs has the default.",
+        doc="Send TCP checks along the same path as the packets of clients. global_defs has the default.",
     )
 
 
@@ -73,7 +77,9 @@ def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualSer
 
 def relayed_checks(vs: VirtualServer) -> Iterator[tuple[NetworkCheckConfig, str]]:
     """Yield each check that should reach a virtual address, and why it has no path, or ""."""
-    for rs in vs.real_servers if vs.check_via_service else ():
+    if not vs.check_via_service:
+        return
+    for rs in vs.real_servers:
         for check in rs.checks:
             if isinstance(check, NetworkCheckConfig) and _is_relayed(check, rs):
                 if check.service_path is not None:
@@ -109,8 +115,10 @@ def _is_relayed(check: NetworkCheckConfig, rs: RealServer) -> bool:
 def _find_path(
     rs: RealServer, endpoint: Endpoint | None, group: VirtualServerGroup | None
 ) -> ServicePath | None:
-    """Of a group, its first address counts."""
+    """Return the path by the virtual address, or by the group's first address of the server's family."""
     addresses: Iterable[Address] = [endpoint.address] if endpoint is not None else ()
     if group is not None:
         addresses = (member.addresses.first for member in group.members if member.addresses)
-    return next((path_to(each, rs) for each in addresses if family_of(each) is rs.endpoint.family), None)
+    return next(
+        (path_to(address, rs) for address in addresses if family_of(address) is rs.endpoint.family), None
+    )

@@ -1,4 +1,4 @@
-"""Backup servers of a virtual server, in the words of a proposal to keepalived (pull request 2703). Pure."""
+"""The keywords for backup servers. Their names follow a proposal to keepalived (pull request 2703). Pure."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ BACKUP_SERVER: Final = extra_keyword(
 
 @dataclass(frozen=True, kw_only=True)
 class FailoverKeywords:
-    """The keywords of a virtual server."""
+    """The keywords of a virtual server that control its backup servers."""
 
     __slots__ = ()
 
@@ -33,7 +33,8 @@ class FailoverKeywords:
         Integer(1, 100),
         default=100,
         since="ours",
-        doc="Percentage of the real servers that must be out before the backup servers replace them.",
+        doc="Percentage of the real servers that must be out of service before the backup servers "
+        "replace them.",
     )
     failover_up: Script | None = keyword(
         "failover_up",
@@ -57,7 +58,7 @@ def check_failover(draft: Draft) -> None:
     """Report keywords that lack a backup server, and a backup that is also the sorry server."""
     values = draft.values
     backups = [server.endpoint for server in values["real_servers"] if server.is_backup]
-    has_srv = any(isinstance(each, DnsPool) and each.has_srv_records for each in values["real_servers"])
+    has_srv = any(isinstance(rs, DnsPool) and rs.has_srv_records for rs in values["real_servers"])
     for name in (field.name for field in fields(FailoverKeywords)):
         if name in draft.written and not backups and not has_srv:
             draft.warn("no-backup", f"`{name}` has no effect", "add a backup_real_server", field=name)

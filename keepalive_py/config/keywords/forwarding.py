@@ -95,7 +95,9 @@ class MethodKind(Kind):
 
 
 def _read_tunnel(line: LogicalLine) -> Tunnel:
-    kind, port, checksum = TunnelType.IPIP, 0, None
+    kind = TunnelType.IPIP
+    port = 0
+    checksum = None
     words = iter(enumerate([word.text for word in line.words[2:]], 2))
     for index, option in words:
         if option in _CHECKSUMS:
@@ -110,11 +112,11 @@ def _read_tunnel(line: LogicalLine) -> Tunnel:
             kind = _TYPES[text]
         else:
             raise BadValue(f"`{text}` is not a tunnel type", expected=", ".join(_TYPES), word=index)
-    _refuse_nonsense(kind, port, checksum)
+    _check_tunnel_options(kind, port, checksum)
     return Tunnel(kind, port, checksum or TunnelChecksum.NOCSUM)
 
 
-def _refuse_nonsense(kind: TunnelType, port: int, checksum: TunnelChecksum | None) -> None:
+def _check_tunnel_options(kind: TunnelType, port: int, checksum: TunnelChecksum | None) -> None:
     if (kind is TunnelType.GUE) != bool(port):
         raise BadValue("a gue tunnel needs a port, other tunnels have none")
     if kind is TunnelType.IPIP and checksum is not None:

@@ -1,4 +1,4 @@
-"""FULLNAT in a virtual server: its local addresses, and the keywords of the keepaliveds that have it. Pure.
+"""The FULLNAT keywords of a virtual server, as in the forks of keepalived that have FULLNAT. Pure.
 
 FULLNAT runs on a stock kernel, on a kernel with the FULLNAT patches, and on DPVS. A note tells the operator
 which keywords only some of them support.
@@ -51,7 +51,8 @@ class ProxyProtocolKind(Kind):
         return line.texts[3 if line.text(1) in ("v1", "v2") else 2 :]
 
     def parse(self, line: LogicalLine) -> str:
-        version, option = line.text(1), line.text(2)
+        version = line.text(1)
+        option = line.text(2)
         if version in ("disable", "v1-insecure", "v2-insecure"):  # as DPVS writes them
             return "" if version == "disable" else version
         if version not in ("v1", "v2"):
@@ -68,7 +69,7 @@ class ProxyProtocolKind(Kind):
 
 @dataclass(frozen=True, kw_only=True)
 class FullnatKeywords:
-    """The keywords of a virtual server."""
+    """The FULLNAT keywords of a virtual server."""
 
     __slots__ = ()
 

@@ -41,7 +41,8 @@ class Percentage(Kind):
         return value
 
     def _percent(self, text: str) -> int | None:
-        percent, fraction = _PERCENT.fullmatch(text), _FRACTION.fullmatch(text)
+        percent = _PERCENT.fullmatch(text)
+        fraction = _FRACTION.fullmatch(text)
         if percent:
             return int(percent[1])
         if fraction:
@@ -73,7 +74,7 @@ FALL: Final = extra_keyword(
 )
 RISE: Final = Integer(1, MAX_COUNT)
 
-# Of servers and services, for their checks.
+# Keywords of real and virtual servers that set defaults for their checks.
 COUNT_DEFAULTS: Final = (
     FALL,
     extra_keyword(
@@ -87,7 +88,7 @@ COUNT_DEFAULTS: Final = (
 
 @dataclass(frozen=True, kw_only=True)
 class GuardKeywords:
-    """The keywords of a virtual server."""
+    """The keywords of a virtual server that limit the effect of its checks."""
 
     __slots__ = ()
 

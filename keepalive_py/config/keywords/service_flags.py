@@ -29,8 +29,8 @@ class SchedulerFlag(enum.IntFlag):
     SCHED3 = 0x20
 
 
-def raises(flag: SchedulerFlag, scheduler: str = "") -> Check:
-    """Return a check that sets `flag`. It needs `lb_algo scheduler` above the line, if one is given."""
+def sets_flag(flag: SchedulerFlag, scheduler: str = "") -> Check:
+    """Return a keyword's `check` that sets `flag`. If `scheduler` is given, it must be set above the line."""
 
     def check(value: Any, draft: Draft) -> Any:
         known = draft.values.get("scheduler")
@@ -46,7 +46,7 @@ def raises(flag: SchedulerFlag, scheduler: str = "") -> Check:
 
 def flag(name: str, bit: SchedulerFlag, doc: str, scheduler: str = "", no_effect_reason: str = "") -> Keyword:
     return extra_keyword(
-        name, Flag(), check=raises(bit, scheduler), doc=doc, no_effect_reason=no_effect_reason
+        name, Flag(), check=sets_flag(bit, scheduler), doc=doc, no_effect_reason=no_effect_reason
     )
 
 

@@ -34,7 +34,7 @@ class ServiceName(Word):
 
 @dataclass(frozen=True, kw_only=True)
 class TeamKeywords:
-    """The keywords of a virtual server that tell it from those of other teams, and protect them from it."""
+    """The keywords that name a virtual server and limit its connections, which protects other teams."""
 
     __slots__ = ()
 
@@ -50,14 +50,15 @@ class TeamKeywords:
         Integer(0, MAX_LIMIT),
         default=0,
         since="ours",
-        doc="Open connections on this node, beyond which new ones are dropped; 0: no limit.",
+        doc="Maximum number of open connections on this node. Further ones are dropped. 0: no limit.",
     )
     max_connection_rate: int = keyword(
         "max_connection_rate",
         Integer(0, MAX_LIMIT),
         default=0,
         since="ours",
-        doc="New connections a second on this node, beyond which they are dropped; 0: no limit.",
+        doc="Maximum number of new connections per second on this node. Further ones are dropped. "
+        "0: no limit.",
     )
 
     @property

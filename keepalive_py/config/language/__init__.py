@@ -1,1 +1,1 @@
-"""The text of a configuration: lines, quoting, definitions, includes, parser, diagnostics. Pure."""
+"""The syntax of a configuration: lexer, quoting, parser and diagnostics. Pure."""

@@ -1,9 +1,9 @@
-"""The lines of a text, with its braces compared to the blocks that are open. Pure.
+"""The parser's input: logical lines, with a count of their braces for error recovery. Pure.
 
-Structure is keepalived's (keepalived.conf(5), and as observed): a keyword that opens a block
-wants `{` next; what is unknown is skipped line by line, so the content of an unknown *block* is
-read as keywords of the block around it, whose end its `}` then is. We read the same, because the
-table must be the same, but report the root cause once and count what follows from it.
+The structure is that of keepalived (keepalived.conf(5), and as observed). A keyword that opens a block must
+be followed by `{`. Unknown keywords are skipped line by line. So the content of an unknown *block* is read as
+keywords of the enclosing block, and its `}` closes the enclosing block. We parse in the same way, because the
+IPVS table must be the same. But we report only the root cause, and count the lines that are lost after it.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ __all__ = ["BlockLines"]
 
 
 class BlockLines:
-    """Hands out the lines one by one.
+    """An iterator over logical lines, with one line of lookahead.
 
-    `depth` counts the braces of the text, `open` has the blocks that the parser is in. They differ
-    while the text is astray: after an unknown block, a stray or a missing `{`.
+    `depth` counts the open braces of the text. `open` has the blocks that the parser is in. The two differ
+    after an unknown block, or a stray or missing `{`. `is_out_of_sync` is set until they agree again.
     """
 
     def __init__(self, lines: Iterable[LogicalLine], remarks: ParserDiagnostics) -> None:
@@ -31,7 +31,7 @@ class BlockLines:
         self.depth = 0
         self.open: list[Draft] = []
         self.open_at_end: tuple[Draft, ...] | None = None
-        self.is_astray = False
+        self.is_out_of_sync = False
         self.last_brace: LogicalLine | None = None
         self.outermost_brace: Span | None = None
         self._lines = iter(lines)
@@ -62,9 +62,9 @@ class BlockLines:
         self.depth -= 1
 
     @property
-    def is_level(self) -> bool:
-        """Whether the text is outside of all blocks."""
-        return not (self.depth or self.open or self.is_astray)
+    def is_top_level(self) -> bool:
+        """Whether the next line is outside of all blocks."""
+        return not (self.depth or self.open or self.is_out_of_sync)
 
     def _count(self, line: LogicalLine) -> None:
         self.last_brace = line
@@ -73,13 +73,14 @@ class BlockLines:
         self.depth += 1 if line.brace == "{" else -1
         if self.depth < 0:
             self.depth = 0
-            if not self.is_astray:
+            if not self.is_out_of_sync:
                 self.remarks.extra_brace(line)
-                self.is_astray = True
+                self.is_out_of_sync = True
 
     def take_brace(self, draft: Draft, *, is_required: bool = True) -> bool:
         """Read the `{` of a block, if it comes next."""
-        line = self._pushed_back = self.next()
+        line = self.next()
+        self._pushed_back = line
         if line is not None and line.keyword == "{":
             self._pushed_back = None
             return True
@@ -89,37 +90,43 @@ class BlockLines:
 
     def miss_brace(self, line: LogicalLine, draft: Draft) -> None:
         """Report that `line` comes where the `{` of a block is missing."""
-        if not self.is_astray:
+        if not self.is_out_of_sync:
             self.remarks.no_brace(line, draft)
-            self.is_astray = True
+            self.is_out_of_sync = True
 
     def skip_block(self, draft: Draft) -> None:
         """Skip a block whose head line is invalid."""
-        deeper = 1 if self.take_brace(draft) else 0
-        while deeper and (line := self.next()) is not None:
-            deeper += {"{": 1, "}": -1}.get(line.brace, 0)
+        depth = 1 if self.take_brace(draft) else 0
+        while depth:
+            line = self.next()
+            if line is None:
+                break
+            if line.brace == "{":
+                depth += 1
+            elif line.brace == "}":
+                depth -= 1
 
     def skip_unknown(self, line: LogicalLine, draft: Draft, grammar: Grammar) -> None:
-        """Report a line that no keyword of the block fits, or count it while the text is astray."""
+        """Report a line that is no keyword of the block. While out of sync, only count it."""
         word = line.keyword
-        if self.is_astray:
+        if self.is_out_of_sync:
             self._lost_lines += 1
         elif word == "{":
             self.remarks.stray_brace(line, draft)
-            self.is_astray = True
+            self.is_out_of_sync = True
         elif word == "}":
             self.remarks.extra_brace(line)
         elif self.take_brace(draft, is_required=False):
             self.remarks.unknown_block(line, draft, grammar)
-            self.is_astray = True
+            self.is_out_of_sync = True
         else:
             self.remarks.unknown_keyword(line, draft, grammar.title, grammar.current_names)
 
     def recover(self, line: LogicalLine) -> None:
-        """End the state of being astray where braces and blocks agree again."""
+        """Clear `is_out_of_sync` if braces and blocks agree again at `line`."""
         if self.depth != len(self.open) or line.brace:
             return
-        self.is_astray = False
+        self.is_out_of_sync = False
         if self._lost_lines:
             self.remarks.back_on_track(line, self._lost_lines)
         self._lost_lines = 0

@@ -1,4 +1,4 @@
-"""What editors and word processors put into a file without showing it. Pure."""
+"""Detect the encodings and invisible characters that editors and word processors put into a file. Pure."""
 
 from __future__ import annotations
 
@@ -22,8 +22,13 @@ def wide_encoding(content: bytes) -> str:
         return "UTF-32"
     if content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         return "UTF-16"
+    # Without a byte order mark, every second byte of ASCII text is 0.
     zeros = [byte == 0 for byte in content[:4]]
-    return "UTF-16LE" if zeros == [False, True] * 2 else "UTF-16BE" if zeros == [True, False] * 2 else ""
+    if zeros == [False, True, False, True]:
+        return "UTF-16LE"
+    if zeros == [True, False, True, False]:
+        return "UTF-16BE"
+    return ""
 
 
 def clean_text(content: bytes, errors: str = "strict") -> str:
@@ -35,8 +40,10 @@ def clean_text(content: bytes, errors: str = "strict") -> str:
 def misleading_characters(text: str) -> Iterator[tuple[int, str]]:
     """Yield position and name of characters that look like a space, like nothing, or like a quote.
 
-    Between ASCII double quotes, typographic ones are taken as meant."""
-    for run in () if text.isascii() else re.finditer(r"[^\x00-\x7f]+", text):
+    Typographic quotes between ASCII double quotes count as intended."""
+    if text.isascii():
+        return
+    for run in re.finditer(r"[^\x00-\x7f]+", text):
         characters = run[0]
         if re.fullmatch("[\udc91-\udc94\udca0]+", characters):  # bytes of Windows-1252, not a part of GBK
             characters = encode_text(characters).decode("cp1252")
@@ -47,7 +54,6 @@ def misleading_characters(text: str) -> Iterator[tuple[int, str]]:
 
 
 def name_of(character: str) -> str:
-    name = {"\ufeff": "BYTE ORDER MARK", "\n": "LINE FEED", "\r": "CARRIAGE RETURN", "\t": "TAB"}.get(
-        character
-    )
-    return f"U+{ord(character):04X} {name or unicodedata.name(character, '')}".rstrip()
+    special_names = {"\ufeff": "BYTE ORDER MARK", "\n": "LINE FEED", "\r": "CARRIAGE RETURN", "\t": "TAB"}
+    name = special_names.get(character) or unicodedata.name(character, "")
+    return f"U+{ord(character):04X} {name}".rstrip()

@@ -70,45 +70,36 @@ class ExitClass(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Diagnostic:
-    """One problem, for the operator.
-
-    `code` is a stable kebab-case word for tools; `summary` describes the problem in one
-    line; `label` is printed under the caret; `subject` is the exact place, `context` the head
-    line of the block around it; `notes` say what happens now and what to do.
-    `exit_class` is keepalived's class of the problem (None: keepalived is silent).
-    `omitted`: of the `omitted_count` that a closing diagnostic stands for, the first with each summary.
-    `loses` overrides what `harmless.py` says about `is_loss`. `keyword` is the one that has an invalid
-    value, gets its default, or is the topic of a note. `paths` are the files or patterns of an include that
-    the summary names. `replacement` is a text for `subject` that ends the problem; "" removes the line.
-    `may_recur`: it concerns one line and costs no block or entry, so a file that runs with it may get it
-    again, as with each new server of a generator. `is_secret`: no output may show the line of `subject`.
-    `drops_block`: a whole block of the text is left out. `depends_on_host`: another host need not have it.
-    """
+    """One problem in a configuration, described for the operator."""
 
     severity: Severity
-    code: str
-    summary: str
-    subject: Span | None = None
-    context: Span | None = None
-    context_title: str = ""
-    label: str = ""
-    notes: tuple[str, ...] = ()
-    exit_class: ExitClass | None = None
+    code: str  # a stable kebab-case word for tools
+    summary: str  # the problem in one line
+    subject: Span | None = None  # the exact position
+    context: Span | None = None  # the first line of the enclosing block
+    context_title: str = ""  # the text of that line
+    label: str = ""  # printed under the caret
+    notes: tuple[str, ...] = ()  # what happens now, and what to do
+    exit_class: ExitClass | None = None  # keepalived's class of the problem; None if keepalived is silent
+    # Only in a closing "and N more": the first omitted diagnostic with each summary. N is `omitted_count`.
     omitted: tuple[Diagnostic, ...] = field(default=(), compare=False, repr=False)
-    loses: bool | None = None
-    keyword: str = ""
-    replacement: str | None = None
+    loses: bool | None = None  # if not None, decides `is_loss` in place of `harmless.py`
+    keyword: str = ""  # the keyword that has an invalid value, gets its default, or is the topic of a note
+    replacement: str | None = None  # a text for `subject` that fixes the problem; "" removes the line
+    # The problem concerns one line, and drops no block or entry. If the running file has it, a reload may add
+    # it again, as a generator does with each new server.
     may_recur: bool = False
     omitted_count: int = field(default=0, compare=False, repr=False)
-    paths: tuple[str, ...] = ()
-    is_secret: bool = field(default=False, compare=False, repr=False)
-    drops_block: bool = False
-    depends_on_host: bool = False
+    paths: tuple[str, ...] = ()  # the files or patterns of an include that the summary names
+    is_secret: bool = field(default=False, compare=False, repr=False)  # no output may show the source line
+    drops_block: bool = False  # a whole block of the text is left out
+    depends_on_host: bool = False  # another host might not have this problem
 
     @property
     def is_loss(self) -> bool:
-        """Whether a file, block, line or value that was meant to take effect does not. The severity cannot
-        tell, because it follows the exit status of `keepalived -t`."""
+        """Whether a file, block, line or value is ignored although it was meant to take effect.
+
+        The severity does not show this, because it follows the exit status of `keepalived -t`."""
         if self.loses is not None:
             return self.loses
         return self.severity is not Severity.NOTE and self.code not in HARMLESS
@@ -139,24 +130,26 @@ MAX_OMITTED = 1000  # different summaries of a kind that are remembered beyond t
 
 @dataclass(slots=True)
 class Diagnostics:
-    """Collects in order, and keeps a hopeless file from burying the operator.
+    """An ordered collection of diagnostics, limited so that a badly broken file does not flood the output.
 
-    Of one code in one file the first `MAX_OF_A_KIND` are kept; the rest is counted and
-    told in one closing diagnostic, which carries the worst severity and exit class of them.
+    For each file and code, the first `MAX_OF_A_KIND` diagnostics are kept. The others are summed up in one
+    closing diagnostic ("and N more"), which has their worst severity and exit class.
     """
 
     kept: list[Diagnostic] = field(default_factory=list)
-    count: int = 0  # with those that are not kept
-    last: Diagnostic | None = None  # that is more than a note
+    count: int = 0  # including the diagnostics that are not kept
+    last: Diagnostic | None = None  # the latest warning or error
     empty_includes: int = 0  # wildcards without a match, which is no problem by itself
     secret_lines: set[tuple[str, int]] = field(default_factory=set)  # by file and number
+    # By file and code: the count, the worst diagnostic that is not kept, and an example of each summary.
     _seen: dict[tuple[str, str], int] = field(default_factory=dict)
     _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
     _omitted: dict[tuple[str, str], dict[str, Diagnostic]] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
         self.count += 1
-        self.last = self.last if diagnostic.severity is Severity.NOTE else diagnostic
+        if diagnostic.severity is not Severity.NOTE:
+            self.last = diagnostic
         key = (diagnostic.subject.file if diagnostic.subject else "", diagnostic.code)
         self._seen[key] = self._seen.get(key, 0) + 1
         if self._seen[key] <= MAX_OF_A_KIND:
@@ -165,7 +158,11 @@ class Diagnostics:
             self._dropped[key] = _worse(self._dropped.get(key, diagnostic), diagnostic)
             omitted = self._omitted.setdefault(key, {})
             first = omitted.get(diagnostic.summary)
-            if diagnostic.is_loss > first.is_loss if first else len(omitted) < MAX_OMITTED:
+            if first is None:
+                is_example = len(omitted) < MAX_OMITTED
+            else:
+                is_example = diagnostic.is_loss and not first.is_loss
+            if is_example:
                 omitted[diagnostic.summary] = diagnostic
 
     def extend(self, diagnostics: Iterable[Diagnostic]) -> None:
@@ -186,7 +183,7 @@ class Diagnostics:
 
 
 def _worse(one: Diagnostic, other: Diagnostic) -> Diagnostic:
-    return max(one, other, key=lambda each: (each.severity, each.exit_class or ExitClass.OK, each.is_loss))
+    return max(one, other, key=lambda item: (item.severity, item.exit_class or ExitClass.OK, item.is_loss))
 
 
 def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) -> Diagnostic:
@@ -198,6 +195,6 @@ def _and_more(worst: Diagnostic, count: int, omitted: tuple[Diagnostic, ...]) ->
         exit_class=worst.exit_class,
         omitted=omitted,
         omitted_count=count,
-        loses=any(each.is_loss for each in (worst, *omitted)),
-        drops_block=any(each.drops_block for each in omitted),
+        loses=any(item.is_loss for item in (worst, *omitted)),
+        drops_block=any(item.drops_block for item in omitted),
     )

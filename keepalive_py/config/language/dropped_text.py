@@ -1,5 +1,8 @@
-"""Warn of the part of a line that keepalived drops silently: further words, and the rest of a word after `!`
-or `#`. Pure."""
+"""Warnings about the parts of a line that keepalived drops silently. Pure.
+
+These are extra arguments after the value, and the rest of a word after `!` or `#`, which begin a comment. The
+parser calls `dropped_text` for such a line. A warning is a loss only if the dropped text probably mattered.
+"""
 
 from __future__ import annotations
 
@@ -17,8 +20,10 @@ __all__ = ["dropped_text", "has_wrong_unit", "is_remark", "is_text"]
 
 
 def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) -> Iterator[Diagnostic]:
-    """`kind` has read the line: that of `keyword`, of its head or of its entries."""
-    surplus, matters = kind.surplus(line), not keyword.no_effect_reason
+    """Yield the warning for a line. `kind` is the type that has parsed it: the type of the keyword's value,
+    of its head, or of its entries."""
+    extra_words = kind.surplus(line)
+    has_effect = not keyword.no_effect_reason
     cuts_text = is_text(kind) and not _is_full(line, kind)
     warning = partial(
         Diagnostic,
@@ -28,24 +33,33 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         context_title=draft.title,
         may_recur=True,
     )
-    if surplus:
-        shown = "further words" if keyword.secret or has_secrets(draft.block) else f"`{surplus[0]}`"
-        more = " and the rest" if len(surplus) > 1 and shown.startswith("`") else ""
-        advice = "put the whole value in double quotes" if is_text(kind) else "write one setting on each line"
-        if unit := _unit(keyword):
+    if extra_words:
+        if keyword.secret or has_secrets(draft.block):
+            shown = "further words"
+        elif len(extra_words) > 1:
+            shown = f"`{extra_words[0]}` and the rest"
+        else:
+            shown = f"`{extra_words[0]}`"
+        unit = _unit(keyword)
+        if unit:
             advice = f"write only the number, in {unit}, and one setting on each line"
-        loses = not is_remark(surplus[0]) and (cuts_text or _has_meaning(surplus, kind, unit))
+        elif is_text(kind):
+            advice = "put the whole value in double quotes"
+        else:
+            advice = "write one setting on each line"
+        is_comment = is_remark(extra_words[0])
+        loses = not is_comment and (cuts_text or _has_meaning(extra_words, kind, unit))
         yield warning(
-            "extra-words", f"`{keyword.name}` ignores {shown}{more}: {advice}", loses=matters and loses
+            "extra-words", f"`{keyword.name}` ignores {shown}: {advice}", loses=has_effect and loses
         )
     elif _has_value(line, keyword):
         advice = "put it in double quotes, or a blank before a comment"
         summary = f"a `!` or `#` ends the value of `{keyword.name}`: {advice}"
-        yield warning("cut-value", summary, loses=matters and cuts_text)
+        yield warning("cut-value", summary, loses=has_effect and cuts_text)
 
 
 def is_remark(word: str) -> bool:
-    """Tell whether a word begins a comment of another language, or is what remains of one behind a BOM."""
+    """Return whether a word begins a comment of another language, or is a BOM whose comment was removed."""
     return word.startswith(("//", "/*", ";")) or word == "\ufeff"
 
 
@@ -54,17 +68,21 @@ def is_text(kind: Kind) -> bool:
 
 
 def _unwrapped(kind: Kind) -> Kind:
+    """Return the type inside a wrapper such as `SecretKind` or `LogOnly`."""
     return getattr(kind, "kind", kind)
 
 
 def _is_full(line: LogicalLine, kind: Kind) -> bool:
-    """Tell whether the value has all characters that count."""
+    """Return whether the value has reached its maximum length, so that more text would be cut anyway."""
     kind = _unwrapped(kind)
     return isinstance(kind, Word) and 0 < kind.limit <= len(line.texts[1])
 
 
 def _has_value(line: LogicalLine, keyword: Keyword) -> bool:
-    """An entry of an access list cannot hold either mark, and any warning there would close its services."""
+    """Return whether the line has a value that a comment may have cut.
+
+    Entries of access lists (`checked`) do not count. They cannot contain `!` or `#`, and any warning in such
+    a list would make its services deny all clients."""
     return len(line.texts) > 1 or (isinstance(keyword.kind, Lines) and keyword.kind.checked is None)
 
 
@@ -78,8 +96,13 @@ def has_wrong_unit(line: LogicalLine, keyword: Keyword) -> bool:
 
 
 def _has_meaning(words: list[str], kind: Kind, unit: str) -> bool:
-    """Tell whether ignored words say more than the value does. The rest of a full text is cut anyway."""
-    idle = ["", unit, *(("sec", "secs", "second", "seconds") if unit == "s" else ())]
-    idle += ("1", *TRUE_WORDS) if isinstance(kind, Flag) else ()
-    before_remark = takewhile(lambda word: not is_remark(word), words)
-    return not is_text(kind) and any(word.rstrip(";,.").lower() not in idle for word in before_remark)
+    """Return whether ignored words add information, unlike the unit in `delay_loop 5 seconds`.
+
+    For a text they never do: the caller asks only if it has reached its maximum length."""
+    redundant = ["", unit]
+    if unit == "s":
+        redundant += ("sec", "secs", "second", "seconds")
+    if isinstance(kind, Flag):
+        redundant += ("1", *TRUE_WORDS)
+    before_comment = takewhile(lambda word: not is_remark(word), words)
+    return not is_text(kind) and any(word.rstrip(";,.").lower() not in redundant for word in before_comment)

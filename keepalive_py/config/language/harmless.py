@@ -1,14 +1,15 @@
-"""The kinds of messages that lose nothing, each with its reason. Pure.
+"""The codes of the diagnostics that are not losses, each with the reason as documentation. Pure.
 
-Any other warning or error is a loss, unless it says otherwise itself (`Diagnostic.loses`).
+A loss is a setting that is written but ignored, and a reload refuses new losses. Every warning or error with
+another code is a loss, unless its field `Diagnostic.loses` says otherwise.
 """
 
 from typing import Final
 
 __all__ = ["HARMLESS"]
 
-_REMOVED: Final = "what is removed is meant"
-_DORMANT: Final = "the setting takes effect with another one, which may come and go"
+_REMOVED: Final = "the operator has removed the content on purpose"
+_DORMANT: Final = "the setting takes effect together with another setting, which may come and go"
 _ADVICE: Final = "the text runs as it is written"
 _IMPLIED: Final = "the rest of the block allows only the value that is used"
 

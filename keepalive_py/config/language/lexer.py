@@ -1,4 +1,7 @@
-"""One line of text: comments, quotes, braces, words. Pure.
+"""The lexer: split one line of text into words and braces, and remove its comment. Pure.
+
+There are two paths. The general one works on a `Text`, which tracks the column of each character through all
+replacements. The fast one (`PLAIN`, `plain_parts`, `PlainLine`) is for lines that need no preprocessing.
 
 The rules are keepalived's (keepalived.conf(5); lib/parser.c of 2.4). Text is decoded as
 UTF-8 where it is that; any other byte becomes a lone surrogate and survives unchanged.
@@ -30,8 +33,8 @@ __all__ = [
 
 BLANKS = " \t\r\n\v\f"
 
-# How far a line that includes nothing needs only to be cut at quotes, braces and blanks.
-# A comment may follow.
+# Matches the start of a line, up to a comment or to a character that needs preprocessing. That part only has
+# to be split at quotes, braces and blanks.
 PLAIN = re.compile(r"""[^#!"$~@\\\0]*(?:"[^"$~@\\\0]*"[^#!"$~@\\\0]*)*""")
 # A brace, or the text up to one, from its first character that is no blank.
 _PLAIN_PART = re.compile(r"""[{}]|(?:[^ \t\r\n\v\f"{}]|"[^"]*")(?:[^"{}]+|"[^"]*")*""")
@@ -45,8 +48,8 @@ _COMMENT_MARKS = re.compile(r"""["#!\\]""")
 class Text:
     """Text with the columns of the physical line that each character came from.
 
-    `starts` and `ends` are as long as `text`. Text that was put in for a reference has
-    the columns of that reference.
+    `starts` and `ends` are as long as `text`. Text that replaces a reference (`$NAME`) has the columns of
+    that reference.
     """
 
     text: str
@@ -59,7 +62,7 @@ class Text:
 
     @classmethod
     def at(cls, text: str, place: Span) -> Text:
-        """`text` as if every character stood at `place`."""
+        """Return `text` with every character at the position `place`."""
         return cls(text, [place.column] * len(text), [place.end_column] * len(text))
 
     def __len__(self) -> int:
@@ -72,7 +75,7 @@ class Text:
         return Text(self.text + other.text, [*self.starts, *other.starts], [*self.ends, *other.ends])
 
     def without(self, index: int) -> Text:
-        """The text less one character."""
+        """Return the text without the character at `index`."""
         return self.replace(index, index + 1, "")
 
     def replace(self, start: int, end: int, new: str) -> Text:
@@ -109,13 +112,13 @@ class PhysicalLine:
 
 
 def uncomment(text: Text) -> tuple[Text, Text | None]:
-    r"""The text without comment and outer blanks, `\#` and `\!` resolved; and what follows a
-    double quote that nothing closes.
+    r"""Remove the comment and the outer blanks, and resolve `\#` and `\!`.
 
-    Double quotes protect, single quotes do not. A backslash before any other character
-    hides that character from the quote state.
+    Return the result, and the text from an unclosed double quote on, or None if all quotes are closed. Double
+    quotes protect `#` and `!`; single quotes do not. A character after a backslash does not open or close a
+    quote.
     """
-    opened: int | None = None
+    opened: int | None = None  # the index of the open double quote
     index = 0
     while mark := _COMMENT_MARKS.search(text.text, index):
         index = mark.start()
@@ -146,7 +149,8 @@ def split_brace(text: Text) -> tuple[Text, Text, Text]:
 
 
 def logical_line(text: Text, place: PhysicalLine) -> tuple[LogicalLine | None, Text | None]:
-    """The words of one logical line, and what follows a quote that nothing closes."""
+    """Split a text into words. Return the logical line, or None if it has no words; and the text from an
+    unclosed quote on, or None."""
     words: list[Word] = []
     unclosed = None
     for match in _WORD.finditer(text.text):
@@ -171,8 +175,8 @@ PlainPart = tuple[str, list[str], str, int, int]
 
 
 class PlainLine(LogicalLine):
-    """A line without references. Positions of its words are computed for diagnostics only: they took half the
-    time of reading. Equal lines share `texts`."""
+    """A logical line from the fast path. The positions of its words are computed only for diagnostics,
+    because they took half of the parsing time. Equal lines share `texts`."""
 
     __slots__ = ("keyword", "texts")
     keyword: str
@@ -198,12 +202,14 @@ class PlainLine(LogicalLine):
 
 
 def plain_parts(line: str) -> list[PlainPart]:
-    """The fast way for a line that `PLAIN` matches: no references."""
+    """Split a line that `PLAIN` matches at its braces, and each part into words."""
     parts = []
     for match in _PLAIN_PART.finditer(line):
-        raw, column = match.group().rstrip(BLANKS), match.start() + 1
+        raw = match.group().rstrip(BLANKS)
+        column = match.start() + 1
         texts = _PLAIN_WORD.findall(raw)
         if '"' in raw:
             texts = [text.strip('"') for text in texts]
-        parts.append((raw, texts, raw if raw in ("{", "}") else "", column, column + len(raw)))
+        brace = raw if raw in ("{", "}") else ""
+        parts.append((raw, texts, brace, column, column + len(raw)))
     return parts

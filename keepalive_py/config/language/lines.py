@@ -1,9 +1,9 @@
-"""Logical lines: the output of the language layer and the input of the parser. Pure.
+"""Logical lines: the output of the preprocessor and the input of the parser. Pure.
 
 keepalived's grammar is line based: after comments, definitions, sequences, conditions
 and includes are dealt with, the text is a stream of logical lines, where every brace
-outside double quotes stands alone (keepalived.conf(5)). The block layer decides with the
-schema which keyword opens a block.
+outside double quotes stands alone (keepalived.conf(5)). The parser looks up in the schema
+which keyword opens a block.
 """
 
 from __future__ import annotations
@@ -23,16 +23,13 @@ class Word:
 
 @dataclass(slots=True)
 class LogicalLine:
-    """`words` is never empty. A brace line has the single word `{` or `}`, unquoted
-    (`brace` is then that character, else ""). `raw` is the text that `words` was cut from,
-    for keywords that read it with shell-like quoting (scripts, regex: see `quoting`).
-    `cut_text` is a comment that begins within its last word."""
+    """A keyword with its arguments, or a single brace."""
 
-    words: tuple[Word, ...]
-    raw: str
+    words: tuple[Word, ...]  # never empty
+    raw: str  # the text before it was split, for keywords with shell-like quoting (see `quoting`)
     span: Span
-    brace: str = ""
-    cut_text: str = ""
+    brace: str = ""  # `{` or `}` if the line is that brace, unquoted
+    cut_text: str = ""  # a comment that begins within the last word
 
     @property
     def keyword(self) -> str:

@@ -1,4 +1,7 @@
-"""Whether a block of lines was read whole, whichever stage may have dropped one. Pure."""
+"""Detect whether any line of a list block was lost, in the preprocessor or in the parser. Pure.
+
+The parser uses this for access lists, where a lost line would change which clients are admitted.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +13,23 @@ __all__ = ["LostLines"]
 
 
 class LostLines:
-    """Create it after the head of the block, and ask it after the end."""
+    """A comparison of the diagnostics before and after a block.
+
+    Create it after the block's first line, and call its methods after the block's end."""
 
     def __init__(self, lines: BlockLines, diagnostics: Diagnostics) -> None:
-        self._lines, self._diagnostics = lines, diagnostics
-        self._last, self._empty_includes = diagnostics.last, diagnostics.empty_includes
+        self._lines = lines
+        self._diagnostics = diagnostics
+        self._last = diagnostics.last
+        self._empty_includes = diagnostics.empty_includes
 
     def has_empty_include(self) -> bool:
         return self._diagnostics.empty_includes != self._empty_includes
 
     def cause(self, draft: Draft, entry: Kind) -> str:
         """Return why lines may be lost; "" if none is, or if the block has an invalid line anyway."""
-        last, closing = self._diagnostics.last, self._lines.last_brace
+        last = self._diagnostics.last
+        closing = self._lines.last_brace
         if draft.invalid:
             return ""
         if last is not None and last is not self._last:
@@ -31,20 +39,22 @@ class LostLines:
         return self._carriage_return(draft.where, closing.span) or self._early_end(entry)
 
     def _carriage_return(self, head: Span, end: Span) -> str:
-        """One in a comment hides the rest of its line. It was reported when its file was opened."""
-        for each in self._diagnostics:
-            place = each.subject if each.code == "carriage-return" else None
-            if (
-                place
-                and place.file == head.file
-                and place.line <= end.line
-                and (each.omitted or head.line <= place.line)
-            ):
+        """Look for a carriage return in the block. In a comment, it hides the rest of its line.
+
+        It was reported before the block, when the file was opened, so all diagnostics are searched."""
+        for diagnostic in self._diagnostics:
+            span = diagnostic.subject
+            if diagnostic.code != "carriage-return" or span is None or span.file != head.file:
+                continue
+            # A closing "and N more" before the block may stand for lines inside the block.
+            if span.line <= end.line and (diagnostic.omitted or head.line <= span.line):
                 return "a carriage return does not end a line"
         return ""
 
     def _early_end(self, entry: Kind) -> str:
-        if (following := self._lines.peek()) is None:
+        """Look for a valid entry after the block's `}`, which suggests that the brace came too early."""
+        following = self._lines.peek()
+        if following is None:
             return ""
         try:
             entry.parse(following)

@@ -19,7 +19,7 @@ __all__ = ["new_diagnostics", "new_losses", "without_indexes"]
 
 
 class Mistake(NamedTuple):
-    """What a diagnostic objects to, wherever in the file that is."""
+    """The content of a diagnostic, without its position."""
 
     severity: Severity
     code: str
@@ -85,7 +85,7 @@ def without_indexes(summary: str) -> str:
 
 
 def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
-    """Yield the losses. Where possible, a closing "and 7 more" gives way to those that it stands for."""
+    """Yield the losses. Where possible, replace a closing "and 7 more" by the diagnostics that it sums up."""
     for diagnostic in diagnostics:
         if not diagnostic.is_loss:
             continue

@@ -1,6 +1,7 @@
-"""Logical lines become drafts of blocks, guided by the declarations. Pure.
+"""The parser: it turns logical lines into drafts of blocks, guided by the declarations of `schema`. Pure.
 
-`block_lines` describes what happens where braces and blocks do not agree.
+`block_lines` describes the recovery from unbalanced braces. Two optional caches let the parser skip text:
+`known_blocks` for unchanged virtual servers, and `repeated_servers` for real servers with equal bodies.
 """
 
 from __future__ import annotations
@@ -42,13 +43,13 @@ from keepalive_py.config.schema.value_types import (
 
 __all__ = ["Parser"]
 
-# Their values cannot change and have no position, so equal lines can share one.
+# The values of these types are immutable and have no position, so equal lines can share one value.
 SHARED_KINDS: Final = frozenset({Choice, Digest, Integer, Seconds, StatusCodes})
 MAX_SHARED_VALUES: Final = 512
 
 
 class Parser:
-    """One pass over the lines of a text."""
+    """One pass over the lines of a file and its includes. `own_file` is true for the side file."""
 
     def __init__(
         self,
@@ -65,7 +66,8 @@ class Parser:
         self.lines = BlockLines(lines, self.remarks)
         self.finder = finder
         self.servers = servers
-        self._shared: dict[str, tuple[Keyword, Any]] = {}  # by the text of a line without diagnostics
+        # Parsed values, by the text of their line. Only lines without diagnostics are cached.
+        self._shared: dict[str, tuple[Keyword, Any]] = {}
 
     def run(self, top: Draft) -> None:
         """Read all lines into `top`."""
@@ -75,8 +77,9 @@ class Parser:
     # blocks
 
     def _body(self, draft: Draft, grammar: Grammar, *, wants_brace: bool) -> None:
-        """To the end of the block, or of the text: that ends every block, as in keepalived."""
-        find, lines = grammar.find, self.lines
+        """Parse to the end of the block. The end of the text also ends every block, as in keepalived."""
+        find = grammar.find
+        lines = self.lines
         while True:
             line = lines.next()
             if line is None:
@@ -89,7 +92,7 @@ class Parser:
                 lines.miss_brace(line, draft)
             if word == "}" and lines.open:
                 return
-            if lines.is_astray:
+            if lines.is_out_of_sync:
                 lines.recover(line)
             keyword = find(word)
             if keyword is None:
@@ -100,26 +103,32 @@ class Parser:
                 self._value_block(line, keyword, keyword.kind, draft)
             elif isinstance(keyword.kind, Ignored):
                 self.remarks.not_implemented(line, keyword, draft)
-                if (following := lines.peek()) is not None and following.keyword == "{":
+                following = lines.peek()
+                if following is not None and following.keyword == "{":
                     lines.skip_block(draft)
             else:
                 self._value(line, keyword, draft)
 
     def _block(self, line: LogicalLine, keyword: Keyword, grammar: Grammar, parent: Draft) -> None:
+        """Parse the block that `line` opens, or take it from a cache, and store it in `parent`."""
         kind = keyword.kind
         assert isinstance(kind, Block)
-        finder = self.finder if keyword.name == "virtual_server" and self.lines.is_level else None
-        if finder is not None and (known := finder.find(line)) is not None:
-            self._skip_known(finder, known, line)
-            self._store(line, keyword, known, parent)
-            return
-        servers = self.servers if keyword.name == "real_server" and not self.lines.is_astray else None
-        if servers is not None and (repeated := servers.take(line, parent)):
-            self.lines.skip_braces()
-            parent.values.setdefault(keyword.into, []).extend(repeated)
-            parent.written[keyword.into] = repeated[-1].where
-            return
-        problems = self.diagnostics.count
+        finder = self.finder if keyword.name == "virtual_server" and self.lines.is_top_level else None
+        if finder is not None:
+            known = finder.find(line)
+            if known is not None:
+                self._skip_known(finder, known, line)
+                self._store(line, keyword, known, parent)
+                return
+        servers = self.servers if keyword.name == "real_server" and not self.lines.is_out_of_sync else None
+        if servers is not None:
+            repeated = servers.take(line, parent)
+            if repeated:
+                self.lines.skip_braces()
+                parent.values.setdefault(keyword.into, []).extend(repeated)
+                parent.written[keyword.into] = repeated[-1].where
+                return
+        count_before = self.diagnostics.count
         head = self._head(line, keyword, kind, parent)
         if head is UNSET:
             return
@@ -135,9 +144,10 @@ class Parser:
         self._body(draft, grammar, wants_brace=True)
         self.lines.open.pop()
         self._closed(line, keyword, kind, draft, parent)
-        if finder is not None and self.lines.is_level and self.diagnostics.count == problems:
+        # Only a block without diagnostics can be cached.
+        if finder is not None and self.lines.is_top_level and self.diagnostics.count == count_before:
             finder.remember(draft, line, opening, self.lines.last_brace)
-        if servers is not None and self.diagnostics.count == problems:
+        if servers is not None and self.diagnostics.count == count_before:
             servers.remember(draft, line, self.lines.last_brace)
 
     def _skip_known(self, finder: BlockFinder, known: KnownBlock, line: LogicalLine) -> None:
@@ -148,7 +158,8 @@ class Parser:
         self.lines.skip_braces()
 
     def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
-        """Return the value after the keyword of a block. Skip the block if it is invalid (UNSET)."""
+        """Return the value after the keyword of a block. If it is invalid, skip the block and return
+        UNSET."""
         self.remarks.keyword(line, keyword, parent)
         head = self._read(line, keyword, parent, kind.head or NO_HEAD)
         if head is UNSET:
@@ -164,6 +175,7 @@ class Parser:
             self._store(line, keyword, value, parent)
 
     def _value_block(self, line: LogicalLine, keyword: Keyword, kind: Lines, parent: Draft) -> None:
+        """Parse a block whose lines are values and not keywords, such as a list of addresses."""
         head = self._head(line, keyword, kind, parent)
         if head is UNSET:
             return
@@ -173,7 +185,8 @@ class Parser:
         self.lines.open.pop()
         value = kind.made(head, entries, partial(draft.report))
         if kind.checked is not None:
-            has_empty_include, known = losses.has_empty_include(), parent.values.get(keyword.into, {})
+            has_empty_include = losses.has_empty_include()
+            known = parent.values.get(keyword.into, {})
             value = kind.checked(value, draft, losses.cause(draft, kind.entry), has_empty_include)
             if head in known:
                 known[head] = kind.checked(known[head], draft, "a second block has its name", False)
@@ -181,15 +194,20 @@ class Parser:
             self._store(line, keyword, value, parent)
 
     def _open_lines(self, line: LogicalLine, parent: Draft, head: Any = None) -> Draft:
-        """Open a block of lines. keepalived does not miss its `{` itself, but another of its processes does;
-        except in global_defs, which only one process reads."""
+        """Open a block of lines, and consume its `{`.
+
+        keepalived's reader of such a block does not report a missing `{`, but another of its processes does.
+        The exception is global_defs, which only one process reads."""
         draft = Draft(object, title_of(line), line.span, self.diagnostics, head, parent)
         self.lines.open.append(draft)
         self.lines.take_brace(draft, is_required=parent.parent is None)
         return draft
 
     def _entries(self, kind: Lines, keyword: Keyword, draft: Draft) -> Iterator[Any]:
-        while (line := self.lines.next()) is not None and line.keyword != "}":
+        while True:
+            line = self.lines.next()
+            if line is None or line.keyword == "}":
+                return
             value = self._read(line, keyword, draft, kind.entry)
             if value is not UNSET:
                 yield value
@@ -202,13 +220,13 @@ class Parser:
             self.remarks.hide(line)
         if keyword.since or keyword.deprecated:
             self.remarks.keyword(line, keyword, draft)
-        known, value = self._shared.get(line.raw, (None, None))
-        if known is not keyword or line.cut_text:
-            problems = self.diagnostics.count
+        cached_keyword, value = self._shared.get(line.raw, (None, None))
+        if cached_keyword is not keyword or line.cut_text:
+            count_before = self.diagnostics.count
             value = self._read(line, keyword, draft, keyword.kind)
             if (
                 type(keyword.kind) in SHARED_KINDS
-                and self.diagnostics.count == problems
+                and self.diagnostics.count == count_before
                 and not draft.invalid
             ):
                 if len(self._shared) == MAX_SHARED_VALUES:
@@ -220,12 +238,15 @@ class Parser:
             self._store(line, keyword, value, draft)
 
     def _read(self, line: LogicalLine, keyword: Keyword, draft: Draft, kind: Any) -> Any:
+        """Return the value of a line. For an invalid line, report it, and return a substitute or UNSET."""
         try:
             value = kind.parse(line)
         except BadValue as bad:
             self.remarks.bad_value(line, keyword, draft, bad)
-            draft.invalid += (keyword.into,) if keyword.into not in draft.invalid else ()
-            if (value := bad.used) is UNSET or bad.code == "extra-words":
+            if keyword.into not in draft.invalid:
+                draft.invalid += (keyword.into,)
+            value = bad.used
+            if value is UNSET or bad.code == "extra-words":
                 return value
         if line.cut_text or kind.surplus(line):
             self.diagnostics.extend(dropped_text(line, keyword, kind, draft))
@@ -240,7 +261,9 @@ class Parser:
             return bad.used
 
     def _store(self, line: LogicalLine, keyword: Keyword, value: Any, draft: Draft) -> None:
-        name, values = keyword.into, draft.values
+        """Put a value into the draft, following the keyword's rule for duplicates."""
+        name = keyword.into
+        values = draft.values
         if getattr(keyword.kind, "keyed", False):
             known = values.setdefault(name, {})
             if value.name not in known:

@@ -1,4 +1,7 @@
-"""Diagnostics of the parser. Pure."""
+"""The messages of the parser: invalid values, unknown keywords and unbalanced braces. Pure.
+
+This module words each diagnostic, suggests what was meant, and keeps secrets out of the message.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +35,10 @@ from keepalive_py.config.schema.value_types import Block, Lines
 
 __all__ = ["ParserDiagnostics"]
 
-MAX_OWNERS = 3
-# Words that old guides still have, with today's keyword.
+MAX_OWNERS = 3  # how many blocks a hint lists that have the keyword
+# Words that old guides still have, with today's keyword, or "" if there is none.
 OBSOLETE = {"nat_mask": "", "net_mask": "", "lvs_id": "router_id", "nb_get_retry": "retry"}
-# One setting under its names in different blocks, where `vrrp_` is not the whole difference.
+# The names of one setting in different blocks. Names that differ only by the prefix `vrrp_` need no entry.
 SYNONYMS = (
     ("lb_kind", "lvs_method"),
     ("vrrp_strict", "strict_mode"),
@@ -56,16 +59,17 @@ def opens_block(line: LogicalLine, keyword: Keyword) -> bool:
 
 
 def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
-    """Tell whether the block is the same as with a valid line."""
+    """Return whether the block gets the value that the invalid line was meant to give it."""
     if keyword.no_effect_reason:
         return True
     if bad.meant is UNSET or bad.used is not UNSET:
         return False
-    return bool(bad.meant == draft.values.get(keyword.into, UNSET if keyword.inherit else keyword.default))
+    default = UNSET if keyword.inherit else keyword.default
+    return bool(bad.meant == draft.values.get(keyword.into, default))
 
 
-def spares_its_block(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool:
-    """Tell whether an invalid line costs no more than one setting."""
+def affects_one_setting(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool:
+    """Return whether an invalid line affects only one setting, and drops no block or entry."""
     kind = keyword.kind
     if isinstance(kind, Lines) and not opens_block(line, keyword):
         return bad.used is not UNSET and kind.checked is None
@@ -78,7 +82,7 @@ def is_plain(word: str) -> bool:
 
 
 class ParserDiagnostics:
-    """Adds diagnostics about lines. `own_file`: the text need not be readable by keepalived."""
+    """The parser's reporter. `own_file` is true for the side file, which keepalived need not understand."""
 
     def __init__(self, language: Language, diagnostics: Diagnostics, own_file: bool) -> None:
         self.language = language
@@ -86,7 +90,9 @@ class ParserDiagnostics:
         self.own_file = own_file
         self._reported: set[str] = set()
         self._unknown_words = 0
-        self._suspect: Draft | None = None  # where a block of the top level was found
+        self._suspect: Draft | None = (
+            None  # the first block that contained a top-level block: it may lack `}`
+        )
 
     def add(
         self,
@@ -124,7 +130,8 @@ class ParserDiagnostics:
             self.diagnostics.add(note)
 
     def bad_value(self, line: LogicalLine, keyword: Keyword, draft: Draft, bad: BadValue) -> None:
-        exit_class, notes = bad.exit_class, bad.notes
+        exit_class = bad.exit_class
+        notes = bad.notes
         if isinstance(bad, MissingValue) and not bad.always_fatal:
             exit_class = keyword.on_missing.value
         if exit_class is ExitClass.MISSING_PARAMETER:
@@ -133,6 +140,11 @@ class ParserDiagnostics:
             notes = (BLOCK_LEFT_OUT if opens_block(line, keyword) else IGNORED,)
         if isinstance(bad, MissingValue) and is_text(keyword.kind):
             notes += ("a value that begins with `!` or `#` needs double quotes",)
+        loses = bad.loses
+        if has_wrong_unit(line, keyword):
+            loses = True
+        elif is_harmless(bad, keyword, draft):
+            loses = False
         self.diagnostics.add(
             Diagnostic(
                 severity=Severity.WARNING if exit_class is None else Severity.ERROR,
@@ -144,17 +156,17 @@ class ParserDiagnostics:
                 label=_advice(line, bad),
                 notes=notes,
                 exit_class=exit_class,
-                loses=has_wrong_unit(line, keyword)
-                or (False if is_harmless(bad, keyword, draft) else bad.loses),
-                may_recur=spares_its_block(line, bad, keyword),
+                loses=loses,
+                may_recur=affects_one_setting(line, bad, keyword),
                 keyword=keyword.name,
                 drops_block=bad.used is UNSET and opens_block(line, keyword),
             )
         )
 
     def keyword(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
-        """Report what the keyword itself deserves: unknown to keepalived, without effect and so on. One
-        report for a block covers the keywords inside."""
+        """Report a keyword that is deprecated, has no effect, or is unknown to keepalived.
+
+        For a block that keepalived does not know, the keywords inside are not reported again."""
         if keyword.deprecated:
             summary = f"`{line.keyword}` is deprecated, use {keyword.deprecated}"
             exit_class = None if keyword.quietly else ExitClass.DEPRECATED
@@ -175,6 +187,7 @@ class ParserDiagnostics:
         )
 
     def again(self, line: LogicalLine, keyword: Keyword, draft: Draft, summary: str, differs: bool) -> None:
+        """Report a duplicate keyword or block. `differs` says whether the two values differ."""
         note = "this one replaces it" if keyword.on_duplicate is OnDuplicate.WARNS else "the first one counts"
         exit_class = None if keyword.on_duplicate is OnDuplicate.KEEPS else ExitClass.GENERAL
         loses = differs and keyword.on_duplicate is not OnDuplicate.WARNS
@@ -192,11 +205,11 @@ class ParserDiagnostics:
 
     def hide(self, line: LogicalLine) -> None:
         """Keep a line out of all outputs. If its value is missing or open, the next line may have it."""
-        places = [(word.span.file, word.span.line) for word in line.words]
+        lines = [(word.span.file, word.span.line) for word in line.words]
         if len(line.words) == 1 or line.raw.count('"') % 2:
-            file, number = places[-1]
-            places.append((file, number + 1))
-        self.diagnostics.secret_lines.update(places)
+            file, number = lines[-1]
+            lines.append((file, number + 1))
+        self.diagnostics.secret_lines.update(lines)
 
     def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
         note = IGNORED if draft.in_extension or self.own_file else f"{IGNORED}, as in keepalived"
@@ -214,16 +227,20 @@ class ParserDiagnostics:
     ) -> None:
         word = line.words[0]
         self._unknown_words += 1
-        label, replacement = (
-            self._meant(word.text, known) if self._unknown_words <= MAX_OF_A_KIND else ("", None)
-        )
+        label = ""
+        replacement = None
+        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines  # see `hide`
+        if self._unknown_words <= MAX_OF_A_KIND and not is_value:
+            label, replacement = self._meant(word.text, known)
+        # `is_secret` hides the source line. `is_hidden` also keeps the word itself out of the summary.
         # In a block with secrets, a word that resembles no keyword may be part of a value.
-        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
-        if is_value:
-            label, replacement = "", None
-        is_definition = "$" in word.text and "=" in line.raw  # it may be that of a password
-        is_secret = is_definition or has_secret(line.raw) or replacement in SECRET_KEYWORDS
-        is_secret = is_secret or (replacement is None and has_secret_keywords(draft.block))
+        is_definition = "$" in word.text and "=" in line.raw  # it may define a password
+        is_secret = (
+            is_definition
+            or has_secret(line.raw)
+            or replacement in SECRET_KEYWORDS
+            or (replacement is None and has_secret_keywords(draft.block))
+        )
         is_hidden = is_value or (not label and has_secrets(draft.block))
         if is_secret:
             self.hide(line)
@@ -249,13 +266,16 @@ class ParserDiagnostics:
 
     def _meant(self, word: str, known: Iterable[str]) -> tuple[str, str | None]:
         """Return advice for an unknown word, and its replacement if there is one."""
-        known, owners = list(known), list(dict.fromkeys(self.language.owners.get(word, ())))
-        if (successor := OBSOLETE.get(word)) is not None:
+        known = list(known)
+        owners = list(dict.fromkeys(self.language.owners.get(word, ())))
+        successor = OBSOLETE.get(word)
+        if successor is not None:
             if successor in known:
                 return f"it is obsolete: write `{successor}`", successor
             return "it is obsolete: remove the line", ""
-        if here := next((name for name in self._other_names(word) if name in known), None):
-            return f"in this block, write `{here}`", here
+        for synonym in self._other_names(word):
+            if synonym in known:
+                return f"in this block, write `{synonym}`", synonym
         if owners:
             more = " and others" if len(owners) > MAX_OWNERS else ""
             return f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}", None
@@ -265,9 +285,11 @@ class ParserDiagnostics:
 
     def _other_names(self, word: str) -> Iterator[str]:
         """Yield the names that other blocks have for the same setting."""
-        yield from (name for names in SYNONYMS if word in names for name in names)
+        for names in SYNONYMS:
+            if word in names:
+                yield from names
         short = word.removeprefix("vrrp_")
-        # `vrrp_priority` is that of the process.
+        # `vrrp_priority` is the priority of the process, not a default for `priority`.
         if short != "priority" and "global_defs" in self.language.owners.get(f"vrrp_{short}", ()):
             yield from (short, f"vrrp_{short}")
 
@@ -300,11 +322,14 @@ class ParserDiagnostics:
         )
 
     def unclosed(self, missing: int, blocks: Sequence[Draft], brace: Span | None) -> None:
-        """`blocks` are open, from the outside in. The eye should begin at the innermost, or where a
-        block of the top level stood in another: the `}` of one has then ended the other. `brace` is the
-        outermost `{` that is open, for a text in which no block is."""
+        """Report `missing` closing braces at the end of the text.
+
+        `blocks` are the open blocks, from the outside in. The message points to the innermost. But if a block
+        contained a top-level block, it points there: the `}` of one has then closed the other. `brace` is the
+        outermost open `{`, which is used if no block is open."""
         outermost = blocks[0] if blocks else None
-        guilty = self._suspect or (blocks[-1] if blocks else None)
+        innermost = blocks[-1] if blocks else None
+        culprit = self._suspect or innermost
         if missing:
             summary = f"{missing} `}}` missing at the end of the text"
             self.diagnostics.add(
@@ -312,7 +337,7 @@ class ParserDiagnostics:
                     Severity.ERROR,
                     "missing-brace",
                     summary,
-                    guilty.where if guilty is not None else brace,
+                    culprit.where if culprit is not None else brace,
                     outermost.where if outermost is not None else None,
                     outermost.title if outermost is not None else "",
                     label="not closed",
@@ -320,7 +345,7 @@ class ParserDiagnostics:
                 )
             )
         if outermost is not None:
-            note = "the end of the text ends it, as in keepalived: what stands in it counts"
+            note = "the end of the text closes the block, as in keepalived, and its lines take effect"
             outermost.warn("unfinished-block", f"{outermost.title} is not closed", note)
 
     def back_on_track(self, line: LogicalLine, lost: int) -> None:

@@ -1,7 +1,7 @@
 r"""The shell-like reader of keywords that take a script or a regular expression. Pure.
 
-keepalived reads the raw line of those keywords again with other rules than its words:
-`"…"` and `'…'` both group and may begin and end inside a word.
+keepalived splits the raw line of such a keyword again, with other quoting rules than for ordinary words:
+`"…"` and `'…'` both group, and may begin and end inside a word.
 """
 
 from __future__ import annotations
@@ -48,8 +48,8 @@ def _unquoted(command: str) -> str:
 
 
 def split_list(command: str) -> list[str]:
-    """Return the commands of `a; b;`. A `;` that has no blank behind it and is not the last character makes
-    no list: it is part of an argument, as in keepalived."""
+    """Split `a; b;` into its commands. The text is a list only if some `;` comes before a blank or at the
+    end. Otherwise each `;` is part of an argument, as in keepalived."""
     plain = _unquoted(command)
     if not re.search(r";(?!\S)", plain):
         return [command]
@@ -81,12 +81,17 @@ def _words(raw: str, *, escapes: bool) -> list[str]:
 
 
 def _word(raw: str, index: int, number: int, escapes: bool) -> tuple[str, int]:
+    """Read word `number` of the line, which begins at `index`. Return it and the index after it."""
     word = ""
     quote = ""
     while index < len(raw):
         character = raw[index]
         if character == "\\":
-            text, index = _escaped(raw, index) if escapes else (raw[index : index + 2], index + 2)
+            if escapes:
+                text, index = _escaped(raw, index)
+            else:
+                text = raw[index : index + 2]
+                index += 2
             word += text
             continue
         if character == quote:
@@ -106,6 +111,7 @@ def _word(raw: str, index: int, number: int, escapes: bool) -> tuple[str, int]:
 
 
 def _escaped(raw: str, index: int) -> tuple[str, int]:
+    """Decode the escape at `index`. Return its character and the index after it."""
     match = _ESCAPE.match(raw, index)
     if match is None:  # the last character of the line
         return "\\", index + 1

@@ -1,6 +1,6 @@
-"""Where text comes from: the port of the language layer to a file system. Pure.
+"""`Source`: the interface through which the configuration's files are read, and glob matching. Pure.
 
-The real one lives in `sources/files.py`; `Documents` holds texts in memory.
+The implementation for the real file system is in `sources/files.py`. `Documents` holds texts in memory.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ MAX_FILE_BYTES: Final = 64 << 20  # bytes of a file; a hundred thousand real ser
 
 
 class SourceProblem(enum.Enum):
-    """Why a path cannot be read as configuration. The value completes "… : it is"."""
+    """Why a path cannot be read as a configuration file. The value is the text for messages."""
 
     MISSING = "no such file"
     DIRECTORY = "a directory"
@@ -41,7 +41,7 @@ class Source(Protocol):
 
     def glob(self, pattern: str) -> list[str]:
         """Paths that match `*`, `?` and `[…]`, sorted by byte value (glob(7)); braces are
-        not special. A pattern without wildcards answers itself when that path exists."""
+        not special. A pattern without wildcards matches itself if that path exists."""
 
 
 def directory_of(path: str) -> str:
@@ -94,8 +94,10 @@ _SEGMENT_PARTS = re.compile(r"\\(.)|(\?)|\[([!^]?)(\]?[^\]]*)\]|(.)", re.DOTALL)
 
 
 def _segment_rule(segment: str) -> str:
-    """Translate a pattern. What stands between two stars is matched at its first place and never again,
-    which finds the same names without exponential time."""
+    """Translate one segment of a glob pattern into a regular expression.
+
+    The text between two stars is an atomic group, matched at its first occurrence without backtracking. That
+    finds the same names and avoids exponential time."""
     pieces = [""]
     for part in _SEGMENT_PARTS.finditer(segment):
         if part.group() == "*":
@@ -109,8 +111,8 @@ def _segment_rule(segment: str) -> str:
 
 
 def _rule_of_part(part: re.Match[str]) -> str:
-    escaped, one, negated, members, plain = part.groups()
-    if one:
+    escaped, question_mark, negated, members, plain = part.groups()
+    if question_mark:
         return "."
     if members:
         return f"[{'^' if negated else ''}{_set_rule(members)}]"
@@ -121,9 +123,9 @@ _RANGE = re.compile(r"(.)-(.)|(.)", re.DOTALL)
 
 
 def _set_rule(members: str) -> str:
-    """The inside of a bracket. A range that runs backwards holds nothing; a slash stands
-    for an empty set, since no name has one."""
-    parts = ((low or one, high or one) for low, high, one in _RANGE.findall(members))
+    """Translate the inside of a bracket. A range that runs backwards is empty. An empty set becomes a slash,
+    which no file name has."""
+    parts = ((low or single, high or single) for low, high, single in _RANGE.findall(members))
     return "".join(f"{re.escape(low)}-{re.escape(high)}" for low, high in parts if low <= high) or "/"
 
 
@@ -157,4 +159,4 @@ class Documents:
 
     def _exists(self, path: str) -> bool:
         path = normpath(path)
-        return any(each == path or each.startswith(path.rstrip("/") + "/") for each in self._paths())
+        return any(known == path or known.startswith(path.rstrip("/") + "/") for known in self._paths())

@@ -1,4 +1,4 @@
-"""The files of a configuration: the main file, and what the `include` lines mean. Pure."""
+"""Open the main file of a configuration and the files that its `include` lines name. Pure."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ MAX_FILES = 10_000
 
 
 class ConfigFiles:
-    """Puts files on the stack.
+    """The part of the `LineReader` that opens files and pushes them onto the `ReadingStack`.
 
-    `paths` were read, in order; `watched` are the glob(7) patterns that were looked for. `directory` is
-    where the main file's relative path starts."""
+    `paths` are the files that were read, in order. `watched` are the glob(7) patterns that were looked for.
+    `directory` is the base of the main file's path, if that is relative."""
 
     def __init__(
         self,
@@ -45,6 +45,7 @@ class ConfigFiles:
         self._diagnostics = diagnostics
 
     def main_files(self, pattern: str) -> list[str]:
+        """Return the main files. As the path may be a glob pattern, there can be several."""
         names = alternatives(pattern) or [pattern]
         paths = [path for name in names for path in self.source.glob(name)]
         self.watched.extend(names)
@@ -70,13 +71,14 @@ class ConfigFiles:
             return
         self.watched.extend(resolution.watched)
         missing = resolution.missing
-        self._diagnostics.empty_includes += missing is Missing.WILDCARD
-        counts = missing is not None and bool(checks & missing.value)
-        if missing is not None and (counts or missing is not Missing.WILDCARD):
+        if missing is Missing.WILDCARD:
+            self._diagnostics.empty_includes += 1
+        is_error = missing is not None and bool(checks & missing.value)
+        if missing is not None and (is_error or missing is not Missing.WILDCARD):
             self._diagnostics.add(
-                preprocess_diagnostics.include_missing(missing, resolution.absent, span, counts)
+                preprocess_diagnostics.include_missing(missing, resolution.absent, span, is_error)
             )
-        if not (counts and missing is Missing.ALTERNATIVE):
+        if not (is_error and missing is Missing.ALTERNATIVE):
             self._stack.append(IncludedFiles(iter(resolution.paths), checks, span))
 
     def open_next(self, included: IncludedFiles) -> None:
@@ -90,7 +92,8 @@ class ConfigFiles:
             self._open_included(path, included)
 
     def _refusal(self, path: str, included_from: Span) -> Diagnostic | None:
-        """An include loop ends in keepalived only when it has no descriptors left."""
+        """Return why the file must not be included, or None. keepalived detects no include loop: it runs out
+        of descriptors."""
         chain = [file.origin.file for file in self._stack.files]
         if path in chain:
             return preprocess_diagnostics.include_loop(path, included_from, chain[chain.index(path) :])
@@ -103,11 +106,11 @@ class ConfigFiles:
     def _open_included(self, path: str, included: IncludedFiles) -> None:
         content = self.source.read(path)
         if isinstance(content, SourceProblem):
-            counts = bool(included.checks & IncludeCheck.READ)
-            if content is SourceProblem.NULL and not counts:
+            is_error = bool(included.checks & IncludeCheck.READ)
+            if content is SourceProblem.NULL and not is_error:
                 return
             self._diagnostics.add(
-                preprocess_diagnostics.include_unreadable(path, content, included.included_from, counts)
+                preprocess_diagnostics.include_unreadable(path, content, included.included_from, is_error)
             )
         else:
             self._open(path, content, included.included_from)
@@ -120,6 +123,6 @@ class ConfigFiles:
         self._stack.append(OpenFile(origin, text, directory, self.include_level.checks))
 
     def close(self, file: OpenFile) -> None:
-        """End a file. Its `include_check` does not hold for the file around it."""
+        """Finish a file. Its `include_check` does not apply to the file that included it."""
         self._stack.pop()
         self.include_level.checks = file.checks_before

@@ -15,7 +15,7 @@ from keepalive_py.dataclasses import dataclass
 
 __all__ = ["Definition", "Definitions", "Expansion", "ReferenceProblem", "Use", "parse_definition"]
 
-# A chain of references as long as this has no end, and no line of this length is meant.
+# Beyond these limits, the expansion of a line counts as endless or as a mistake.
 MAX_REFERENCES = 400
 MAX_LINE_LENGTH = 4096
 
@@ -30,8 +30,8 @@ _MAX_RANDOM = 32767
 
 @dataclass(frozen=True, slots=True)
 class Definition:
-    """The lines of the value. `spread` is for a value that was written over several lines,
-    which stands for lines, even when only one is left."""
+    """The value of a definition. `spread` is true if it was written over several lines. A reference to it
+    then inserts whole lines, even if the value has only one."""
 
     lines: tuple[str, ...]
     spread: bool = False
@@ -39,7 +39,7 @@ class Definition:
 
 @dataclass(frozen=True, slots=True)
 class ReferenceProblem:
-    """Something odd about a reference, and the reference."""
+    """A problem with a reference. `code` is that of the diagnostic, and `at` is the text of the reference."""
 
     code: str
     name: str
@@ -48,7 +48,7 @@ class ReferenceProblem:
 
 @dataclass(frozen=True, slots=True)
 class Use:
-    """A reference to a spread definition, and the lines that go on in its place."""
+    """A reference to a multi-line (`spread`) definition, and the lines that replace it."""
 
     name: str
     lines: tuple[str, ...]
@@ -57,7 +57,8 @@ class Use:
 
 @dataclass(frozen=True, slots=True)
 class Expansion:
-    """`text` with its references resolved; a use of a spread definition at its end is cut off."""
+    """A text with its references resolved. A final reference to a multi-line definition is cut off, and
+    returned in `use`."""
 
     text: Text
     changed: bool
@@ -105,20 +106,21 @@ class Definitions:
         return self.expand(Text.of_line(text), directory).text.text
 
     def expand(self, text: Text, directory: str) -> Expansion:
-        """Resolves from left to right. `directory` is the value of `${_PWD}`."""
-        position = count = 0
+        """Resolve the references from left to right. `directory` is the value of `${_PWD}`."""
+        position = 0
+        count = 0
         troubles: list[ReferenceProblem] = []
-        used: dict[str, str] = {}
+        used: dict[str, str] = {}  # the values that were inserted, by name
         while match := _REFERENCE.search(text.text, position):
             start, end = match.span()
-            name, at = _name(match), text.cut(start, end)
+            name = _name(match)
+            at = text.cut(start, end)
             definition = self._resolve(match, directory)
             if definition is None:
                 if match["braced"]:
-                    quoted = text.text.count('"', 0, start) % 2 == 1
-                    troubles.append(
-                        ReferenceProblem("undefined-in-quotes" if quoted else "undefined-reference", name, at)
-                    )
+                    is_quoted = text.text.count('"', 0, start) % 2 == 1
+                    code = "undefined-in-quotes" if is_quoted else "undefined-reference"
+                    troubles.append(ReferenceProblem(code, name, at))
                 position = start + 1
             elif not definition.spread:
                 text = text.replace(start, end, definition.lines[0])
@@ -138,7 +140,8 @@ class Definitions:
         return Expansion(text, count > 0, None, tuple(troubles))
 
     def _resolve(self, match: re.Match[str], directory: str) -> Definition | None:
-        name, arguments = _name(match), match["arguments"]
+        name = _name(match)
+        arguments = match["arguments"]
         if arguments is None and name in self._defined:
             return self._defined[name]
         value = self._predefined(name, (arguments or "").split(), directory)
@@ -153,9 +156,11 @@ class Definitions:
         return None if arguments else fixed.get(name)
 
     def _random_number(self, arguments: list[str]) -> str | None:
-        if len(arguments) > 2 or not all(each.isascii() and each.isdigit() for each in arguments):
+        """Return the value of `${_RANDOM [LOW [HIGH]]}`, or None if the arguments are invalid."""
+        if len(arguments) > 2 or not all(word.isascii() and word.isdigit() for word in arguments):
             return None
-        low, high = (int(each) for each in (*arguments, *("0", str(_MAX_RANDOM))[len(arguments) :]))
+        low = int(arguments[0]) if arguments else 0
+        high = int(arguments[1]) if len(arguments) == 2 else _MAX_RANDOM
         return str(self._random(low, high) if low <= high else low)
 
 

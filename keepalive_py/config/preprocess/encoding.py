@@ -1,4 +1,4 @@
-"""The text of a configuration file, and what in it is not what it seems. Pure.
+"""Decode a configuration file, and report wrong encodings and misleading characters. Pure.
 
 The bytes are read as keepalived reads them, so that a file means the same to both.
 """
@@ -29,7 +29,7 @@ def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
     text = decode_text(content)
     if text.startswith("\ufeff"):
         diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
-    if "\0" in text:  # not text at all, which the reader of lines reports
+    if "\0" in text:  # a binary file; `PhysicalLines` reports that
         return text
     if not text.isascii() or ("\r" in text and re.search("\r[^\r\n]", text)):
         diagnostics.extend(islice(_problems(text, origin), MAX_BROKEN_LINES))
@@ -41,13 +41,14 @@ def _problems(text: str, origin: Origin) -> Iterator[Diagnostic]:
         if "\r" in line.strip(BLANKS):
             column = line.index("\r") + 1
             yield preprocess_diagnostics.carriage_return(Span(origin, number, column, column + 1))
-        elif (
-            len(line) <= MAX_LINE_LENGTH and not ASCII_WORDS.match(line) and any(misleading_characters(line))
-        ):
-            words, _ = uncomment(
-                Text.of_line(line.replace("\ufeff", " ", 1) if number == 1 and line[0] == "\ufeff" else line)
-            )
-            for index, name in islice(misleading_characters(words.text), 1):
-                yield preprocess_diagnostics.misleading_character(
-                    Span(origin, number, words.starts[index], words.ends[index]), name
-                )
+            continue
+        if len(line) > MAX_LINE_LENGTH or ASCII_WORDS.match(line) or not any(misleading_characters(line)):
+            continue
+        if number == 1 and line[0] == "\ufeff":  # `decode` has reported the byte order mark
+            line = line.replace("\ufeff", " ", 1)
+        words, _ = uncomment(Text.of_line(line))
+        first = next(misleading_characters(words.text), None)
+        if first is not None:
+            index, name = first
+            span = Span(origin, number, words.starts[index], words.ends[index])
+            yield preprocess_diagnostics.misleading_character(span, name)

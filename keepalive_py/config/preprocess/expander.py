@@ -1,4 +1,9 @@
-"""Lines with definitions, references to them, and sequences. Pure."""
+"""Expand the macros of keepalived.conf(5): definitions (`$NAME=`), references and sequences (`~SEQ`). Pure.
+
+A sequence or a multi-line definition turns one line into several. Those are pushed onto the `ReadingStack` as
+`MadeLines`, and the `LineReader` reads them next. Before a large sequence is expanded, a second reader counts
+the lines of all files (`only_counts`), so that a configuration over the limit is refused early.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +33,16 @@ __all__ = ["Expander"]
 MAX_LINES_MADE = 2_000_000
 # Before sequences make more lines than this, those of all files are counted.
 MAX_UNCOUNTED = 20_000
-# In a longer sequence than this, the count takes the first row for all.
+# While counting, only the first row of a sequence with more lines than this is expanded, and stands for all.
 MAX_COUNTED_ROWS = 100
-# A comment out of a definition can uncover a reference, which is resolved in the next pass.
+# A comment that comes from a definition can uncover a reference, which is resolved in the next pass.
 MAX_PASSES = 100
-# limit of similar names that are searched for: each search takes time
+# Only so many bad references are reported, because each search for a similar name takes time.
 MAX_PROBLEMS = 1000
 
 
 class Expander:
-    """Keeps the definitions, and resolves what refers to them."""
+    """The part of the `LineReader` that records definitions and expands references and sequences."""
 
     def __init__(
         self,
@@ -57,8 +62,9 @@ class Expander:
         self._reported: set[Span] = set()
 
     def expand(self, text: Text, place: PhysicalLine) -> Text | None:
-        """Return the text with its references resolved. None when it was a definition, or when
-        lines on the stack stand for it."""
+        """Return the text with its references resolved.
+
+        Return None if the text was a definition, or if its expansion was pushed onto the stack."""
         for _ in range(MAX_PASSES):
             if is_sequence(text.text):
                 self._start_sequence(text, place)
@@ -87,7 +93,10 @@ class Expander:
             self._stack.pop()
             return None
         text, values = line
-        self.lines_made += prod(each.weight for each in self._stack.made) if self.only_counts else 1
+        if self.only_counts:
+            self.lines_made += prod(level.weight for level in self._stack.made)
+        else:
+            self.lines_made += 1
         if self.lines_made > MAX_LINES_MADE:
             self._refuse_more(text, made.place)
             return None
@@ -117,7 +126,8 @@ class Expander:
         return True
 
     def _start_body(self, before: Text, use: Use, place: PhysicalLine) -> None:
-        """Put the lines of a definition on the stack. The first goes on where the reference stands."""
+        """Push the lines of a multi-line definition. The first is appended to the text `before` the
+        reference."""
         at = place.whole(use.at)
         if any(made.name == use.name for made in self._stack.made):
             self._diagnostics.add(preprocess_diagnostics.endless_definition(use.name, at))
@@ -148,9 +158,9 @@ class Expander:
         """Report a bad reference, once for each position: text after a brace, and each row of a
         sequence, is expanded again."""
         self._reported.add(at)
-        complaint = preprocess_diagnostics.reference_trouble(problem, at, self._definitions.names())
-        if complaint is not None:
-            self._diagnostics.add(complaint)
+        diagnostic = preprocess_diagnostics.reference_trouble(problem, at, self._definitions.names())
+        if diagnostic is not None:
+            self._diagnostics.add(diagnostic)
 
     # Sequences
 
@@ -176,7 +186,7 @@ class Expander:
 
     @property
     def _sequence_lines(self) -> int:
-        """How many lines the sequences make that the current line stands in."""
+        """The product of the lengths of the sequences that enclose the current line."""
         made = self._stack.made
         return made[-1].count if made else 1
 

@@ -1,4 +1,7 @@
-"""`include` in its six forms: which files it means, and which failures count. Pure."""
+"""Parse `include` and its five strict variants, such as `includer`, and find the files that they name. Pure.
+
+The variant and the keyword `include_check` decide which failures are errors.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +50,8 @@ _CHECK_WORDS = {
 
 @dataclass(slots=True)
 class IncludeLevel:
-    """The checks in force for the includes that come next. The block layer calls `set`
-    when it meets `include_check`; the reader restores `checks` at the end of each file."""
+    """The checks that apply to the next includes. The parser calls `set` at an `include_check` line, and the
+    reader restores `checks` at the end of each file."""
 
     checks: IncludeCheck = IncludeCheck.NONE
 
@@ -86,7 +89,7 @@ _CHECKS_OF_FORM = {
 
 @dataclass(frozen=True, slots=True)
 class Include:
-    """`pattern` is the rest of the line as it stands: one name, even with blanks or quotes."""
+    """An include line. `pattern` is the whole rest of the line: one name, even with blanks or quotes."""
 
     pattern: str
     checks: IncludeCheck
@@ -109,13 +112,12 @@ class Missing(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Resolution:
-    """The files of an include. `paths`: in reading order; `watched`: the patterns; `missing`: the
-    worst problem; `absent`: the names that have it."""
+    """The files that an include names."""
 
-    paths: list[str]
-    watched: list[str]
-    missing: Missing | None = None
-    absent: tuple[str, ...] = ()
+    paths: list[str]  # in reading order
+    watched: list[str]  # the patterns that were looked for
+    missing: Missing | None = None  # the worst problem
+    absent: tuple[str, ...] = ()  # the names that have this problem
 
 
 def escaped(path: str) -> str:
@@ -131,15 +133,15 @@ def resolve(pattern: str, directory: str, source: Source) -> Resolution | None:
         return None
     paths: list[str] = []
     watched: list[str] = []
-    vain: list[tuple[Missing, str]] = []
+    unmatched: list[tuple[Missing, str]] = []
     for name in names:
         looked_for = join(escaped(directory), name)
         matches = source.glob(looked_for)
         watched.append(looked_for)
         paths.extend(matches)
         if not matches:
-            vain.append((_kind_of_miss(name, looked_for, source), name))
-    absent = tuple(name for kind, name in vain if kind is Missing.FILE)
+            unmatched.append((_kind_of_miss(name, looked_for, source), name))
+    absent = tuple(name for kind, name in unmatched if kind is Missing.FILE)
     if absent:
         kind = Missing.FILE if names == [pattern] else Missing.ALTERNATIVE
         return Resolution(paths, watched, kind, absent)
@@ -162,8 +164,8 @@ def _kind_of_miss(name: str, looked_for: str, source: Source) -> Missing:
 
 
 def alternatives(pattern: str) -> list[str] | None:
-    """`a{b,c}d` as `abd`, `acd`, in that order (GLOB_BRACE of glob(3)); a brace without a
-    partner is an ordinary character. None: too many."""
+    """Expand `a{b,c}d` to `abd` and `acd`, as GLOB_BRACE of glob(3) does. An unmatched brace is an ordinary
+    character. Return None if there are too many alternatives."""
     if pattern.count("{") > _DEEPEST_BRACES:
         return None
     names = list(islice(_alternatives(pattern), MAX_ALTERNATIVES + 1))
@@ -182,7 +184,7 @@ def _alternatives(pattern: str) -> Iterator[str]:
 
 
 def _brace_parts(pattern: str, opening: int) -> tuple[list[str], str] | None:
-    """The alternatives between the brace at `opening` and its partner, and what follows."""
+    """Return the alternatives between the brace at `opening` and its closing brace, and the text after it."""
     depth = 0
     parts: list[str] = []
     start = opening + 1

@@ -1,11 +1,11 @@
-"""From files to logical lines: includes, conditions, definitions, sequences. Pure.
+"""The entry point of the preprocessor: `LineReader` turns files into logical lines. Pure.
 
-A file is read line by line and lazily, because the block layer may change the include
-level (`include_check` of `global_defs`) while it consumes the lines.
+Files are read lazily, line by line, because the parser may change the include level (`include_check` of
+`global_defs`) while it consumes the lines.
 
-A line goes through these in turn (keepalived.conf(5)): comment, condition, definition,
-sequence, references, comment again, include, braces. What follows a brace is a line of
-its own and goes through all but the first.
+Each line goes through these steps (keepalived.conf(5)): remove the comment, evaluate the condition, record a
+definition, expand a sequence, resolve references, remove a comment again, follow an include, split at braces.
+The text after a brace is a line of its own, and goes through all steps but the first.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ __all__ = [
     "ReadOptions",
 ]
 
-# A longer line takes the slow way, where its length is judged.
+# A longer line takes the general path, which checks the limit on its length.
 _MAX_PLAIN_LENGTH = 250
 
 _CONDITION = re.compile(r"@(\^?)([^ \t\r\v\f]*)(?:[ \t\r\v\f]+(.*))?", re.DOTALL)
@@ -61,8 +61,8 @@ def _lowest(low: int, high: int) -> int:
 class ReadOptions:
     """Inputs of the text besides the files.
 
-    `config_id` is what `@ID` compares with. `random(low, high)` answers an int, both ends
-    included. `directory` is where the main file's relative path starts (for `${_PWD}`).
+    `config_id` is what `@ID` compares with. `random(low, high)` returns an int, both ends
+    included. `directory` is the base of the main file's path, if that is relative (for `${_PWD}`).
     """
 
     config_id: str = ""
@@ -73,9 +73,9 @@ class ReadOptions:
 
 
 class LineReader:
-    """Iterate it once; it reads no further than it was asked.
+    """A lazy iterable of the logical lines of a configuration. It can be iterated only once.
 
-    `diagnostics` may be shared with the block layer, so that all stand in reading order.
+    `diagnostics` may be shared with the parser, so that all diagnostics are in reading order.
     """
 
     def __init__(
@@ -83,11 +83,12 @@ class LineReader:
     ) -> None:
         self.path = path
         self.config_id = options.config_id
-        self.named_ids: set[str] = set()  # by the conditions so far
+        self.named_ids: set[str] = set()  # the nodes that the conditions have named so far
         self.diagnostics = Diagnostics() if diagnostics is None else diagnostics
         self.include_level = IncludeLevel(IncludeCheck.ALL if options.strict_includes else IncludeCheck.NONE)
         self._plain_parts = lru_cache(maxsize=512)(_parts_if_plain)  # most lines of a large file recur
-        self._stack = stack = ReadingStack()
+        stack = ReadingStack()
+        self._stack = stack
         self.files = ConfigFiles(source, options.directory, self.include_level, stack, self.diagnostics)
         self._physical_lines = PhysicalLines(stack, self.diagnostics)
         self._definitions = Definitions(
@@ -107,8 +108,10 @@ class LineReader:
                     yield from self._read_file(top)
                 elif isinstance(top, IncludedFiles):
                     self.files.open_next(top)
-                elif (text := self._expander.next_line(top)) is not None:
-                    yield from self._line(text, top.place)
+                else:
+                    text = self._expander.next_line(top)
+                    if text is not None:
+                        yield from self._line(text, top.place)
 
     def _count_ahead(self) -> int:
         """Return how many lines the sequences and definitions of all files make, without making them."""
@@ -124,22 +127,26 @@ class LineReader:
         return self._definitions.snapshot()
 
     def lines_around(self, line: LogicalLine) -> list[str] | None:
-        """Return the lines of the file that `line` was just read from. None: a sequence or a definition made
-        it."""
+        """Return all lines of the file that `line` was just read from, or None if a sequence or a definition
+        produced the line."""
         top = self._stack[-1] if self._stack else None
         return top.text_lines if isinstance(top, OpenFile) and top.origin is line.span.origin else None
 
     def skip_lines(self, count: int) -> None:
-        """Go on `count` lines after the present one of the same file."""
+        """Skip the next `count` physical lines of the current file."""
         top = self._stack[-1]
         assert isinstance(top, OpenFile)
-        next(islice(top.lines, count, count), None)
+        next(islice(top.lines, count, count), None)  # the `consume` recipe of itertools
 
     def _read_file(self, file: OpenFile) -> Iterator[LogicalLine]:
-        """Read to the end of the file, or until something stands above it on the stack."""
-        plain, stack, origin = self._plain_parts, self._stack, file.origin
+        """Read to the end of the file, or until an include or an expansion is pushed onto the stack."""
+        # Local variables, because the loop runs for every line.
+        plain = self._plain_parts
+        stack = self._stack
+        origin = file.origin
         for number, line in filter(itemgetter(1), file.lines):  # without empty lines
-            if (parts := plain(line)) is not None:
+            parts = plain(line)
+            if parts is not None:
                 for part in parts:
                     yield PlainLine(part, origin, number)
                 continue
@@ -153,9 +160,12 @@ class LineReader:
 
     def _line(self, text: Text, place: PhysicalLine) -> Iterator[LogicalLine]:
         """Split a line without comment into logical lines: each brace ends one."""
-        rest: Text | None = text
-        while rest is not None and (rest := self._prepared(rest, place)) is not None:
-            before, brace, rest = split_brace(rest)
+        rest = text
+        while True:
+            prepared = self._prepared(rest, place)
+            if prepared is None:
+                return
+            before, brace, rest = split_brace(prepared)
             if before.text:
                 yield from self._words(before, place)
             if not brace.text:
@@ -177,8 +187,8 @@ class LineReader:
             yield line
 
     def _prepared(self, text: Text, place: PhysicalLine) -> Text | None:
-        """The line ready to be cut at its first brace. None when nothing is left of it or
-        when what stands for it is now on the stack."""
+        """Apply the condition, the expansions and an include. Return the text that is left to split, or None
+        if nothing is left or its replacement is on the stack."""
         conditional = self._condition(text)
         if conditional is None:
             return None
@@ -192,25 +202,31 @@ class LineReader:
         return None
 
     def _condition(self, text: Text) -> Text | None:
-        """`@ID rest` and `@^ID rest`: the rest when the condition holds."""
+        """Return the text after `@ID` or `@^ID`, or None if the condition is false. Other lines are
+        unchanged."""
         match = _CONDITION.fullmatch(text.text)
         if match is None:
             return text
-        differs, name, rest = match.groups()
+        negation, name, rest = match.groups()
         self.named_ids.add(name)
         kept = text.cut(match.start(3)) if rest else None
-        if (name == self.config_id) != bool(differs):
+        if (name == self.config_id) != bool(negation):
             return kept
         if kept is not None and parse_definition(kept.text):
-            self._physical_lines.continuation()
+            self._physical_lines.continuation()  # skip the further lines of a disabled definition
         return None
 
 
 def _parts_if_plain(line: str) -> list[PlainPart] | None:
-    if len(line) < _MAX_PLAIN_LENGTH and "include" not in line and (match := PLAIN.match(line)):
-        end = match.end()
-        if end == len(line) or (line[end] in "#!" and "\0" not in line and not cuts_word(line, end)):
-            return plain_parts(line[:end])
+    """Split a line by the lexer's fast path. Return None if the line needs the general path."""
+    if len(line) >= _MAX_PLAIN_LENGTH or "include" in line:
+        return None
+    match = PLAIN.match(line)
+    if match is None:
+        return None
+    end = match.end()
+    if end == len(line) or (line[end] in "#!" and "\0" not in line and not cuts_word(line, end)):
+        return plain_parts(line[:end])
     return None
 
 

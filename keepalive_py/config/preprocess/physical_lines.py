@@ -12,15 +12,14 @@ __all__ = ["HEAVY", "MAX_LINE_LENGTH", "PhysicalLines"]
 
 # Bytes of a physical line without its end, as keepalived's buffer has it.
 MAX_LINE_LENGTH = 1022
-# A file with so many broken lines is not a configuration. A line with a NUL or one that
-# takes long to fail weighs more.
+# A file with so many broken lines is not a configuration, and the rest of it is not read.
 MAX_BROKEN_LINES = 1000
-MAX_BROKEN_LINES_TOTAL = 3_000
-HEAVY = 50
+MAX_BROKEN_LINES_TOTAL = 3_000  # in all files
+HEAVY = 50  # a line with a NUL byte, or one that takes long to fail, counts as so many broken lines
 
 
 class PhysicalLines:
-    """Takes comments off lines, and abandons files with too many broken lines."""
+    """The part of the `LineReader` that removes comments, and abandons files with too many broken lines."""
 
     def __init__(self, stack: ReadingStack, diagnostics: Diagnostics) -> None:
         self._stack = stack
@@ -45,8 +44,8 @@ class PhysicalLines:
         return text if text.text else None
 
     def uncomment_again(self, text: Text, place: PhysicalLine) -> Text:
-        """Take off a comment that came out of a definition. A line that is a comment as a whole is meant
-        so: a definition can switch lines off."""
+        """Remove a comment that came from a definition. There is no warning if the whole line is a comment:
+        that is how a definition switches lines off."""
         again, unclosed = uncomment(text)
         if unclosed is not None:
             self.report_quote(unclosed, place)
@@ -63,8 +62,9 @@ class PhysicalLines:
         if not isinstance(file, OpenFile) or not file.continued:
             return None
         lines: list[str] = []
-        while file.continued and (line := file.next_line()) is not None:
-            if not line.rstrip("\r"):
+        while file.continued:
+            line = file.next_line()
+            if line is None or not line.rstrip("\r"):
                 break
             text = self.uncomment(line, file)
             if text is None:
@@ -99,9 +99,9 @@ class PhysicalLines:
             self._quote_reported = place
             self.report_broken(preprocess_diagnostics.unterminated_quote(place.part(unclosed, 0, 1)))
 
-    def report_broken(self, complaint: Diagnostic, weight: int = 1) -> None:
-        """Report a broken line. Leave a hopeless file, and in the end a hopeless configuration."""
-        self._diagnostics.add(complaint)
+    def report_broken(self, diagnostic: Diagnostic, weight: int = 1) -> None:
+        """Report a broken line. After too many, stop reading the file, and finally all files."""
+        self._diagnostics.add(diagnostic)
         file = self._stack.file
         file.broken += weight
         self._broken += weight

@@ -1,4 +1,4 @@
-"""The words in which the language layer complains. Pure: place in, `Diagnostic` out.
+"""The messages of the preprocessor. Each function returns a `Diagnostic` for a position. Pure.
 
 `exit_class` is what keepalived counts the same problem as; None where it is silent or
 where its message does not change the exit status of `-t`.
@@ -29,10 +29,10 @@ def _warning(code: str, summary: str, subject: Span | None, label: str = "", *no
 # Physical lines
 
 
-def line_too_long(subject: Span, length: int, most: int) -> Diagnostic:
+def line_too_long(subject: Span, length: int, limit: int) -> Diagnostic:
     return _error(
         "line-too-long",
-        f"a line of {length} bytes; the longest is {most}",
+        f"a line of {length} bytes; the longest is {limit}",
         subject,
         "",
         "the whole line is ignored (keepalived reads what follows its first 1023 bytes as a line)",
@@ -44,7 +44,7 @@ def nul_byte(subject: Span) -> Diagnostic:
 
 
 def byte_order_mark(subject: Span) -> Diagnostic:
-    summary = "a byte order mark, which nobody sees, is part of the first word"
+    summary = "an invisible byte order mark is part of the first word"
     return Diagnostic(Severity.NOTE, "byte-order-mark", summary, subject, notes=("save the file without it",))
 
 
@@ -92,22 +92,22 @@ def trailing_backslash(subject: Span) -> Diagnostic:
 # Definitions and sequences
 
 
-def reference_trouble(trouble: ReferenceProblem, subject: Span, known: Iterable[str]) -> Diagnostic | None:
+def reference_trouble(problem: ReferenceProblem, subject: Span, known: Iterable[str]) -> Diagnostic | None:
     """Describe a bad reference. None for `${NAME}` in double quotes that resembles no definition: it is
     a variable of a shell."""
-    if trouble.code == "definition-not-last":
+    if problem.code == "definition-not-last":
         return _warning(
-            trouble.code,
-            f"`{trouble.name}` has several lines, so it must be the last thing on its line",
+            problem.code,
+            f"`{problem.name}` has several lines, so it must be the last thing on its line",
             subject,
             "not replaced",
         )
-    meant = nearest(trouble.name, known)
+    meant = nearest(problem.name, known)
     label = f"did you mean `{meant}`?" if meant else "left as it is"
-    summary = f"`{trouble.name}` is not defined"
-    if trouble.code == "undefined-reference":
+    summary = f"`{problem.name}` is not defined"
+    if problem.code == "undefined-reference":
         note = "outside double quotes its braces open and close a block"
-        return _warning(trouble.code, summary, subject, label, note)
+        return _warning(problem.code, summary, subject, label, note)
     return _warning("undefined-reference", summary, subject, label) if meant else None
 
 
@@ -131,7 +131,7 @@ def long_definition(name: str, subject: Span) -> Diagnostic:
 def comment_after_expansion(subject: Span) -> Diagnostic:
     return _warning(
         "comment-after-expansion",
-        "what a reference stands for begins a comment",
+        "the value of a reference begins a comment",
         subject,
         "",
         "put the text in double quotes to keep a `#` or `!` that comes out of a definition",
@@ -147,13 +147,13 @@ def bad_sequence(problem: BadSequence, subject: Span) -> Diagnostic:
     return _error("bad-sequence", str(problem), subject, "", "the line is ignored")
 
 
-def too_many_lines(subject: Span, most: int) -> Diagnostic:
+def too_many_lines(subject: Span, limit: int) -> Diagnostic:
     return _error(
         "too-many-lines",
-        f"sequences and definitions make more than {most} lines",
+        f"sequences and definitions make more than {limit} lines",
         subject,
         "",
-        "the rest of what they stand for is ignored",
+        "the rest of their expansion is ignored",
     )
 
 
@@ -183,33 +183,35 @@ def several_main_files(pattern: str, paths: list[str]) -> Diagnostic:
 
 
 def _include(
-    code: str, summary: str, paths: tuple[str, ...], subject: Span | None, counts: bool, *notes: str
+    code: str, summary: str, paths: tuple[str, ...], subject: Span | None, is_error: bool, *notes: str
 ) -> Diagnostic:
-    severity = Severity.ERROR if counts else Severity.WARNING
-    exit_class = ExitClass.INCLUDE if counts else None
+    severity = Severity.ERROR if is_error else Severity.WARNING
+    exit_class = ExitClass.INCLUDE if is_error else None
     return Diagnostic(severity, code, summary, subject, notes=notes, exit_class=exit_class, paths=paths)
 
 
-def include_unreadable(path: str, problem: SourceProblem, subject: Span | None, counts: bool) -> Diagnostic:
-    notes = ("a file with an execute bit is taken for a program",) * (problem is SourceProblem.EXECUTABLE)
+def include_unreadable(path: str, problem: SourceProblem, subject: Span | None, is_error: bool) -> Diagnostic:
+    notes: tuple[str, ...] = ()
+    if problem is SourceProblem.EXECUTABLE:
+        notes = ("a file with an execute bit is taken for a program",)
     return _include(
-        "include-unreadable", f"{path}: {problem.value}; skipped", (path,), subject, counts, *notes
+        "include-unreadable", f"{path}: {problem.value}; skipped", (path,), subject, is_error, *notes
     )
 
 
-def include_missing(missing: Missing, names: tuple[str, ...], subject: Span, counts: bool) -> Diagnostic:
+def include_missing(missing: Missing, names: tuple[str, ...], subject: Span, is_error: bool) -> Diagnostic:
     paths = names[:10]
     listed = ", ".join(paths)
     if missing is Missing.WILDCARD:
-        return _include("include-missing", f"nothing matches {listed}", paths, subject, counts)
+        return _include("include-missing", f"nothing matches {listed}", paths, subject, is_error)
     skipped = ("the other files of this include are not read either",)
-    notes = skipped if counts and missing is Missing.ALTERNATIVE else ()
-    return _include("include-missing", f"no such file: {listed}", paths, subject, counts, *notes)
+    notes = skipped if is_error and missing is Missing.ALTERNATIVE else ()
+    return _include("include-missing", f"no such file: {listed}", paths, subject, is_error, *notes)
 
 
-def include_too_wide(subject: Span, most: int) -> Diagnostic:
+def include_too_wide(subject: Span, limit: int) -> Diagnostic:
     return _error(
-        "include-too-wide", f"the braces stand for more than {most} names", subject, "", "nothing is read"
+        "include-too-wide", f"the braces stand for more than {limit} names", subject, "", "nothing is read"
     )
 
 
@@ -226,9 +228,9 @@ def include_loop(path: str, subject: Span | None, chain: list[str]) -> Diagnosti
     )
 
 
-def too_deep(subject: Span | None, deepest: int) -> Diagnostic:
-    return _error("too-deep", f"more than {deepest} includes and definitions in each other", subject)
+def too_deep(subject: Span | None, limit: int) -> Diagnostic:
+    return _error("too-deep", f"more than {limit} includes and definitions in each other", subject)
 
 
-def too_many_files(subject: Span | None, most: int) -> Diagnostic:
-    return _error("too-many-files", f"more than {most} files; this one is not read", subject)
+def too_many_files(subject: Span | None, limit: int) -> Diagnostic:
+    return _error("too-many-files", f"more than {limit} files; this one is not read", subject)

@@ -1,7 +1,7 @@
-"""What is being read: files, includes with files left, and lines made of one line. Pure.
+"""The preprocessor's stack of inputs: open files, pending includes, and expanded lines. Pure.
 
-What stands for a line is put above its file, and read first. Nothing recurses, so no text can
-exhaust the interpreter.
+When a line includes files or expands to several lines, those are pushed above its file, and are read first.
+The explicit stack replaces recursion, so no configuration can overflow the interpreter's stack.
 """
 
 from __future__ import annotations
@@ -24,25 +24,31 @@ def split_lines(text: str) -> list[str]:
     servers."""
     lines: list[str] = []
     start = 0
-    while (end := text.find("\n", start + CHUNK_SIZE)) >= 0:
+    while True:
+        end = text.find("\n", start + CHUNK_SIZE)
+        if end < 0:
+            break
         chunk = text[start:end].split("\n")
-        is_shared = len(chunk) > CHUNK_SIZE // 2  # Python shares texts of up to one character by itself
-        lines += chunk if is_shared else map(dict[str, str]().setdefault, chunk, chunk)
+        if len(chunk) > CHUNK_SIZE // 2:  # Python shares strings of up to one character by itself
+            lines += chunk
+        else:
+            first_occurrences: dict[str, str] = {}
+            lines += map(first_occurrences.setdefault, chunk, chunk)
         start = end + 1
     lines += text[start:].split("\n")
     return lines
 
 
 class OpenFile:
-    """A file that is being read. `number` and `continued` are of the line read last."""
+    """A file that is being read."""
 
     def __init__(self, origin: Origin, text: str, directory: str, checks_before: IncludeCheck) -> None:
         self.origin = origin
         self.directory = directory
-        self.checks_before = checks_before
-        self.number = 0
-        self.continued = False
-        self.broken = 0
+        self.checks_before = checks_before  # the include checks to restore at the end of the file
+        self.number = 0  # of the line that was read last
+        self.continued = False  # whether that line ends with a backslash
+        self.broken = 0  # the weighted count of broken lines
         self.text_lines = split_lines(text)
         self.lines = enumerate(self.text_lines, 1)
 
@@ -70,10 +76,11 @@ class IncludedFiles:
 
 @dataclass(slots=True)
 class MadeLines:
-    """Lines that a sequence or a definition makes of the line at `place`.
+    """The lines to which a sequence or a multi-line definition expands the line at `place`.
 
-    Each has the definitions that it needs. `count` is how many lines a sequence makes together with
-    those around it; `name` is the definition, "" for a sequence."""
+    Each line comes with the (name, value) pairs to define before it is read. `count` is the number of lines
+    that a sequence produces together with the enclosing sequences. `name` is the name of the definition, or
+    "" for a sequence."""
 
     lines: Iterator[tuple[Text, Iterable[tuple[str, str]]]]
     place: PhysicalLine
@@ -83,7 +90,7 @@ class MadeLines:
 
 
 class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
-    """The last element is read next."""
+    """The stack of inputs. The last element is read next."""
 
     @property
     def files(self) -> list[OpenFile]:
@@ -92,7 +99,7 @@ class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
 
     @property
     def file(self) -> OpenFile:
-        """The file that the current line stands in."""
+        """The file that contains the current line."""
         return next(element for element in reversed(self) if isinstance(element, OpenFile))
 
     @property
@@ -104,12 +111,13 @@ class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
         return len(self) > MAX_NESTING and len(self.files) + len(self.made) > MAX_NESTING
 
     def abandon_line(self) -> None:
-        """Drop what stands for the current line of the file."""
+        """Drop the pending expansions and includes of the file's current line."""
         while not isinstance(self[-1], OpenFile):
             self.pop()
 
     def abandon_files(self) -> None:
         """Read nothing more."""
-        self[:] = files = self.files
+        files = self.files
+        self[:] = files
         for file in files:
             file.abandon()

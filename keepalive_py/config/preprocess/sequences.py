@@ -9,30 +9,30 @@ from keepalive_py.dataclasses import dataclass
 
 __all__ = ["MAX_VALUES", "BadSequence", "Sequence", "is_sequence", "parse_sequence"]
 
-# keepalived.conf(5) shows an example of 65024 values. A billion is a slip of the hand.
+# keepalived.conf(5) shows an example of 65024 values. A billion is a typo.
 MAX_VALUES = 1_000_000
 
 _HEAD = re.compile(r"~(SEQx|SEQ|LST)[ \t]*\(")
 _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _NUMBER = re.compile(r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)")
 _VALUE = r"(?:\$\{[^{}]*\}|[^ \t,(){}])*"
+# One item of a list: several values in braces or a single value, and then `,` or `)`.
 _SET = re.compile(r"[ \t]*(?:\{(?P<set>(?:\$\{[^{}]*\}|[^{}])*)\}|(?P<one>" + _VALUE + r"))[ \t]*([,)])")
 _MAX_DIGITS = 20
 
 
 @dataclass(frozen=True, slots=True)
 class Sequence:
-    """`values` has `count` rows of as many values as there are `names`; `text_at` is where
-    the text begins that is read once for each row."""
+    """A parsed `~SEQ(…)` or `~LST(…)`."""
 
-    names: tuple[str, ...]
-    values: Iterable[tuple[str, ...]]
-    count: int
-    text_at: int
+    names: tuple[str, ...]  # of the variables
+    values: Iterable[tuple[str, ...]]  # rows with one value for each name
+    count: int  # the number of rows
+    text_at: int  # the index of the text that is repeated for each row
 
 
 class BadSequence(ValueError):
-    """`start` and `end` are the part of the line that is wrong."""
+    """An invalid sequence. `start` and `end` delimit the wrong part of the line."""
 
     def __init__(self, summary: str, start: int, end: int) -> None:
         super().__init__(summary)
@@ -59,17 +59,17 @@ def _numbers(text: str, start: int, expand: Callable[[str], str], *, hexadecimal
     end = text.find(")", start)
     if end < 0:
         raise BadSequence("the sequence has no closing parenthesis", 0, len(text))
-    name, *numbers = (each.strip(" \t") for each in expand(text[start:end]).split(","))
+    name, *numbers = (word.strip(" \t") for word in expand(text[start:end]).split(","))
     if not _NAME.fullmatch(name):
         raise BadSequence(f"`{name}` cannot be the name of a sequence", start, end)
     try:
-        steps = _range([_number(each) for each in numbers])
+        steps = _range([_number(word) for word in numbers])
         count = _count(steps)
         if hexadecimal and min(steps[0], steps[-1]) < 0:
             raise ValueError("~SEQx is for numbers from 0 up")
     except ValueError as problem:
         raise BadSequence(str(problem), start, end) from None
-    values = ((f"{each:x}" if hexadecimal else str(each),) for each in steps)
+    values = ((f"{number:x}" if hexadecimal else str(number),) for number in steps)
     return Sequence((name,), values, count, end + 1)
 
 
@@ -90,10 +90,13 @@ def _range(numbers: list[int]) -> range:
         raise ValueError("a sequence is ~SEQ(name,end), (name,start,end) or (name,start,step,end)")
     end = numbers[-1]
     if len(numbers) == 1:
-        start, step = (1 if end >= 0 else -1), (-1 if end < 1 else 1)
-    else:
+        start = 1 if end >= 0 else -1
+        step = -1 if end < 1 else 1
+    elif len(numbers) == 2:
         start = numbers[0]
-        step = numbers[1] if len(numbers) == 3 else (1 if end >= start else -1)
+        step = 1 if end >= start else -1
+    else:
+        start, step, _ = numbers
     if step == 0 or (end - start) * step < 0:
         raise ValueError(f"from {start} in steps of {step} there is no way to {end}")
     return range(start, end + (1 if step > 0 else -1), step)
@@ -126,7 +129,7 @@ def _list(text: str, start: int) -> Sequence:
 def _row(match: re.Match[str]) -> tuple[str, ...]:
     if match["set"] is None:
         return (match["one"],)
-    return tuple(each.strip(" \t") for each in match["set"].split(","))
+    return tuple(value.strip(" \t") for value in match["set"].split(","))
 
 
 def _check_list(names: tuple[str, ...], rows: list[tuple[str, ...]], start: int, end: int) -> None:

@@ -120,10 +120,10 @@ class SameAs:
 class BadValue(ValueError):
     """The words of a line are not a valid value.
 
-    `word` is the index of the invalid one. `used` is the value to use instead (a clamped number, the leading
-    digits of a lenient one); without it the line is ignored. `expected` must not quote the line. `meant` is
-    the value that the line evidently stands for: nothing is lost if the keyword has it anyway. `loses` is
-    that of `Diagnostic`.
+    `word` is the index of the invalid word. `used` is the value to use instead, such as a clamped number or
+    the leading digits of a lenient number; without it the line is ignored. `expected` describes a valid value
+    and must not quote the line. `meant` is the value that the author evidently intended: if the keyword has
+    that value anyway, the error is no loss. `loses` is passed to the `Diagnostic`.
     """
 
     def __init__(
@@ -153,7 +153,8 @@ class BadValue(ValueError):
 
 @contextlib.contextmanager
 def used_as(whole: Callable[[Any], Any]) -> Iterator[None]:
-    """Make the value of a line from the part that is used in place of an invalid one."""
+    """For a parser of one part of a line: if it raises BadValue with a substitute (`used`), call `whole` to
+    turn that into the value of the whole line."""
     try:
         yield
     except BadValue as bad:
@@ -185,7 +186,7 @@ class Kind:
     name: str
 
     def surplus(self, line: LogicalLine) -> list[str]:
-        """Return the words of a valid line that `parse` does not read."""
+        """Return the extra arguments of a valid line: the words that `parse` does not read."""
         return [] if self.WORDS is None else line.texts[self.WORDS + 1 :]
 
     def parse(self, line: LogicalLine) -> Any:
@@ -343,8 +344,9 @@ def _collect_keywords(block: type) -> tuple[Keyword, ...]:
 
 @cache
 def has_secrets(block: type) -> bool:
-    """Tell whether an unknown word of the block may be part of a secret. A block in which old keywords are
-    far more likely sets `QUOTES_UNKNOWN_WORDS`."""
+    """Return whether messages must hide an unknown word of the block, as it may be part of a secret.
+
+    A block in which such a word is far more likely an old keyword sets `QUOTES_UNKNOWN_WORDS`."""
     return has_secret_keywords(block) and not getattr(block, "QUOTES_UNKNOWN_WORDS", False)
 
 
@@ -353,7 +355,9 @@ def has_secret_keywords(block: type) -> bool:
     return dataclasses.is_dataclass(block) and any(keyword.secret for keyword in keywords_of(block))
 
 
-EXTENSION: Final = "extension "  # before the names of extra blocks, in the values of the top level
+EXTENSION: Final = (
+    "extension "  # the prefix of the keys of extension blocks in the top-level draft's `values`
+)
 
 
 class Draft:
@@ -471,9 +475,9 @@ def span_of(line: LogicalLine, word: int) -> Span:
 
 def run_hook(draft: Draft, name: str) -> None:
     """Call `on_open`, `on_close` or `on_finish` of the block class, if it has one."""
-    own = getattr(draft.block, name, None)
-    if own is not None:
-        own(draft)
+    hook = getattr(draft.block, name, None)
+    if hook is not None:
+        hook(draft)
 
 
 def finish_block(draft: Draft) -> Any:

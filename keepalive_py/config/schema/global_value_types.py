@@ -37,9 +37,9 @@ __all__ = [
     "words_in",
 ]
 
-NEWER: Final = "after 2.2.7"
+NEWER: Final = "after 2.2.7"  # the `since` of a keyword whose first version of keepalived is not known
 
-# A second line, and a line without a value, are errors.
+# Options for `keyword`: a second line, and a line without a value, are errors.
 ONCE: Final[dict[str, Any]] = {"on_duplicate": OnDuplicate.REFUSED, "on_missing": OnMissingValue.ERROR}
 
 
@@ -142,6 +142,7 @@ class HostPort(Kind):
 
     def parse(self, line: LogicalLine) -> tuple[str, int]:
         host = only_word(line, "a host")
+        # Refuse lists, paths, address ranges and HOST:PORT.
         if re.search(r"[/;,]|^[0-9.]+-[0-9.]*$|:.*-|^[^:]*:[0-9]+$", host):
             raise BadValue(
                 f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
@@ -215,6 +216,7 @@ class TimeoutsLine(Kind):
         return timeouts
 
     def _pair(self, timeouts: dict[str, int], name: str, index: int, words: enumerate[str]) -> None:
+        """Read the number after `name` from `words` into `timeouts`."""
         if name not in ("tcp", "tcpfin", "udp"):
             raise BadValue(f"`{name}` is not a timeout", expected="tcp, tcpfin or udp", word=index)
         index, text = next(words, (index, ""))
@@ -245,11 +247,11 @@ class UmaskKind(Kind):
             return self._number(text, len(line.words) > 2)
         return self._bits(" ".join(word.text for word in line.words[1:]))
 
-    def _number(self, text: str, more: bool) -> int:
+    def _number(self, text: str, has_extra_words: bool) -> int:
         octal = re.fullmatch(r"0[0-7]*", text)
         valid = octal or re.fullmatch(r"0[xX][0-9A-Fa-f]+|[1-9][0-9]*", text)
         value = int(text, 8 if octal else 0) if valid and len(text) < 12 else -1
-        if more or not 0 <= value <= 0o777:
+        if has_extra_words or not 0 <= value <= 0o777:
             raise BadValue(f"`{text}` is not a umask", expected="0..0777")
         return value
 
@@ -292,6 +294,7 @@ class SyncDaemonLine(Kind):
             except BadValue as bad:
                 if isinstance(bad.used, LvsSyncDaemon):
                     daemon = bad.used
+                # Only one error is raised: the first, unless that is a mere warning or ignores nothing.
                 if error is None or error.exit_class is None or (error.loses is False and bad.exit_class):
                     error = bad
         if error is not None:
@@ -314,10 +317,11 @@ class SyncDaemonLine(Kind):
             if not text:
                 raise MissingValue(option, "a vrrp_instance", always_fatal=True)
             return self._instance(daemon, text, index)
-        if index == 2:
+        if index == 2:  # the old form: IF NAME ID
             return self._instance(daemon, option, index)
         if index == 3 and daemon.instance:
-            number = _SYNC_NUMBERS["id"][1].read(option, index)
+            _, id_kind = _SYNC_NUMBERS["id"]
+            number = id_kind.read(option, index)
             raise BadValue(
                 "write `id` before the number", word=index, used=replace(daemon, syncid=number), loses=False
             )
@@ -341,7 +345,9 @@ class SyncDaemonLine(Kind):
         for option, (field, _) in _SYNC_NUMBERS.items():
             if getattr(value, field):
                 words += [option, str(getattr(value, field))]
-        return " ".join(words + (["group", str(value.group)] if value.group else []))
+        if value.group:
+            words += ["group", str(value.group)]
+        return " ".join(words)
 
 
 def _multicast(address: Address, index: int) -> Address:

@@ -11,35 +11,38 @@ from keepalive_py.config.schema.value_types import Block, Ignored
 
 __all__ = ["Grammar", "Language"]
 
-# By block class and name. A checker is imported when its keyword is created.
+# Keywords that a block class gets from other modules, by class and name. Each is a function that creates the
+# keyword, so that the module of a checker is imported only when it is needed.
 Additions = Mapping[type, Mapping[str, Callable[[], Keyword]]]
 
 
 class Grammar:
-    """The keywords of one kind of block. Those from outside are created when they are first used."""
+    """The keywords of one kind of block. The `additions` are created when they are first used."""
 
     def __init__(self, title: str, block: type, additions: Additions) -> None:
         self.title = title
         self.block = block
         self._additions = additions
-        self._more = additions.get(block, {})
+        self._own_additions = additions.get(block, {})
         self._inner: dict[str, Grammar] = {}
 
     @cached_property
     def _known(self) -> dict[str, Keyword]:
+        """The declared keywords by name and alias, and the additions that `find` has created."""
         without = getattr(self.block, "WITHOUT", ())
-        return {
-            name: keyword
-            for keyword in keywords_of(self.block)
-            if keyword.name not in without
-            for name in (keyword.name, *keyword.aliases)
-        }
+        known = {}
+        for keyword in keywords_of(self.block):
+            if keyword.name not in without:
+                for name in (keyword.name, *keyword.aliases):
+                    known[name] = keyword
+        return known
 
     def find(self, word: str) -> Keyword | None:
         """Return the keyword with this name, alias or former name."""
         keyword = self._known.get(word)
-        if keyword is None and word in self._more:
-            keyword = self._known[word] = self._more[word]()
+        if keyword is None and word in self._own_additions:
+            keyword = self._own_additions[word]()
+            self._known[word] = keyword
         return keyword or self._find_former(word)
 
     def _find_former(self, word: str) -> Keyword | None:
@@ -57,8 +60,10 @@ class Grammar:
     @cached_property
     def keywords(self) -> dict[str, Keyword]:
         """All keywords by name and alias."""
-        own = {name: keyword for name, keyword in self._known.items() if name not in self._more}
-        return {**own, **{name: self._known.get(name) or create() for name, create in self._more.items()}}
+        keywords = {name: keyword for name, keyword in self._known.items() if name not in self._own_additions}
+        for name, create in self._own_additions.items():
+            keywords[name] = self._known.get(name) or create()
+        return keywords
 
     @cached_property
     def current_names(self) -> list[str]:

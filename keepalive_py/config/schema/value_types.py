@@ -1,8 +1,10 @@
 """The types of values of keywords. Pure.
 
-Each type reads a value from the words of a line (`parse`) and writes it (`write`). "Lenient" numbers are
-those where keepalived uses the leading digits of an invalid word; this is reported (after seconds only a
-`HARMLESS_TAIL`). keepalived reads unsigned decimals only: no 0x, no exponent (keepalived.conf(5)).
+Each type reads a value from the words of a line (`parse`) and writes it (`write`).
+
+For a "lenient" number, keepalived uses the leading digits of an invalid word. We do the same, and report it.
+For a lenient time, the digits are used only if a `HARMLESS_TAIL` follows them. keepalived reads unsigned
+decimals only: no 0x, no exponent (keepalived.conf(5)).
 """
 
 from __future__ import annotations
@@ -57,17 +59,16 @@ Report = Callable[[str, str], None]  # code and summary of an error
 
 @dataclass(frozen=True, slots=True)
 class Script:
-    """A configured command. `argv` is executed, `command` is the text as written, for logs. `user` and
-    `group` None: the default user of scripts. `link` is the configured path if `argv` has its target.
-    `then` are the further commands of a list. `environment` has the variables that only this run gets."""
+    """A command from the configuration."""
 
-    argv: tuple[str, ...]
-    command: str
-    user: str | None = None
-    group: str | None = None
+    argv: tuple[str, ...]  # what is executed
+    command: str  # the text as written, for logs
+    user: str | None = None  # None: the default user of scripts
+    group: str | None = None  # likewise
     where: Span | None = field(default=None, compare=False)
-    link: str = field(default="", compare=False)
-    then: tuple[Script, ...] = ()
+    link: str = field(default="", compare=False)  # the configured path, if `argv` has the target of this link
+    then: tuple[Script, ...] = ()  # the further commands of a list (`a; b`)
+    # The variables that only this run gets.
     environment: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
 
 
@@ -79,7 +80,7 @@ def only_word(line: LogicalLine, expected: str) -> str:
     return text
 
 
-_BARE = re.compile(r"""[^\s"{}#!$@~\\][^\s"{}#!$\\]*""")
+_BARE = re.compile(r"""[^\s"{}#!$@~\\][^\s"{}#!$\\]*""")  # a word that needs no quotes
 
 
 def words_of(*words: str) -> str:
@@ -122,10 +123,10 @@ class Integer(Kind):
         value = int(digits[:MAX_DIGITS] or 0) * (-1 if sign == "-" else 1)
         in_range = self.low <= value <= self.high
         nearest = min(max(value, self.low), self.high) if self.clamp or in_range else self.fallback
-        if match and match.end() < len(text):
-            lead = nearest if digits and self.lenient else self.fallback
+        if match and match.end() < len(text):  # something follows the digits
+            used = nearest if digits and self.lenient else self.fallback
             meant = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
-            raise self._refusal(f"`{text}` is not a number", word, lead, meant)
+            raise self._refusal(f"`{text}` is not a number", word, used, meant)
         if not in_range:
             raise self._refusal(f"`{text}` is outside {self.range}", word, nearest, value)
         return value
@@ -159,11 +160,9 @@ class Seconds(Kind):
 
     @property
     def range(self) -> str:
-        return (
-            f"{decimal(self.low)}..{decimal(self.high)}"
-            if self.high < MAX_TIMER
-            else f"from {decimal(self.low)}"
-        )
+        if self.high < MAX_TIMER:
+            return f"{decimal(self.low)}..{decimal(self.high)}"
+        return f"from {decimal(self.low)}"
 
     def parse(self, line: LogicalLine) -> float:
         text = only_word(line, "a time in seconds")
@@ -232,10 +231,11 @@ class Flag(Kind):
     """True if the keyword is written. keepalived ignores words after it."""
 
     name: str = "flag"
-    options: tuple[str, ...] = ()  # keepalived's words for what is always so here
+    options: tuple[str, ...] = ()  # arguments of keepalived that are accepted, because they always apply here
 
     def surplus(self, line: LogicalLine) -> list[str]:
-        return line.texts[2 if line.text(1) in TRUE_WORDS + FALSE_WORDS + self.options else 1 :]
+        has_argument = line.text(1) in TRUE_WORDS + FALSE_WORDS + self.options
+        return line.texts[2:] if has_argument else line.texts[1:]
 
     def parse(self, line: LogicalLine) -> bool:
         text = line.text(1)
@@ -387,9 +387,11 @@ def read_address(text: str, word: int = 1) -> Address:
 
 
 def _is_host_with_prefix(address: Address, length: str) -> bool:
-    """Tell 10.0.0.2/24, which means one host, from the network 10.0.0.0/24."""
-    bits = address.max_prefixlen - int(length) if re.fullmatch("[0-9]{1,3}", length) else -1
-    return bits == 0 or (bits > 0 and int(address) % (1 << bits) != 0)
+    """Distinguish 10.0.0.2/24, which means one host, from the network 10.0.0.0/24."""
+    if not re.fullmatch("[0-9]{1,3}", length):
+        return False
+    host_bits = address.max_prefixlen - int(length)
+    return host_bits == 0 or (host_bits > 0 and int(address) % (1 << host_bits) != 0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -449,7 +451,7 @@ class Names(Kind):
                     code="unknown-choice",
                     exit_class=None,
                     used=good,
-                    notes=("it is left out; keepalived does so without a word",),
+                    notes=("it is left out; keepalived does so silently",),
                 )
         return good
 
@@ -487,7 +489,8 @@ def joined(ranges: list[tuple[int, int]]) -> Ranges:
     result: list[tuple[int, int]] = []
     for first, last in sorted(ranges):
         if result and first <= result[-1][1] + 1:
-            result[-1] = (result[-1][0], max(last, result[-1][1]))
+            previous_first, previous_last = result[-1]
+            result[-1] = (previous_first, max(last, previous_last))
         else:
             result.append((first, last))
     return tuple(result)
@@ -591,10 +594,12 @@ class ScriptLine(Kind):
         if not parts or not argv(parts[0]):
             raise BadValue("the command is empty", code="empty-command", exit_class=None)
         account = (words[2:4] if self.account else []) + ["", ""]
-        user, group = account[0] or None, account[1] or None
+        user = account[0] or None
+        group = account[1] or None
         then = tuple(Script(argv(part), part, user, group, line.span) for part in parts[1:])
         script = Script(argv(parts[0]), command, user, group, line.span, then=then)
-        if syntax := next(filter(None, map(shell_syntax, parts)), "") or _shell_word(script):
+        syntax = next(filter(None, map(shell_syntax, parts)), "") or _shell_word(script)
+        if syntax:
             raise BadValue(
                 f"`{syntax}` needs a shell, and this command runs without one",
                 code="shell-syntax",
@@ -611,7 +616,7 @@ class ScriptLine(Kind):
 
 def _shell_word(script: Script) -> str:
     """Return the first program that is a word of the shell, or an assignment."""
-    programs = (each.argv[0] for each in (script, *script.then))
+    programs = (command.argv[0] for command in (script, *script.then))
     return next((word for word in programs if _SHELL_WORD.fullmatch(word)), "")
 
 
@@ -680,31 +685,30 @@ _ESCAPED: Final = {
 class Block(Kind):
     """A nested block of class `block`.
 
-    `head` reads the words after its keyword. `deferred`: the parent gets a Draft, because the meaning
-    depends on later lines. `merged`: later blocks add to the first one. `keyed`: the parent has a dict by
-    the block's `name`.
+    `head` is the type of the words after its keyword.
     """
 
     block: type
     head: Kind | None = None
-    deferred: bool = False
-    merged: bool = False
-    keyed: bool = False
+    deferred: bool = False  # the parent gets the unfinished Draft, because the meaning depends on later lines
+    merged: bool = False  # later blocks add to the first one
+    keyed: bool = False  # the parent has a dict of these blocks, by their `name`
     name: str = "block"
 
 
 @dataclass(frozen=True, slots=True)
 class Lines(Kind):
-    """A block of lines without keywords. `entry` reads each line, `made` builds the value from head and
-    entries, or returns None to drop the block. `keyed` as in Block. `checked` is for a block that must not
-    lose a line. It gets the value, the draft, why lines may be lost or "", and whether an `include` has
-    matched no file, and returns the value to keep."""
+    """A block whose lines are values and not keywords, such as a list of addresses."""
 
-    entry: Kind
+    entry: Kind  # the type of each line
+    # made(head, entries, report) builds the value of the block, or returns None to drop the block.
     made: Callable[[Any, list[Any], Report], Any]
     head: Kind | None = None
-    keyed: bool = False
+    keyed: bool = False  # as in Block
     name: str = "block of lines"
+    # For a block that must not lose a line: checked(value, draft, cause, has_empty_include) returns the value
+    # to keep. `cause` says why lines may be lost, or is "". `has_empty_include`: an `include` matched no
+    # file.
     checked: Callable[[Any, Any, str, bool], Any] | None = None
 
 

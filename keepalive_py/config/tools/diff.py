@@ -1,4 +1,8 @@
-"""What differs between two configurations, by meaning: order and spelling do not count. Pure."""
+"""Compare two configurations by meaning, so that order and spelling do not count. Pure.
+
+`diff` returns a flat list of `Change`s. The blocks of both sides are first indexed by a key, such as the
+address of a real server. `_pairs` then reports added and removed keys, and compares the fields of the rest.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,8 @@ class Change:
                 case ["virtual_server", address, port, protocol] if address != "group":
                     names["service"] = f"[{address}]:{protocol.lower()}:{port}"
                 case ["real_server" | "backup_real_server", address, port]:
-                    protocol = "".join(names.get("service", "").split(":")[-2:-1]) or "none"
+                    service_parts = names.get("service", "").split(":")  # it ends with protocol and port
+                    protocol = service_parts[-2] if len(service_parts) > 1 else "none"
                     names["server"] = f"[{address}]:{protocol}:{port}"
                 case ["vrrp_instance" | "bfd_instance", name]:
                     names["instance"] = name
@@ -77,7 +82,7 @@ def diff(old: Config, new: Config) -> list[Change]:
         *_access_lists(old.allow_lists, new.allow_lists, ALLOW),
         *_access_lists(old.deny_lists, new.deny_lists, DENY),
         *_vrrp(old, new),
-        *_plain(_extensions(old), _extensions(new)),
+        *_extension_changes(_extensions(old), _extensions(new)),
         *_pairs(*_changed_services(old, new), _service_place, _service_changes),
     ]
 
@@ -90,11 +95,11 @@ def service_name(service: VirtualServer) -> str:
     return f"virtual_server {head} {service.protocol.name}"
 
 
-# what is compared with what
+# Indexing: which block is compared with which
 
 
 def _numbered(names: Iterable[Hashable], values: Iterable[Any]) -> dict[Hashable, Any]:
-    """Index values by name. Further values of the same name get a number."""
+    """Index values by (name, count), where the count distinguishes values with the same name."""
     result: dict[Hashable, Any] = {}
     for name, value in zip(names, values, strict=True):
         count = 1
@@ -125,26 +130,32 @@ def _extensions(config: Config) -> dict[Hashable, Any]:
 
 def _group_lines(config: Config) -> dict[str, list[str]]:
     kind = MemberLine()
-    return {name: [kind.write(each) for each in group.members] for name, group in config.groups.items()}
+    return {name: [kind.write(member) for member in group.members] for name, group in config.groups.items()}
 
 
 def _local_lines(config: Config) -> dict[str, list[str]]:
     groups = config.local_address_groups
-    return {name: [str(each) for each in group.addresses] for name, group in groups.items()}
+    return {name: [str(span) for span in group.addresses] for name, group in groups.items()}
 
 
 def _access_lists(
     old: Mapping[str, AccessList], new: Mapping[str, AccessList], block: str
 ) -> Iterable[Change]:
-    """Write only the lists that differ: one can have 100,000 lines."""
-    before, after = (
-        {name: list(map(str, each.entries)) for name, each in one.items() if other.get(name) != each}
-        for one, other in ((old, new), (new, old))
-    )
-    return _lists(before, after, block)
+    """Compare access lists. Only those that differ are converted to text, as one can have 100,000 lines."""
+    return _lists(_differing_lists(old, new), _differing_lists(new, old), block)
 
 
-# comparing
+def _differing_lists(
+    lists: Mapping[str, AccessList], others: Mapping[str, AccessList]
+) -> dict[str, list[str]]:
+    return {
+        name: list(map(str, access_list.entries))
+        for name, access_list in lists.items()
+        if others.get(name) != access_list
+    }
+
+
+# Comparing
 
 
 def _pairs(
@@ -153,6 +164,7 @@ def _pairs(
     place: Callable[[Any], ConfigPath],
     inside: Callable[[Any, Any, ConfigPath], Iterable[Change]],
 ) -> Iterator[Change]:
+    """Compare two indexes of blocks. `place` returns the path of a block; `inside` compares two blocks."""
     for key, value in old.items():
         if key not in new:
             yield Change(ChangeKind.REMOVED, place(value))
@@ -164,25 +176,30 @@ def _pairs(
 
 
 def _fields(old: Any, new: Any, place: ConfigPath, skip: tuple[str, ...] = ()) -> Iterator[Change]:
-    """The fields of two blocks of one class."""
+    """Compare the fields of two blocks of the same class."""
     block: type = type(new)
     for name, label, kind in _labels(block):
-        before, after = getattr(old, name), getattr(new, name)
+        before = getattr(old, name)
+        after = getattr(new, name)
         if before != after and name not in skip:
             yield Change(ChangeKind.CHANGED, place, label, _written(before, kind), _written(after, kind))
 
 
 @cache
 def _labels(block: type) -> tuple[tuple[str, str, Kind | None], ...]:
-    """Return name, keyword and kind of each field that counts."""
-    keywords = {keyword.into: keyword for keyword in reversed(list(keywords_of(block)))}  # own ones win
-    return tuple(
-        (field.name, keywords[field.name].name, keywords[field.name].kind)
-        if field.name in keywords
-        else (field.name, field.name, None)
-        for field in dataclasses.fields(block)
-        if field.compare
-    )
+    """Return the name, keyword and type of each field that takes part in comparisons."""
+    # Reversed, so that the keyword of the field itself wins over extra keywords that set the same field.
+    keywords = {keyword.into: keyword for keyword in reversed(list(keywords_of(block)))}
+    labels: list[tuple[str, str, Kind | None]] = []
+    for field in dataclasses.fields(block):
+        if not field.compare:
+            continue
+        keyword = keywords.get(field.name)
+        if keyword is None:
+            labels.append((field.name, field.name, None))
+        else:
+            labels.append((field.name, keyword.name, keyword.kind))
+    return tuple(labels)
 
 
 def _written(value: Any, kind: Kind | None) -> str:
@@ -195,7 +212,7 @@ def _written(value: Any, kind: Kind | None) -> str:
 
 
 def shown(value: Any) -> str:
-    """A value for people: members of enumerations by name, commands as written."""
+    """Format a value for people: members of enumerations by name, commands as written."""
     if value is None:
         return "(none)"
     if isinstance(value, bool):
@@ -206,10 +223,10 @@ def shown(value: Any) -> str:
         return value.hex()
     if isinstance(value, float):
         return f"{value:.15g}"
-    if isinstance(value, (tuple, frozenset)):
-        return (
-            " ".join(sorted(map(shown, value)) if isinstance(value, frozenset) else map(shown, value)) or "()"
-        )
+    if isinstance(value, frozenset):
+        return " ".join(sorted(map(shown, value))) or "()"
+    if isinstance(value, tuple):
+        return " ".join(map(shown, value)) or "()"
     if isinstance(value, Script):
         return value.command
     if dataclasses.is_dataclass(value) and type(value).__str__ is object.__str__:
@@ -244,7 +261,9 @@ def _named(old: Mapping[str, Any], new: Mapping[str, Any], keyword: str) -> Iter
 def _vrrp(old: Config, new: Config) -> Iterator[Change]:
     """Compare the blocks of VRRP: those with a name, lines, and others as a whole."""
     for keyword in VRRP_KEYWORDS:
-        before, after, kind = getattr(old, keyword.into, None), getattr(new, keyword.into, None), keyword.kind
+        before = getattr(old, keyword.into, None)
+        after = getattr(new, keyword.into, None)
+        kind = keyword.kind
         if before == after or before is None or after is None:
             continue
         if isinstance(kind, Lines):
@@ -259,7 +278,7 @@ def _vrrp(old: Config, new: Config) -> Iterator[Change]:
 
 
 def _lists(old: Mapping[str, list[str]], new: Mapping[str, list[str]], keyword: str) -> Iterator[Change]:
-    """Groups: a change for each line."""
+    """Compare named lists, such as groups, line by line."""
     for name in dict.fromkeys([*old, *new]):
         place = (f"{keyword} {name}",)
         if name not in new:
@@ -271,7 +290,8 @@ def _lists(old: Mapping[str, list[str]], new: Mapping[str, list[str]], keyword: 
 
 
 def _line_changes(old: list[str], new: list[str], place: ConfigPath) -> Iterator[Change]:
-    before, after = dict.fromkeys(old), dict.fromkeys(new)
+    before = dict.fromkeys(old)
+    after = dict.fromkeys(new)
     for line in before:
         if line not in after:
             yield Change(ChangeKind.REMOVED, (*place, line))
@@ -280,10 +300,11 @@ def _line_changes(old: list[str], new: list[str], place: ConfigPath) -> Iterator
             yield Change(ChangeKind.ADDED, (*place, line))
 
 
-def _plain(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Change]:
+def _extension_changes(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> Iterator[Change]:
     """Compare the blocks of extensions."""
     for key in dict.fromkeys([*old, *new]):
-        before, after = old.get(key), new.get(key)
+        before = old.get(key)
+        after = new.get(key)
         if before == after:
             continue
         place = (str(key[0]) if isinstance(key, tuple) else str(key),)
@@ -315,6 +336,7 @@ def _service_changes(old: VirtualServer, new: VirtualServer, place: ConfigPath) 
 def _checked_changes(
     old: RealServer | TrackScript, new: RealServer | TrackScript, place: ConfigPath
 ) -> Iterator[Change]:
+    """Compare two blocks that have checks."""
     yield from _fields(old, new, place, skip=("checks", "endpoint"))
     yield from _pairs(*_matched(old.checks, new.checks), lambda check: (*place, check.KIND), _fields)
 
@@ -322,18 +344,22 @@ def _checked_changes(
 def _matched(
     old: Iterable[CheckConfig], new: Iterable[CheckConfig]
 ) -> tuple[dict[Hashable, CheckConfig], dict[Hashable, CheckConfig]]:
-    """Checks under the keys that pair them: those that keepalived would call the same first, then
-    those of one kind in their order."""
-    before, after = list(old), list(new)
-    olds: dict[Hashable, CheckConfig] = {}
-    news: dict[Hashable, CheckConfig] = {}
+    """Index the checks of both sides so that checks to be compared have the same key.
+
+    Checks that keepalived considers the same are paired first, and then the others by kind, in their
+    order."""
+    before = list(old)
+    after = list(new)
+    old_by_key: dict[Hashable, CheckConfig] = {}
+    new_by_key: dict[Hashable, CheckConfig] = {}
     for check in list(after):
-        twin = next((each for each in before if each.identity() == check.identity()), None)
-        if twin is not None:
-            key = len(olds)
-            olds[key], news[key] = twin, check
-            before.remove(twin)
+        same = next((candidate for candidate in before if candidate.identity() == check.identity()), None)
+        if same is not None:
+            key = len(old_by_key)
+            old_by_key[key] = same
+            new_by_key[key] = check
+            before.remove(same)
             after.remove(check)
-    olds.update(_numbered((check.KIND for check in before), before))
-    news.update(_numbered((check.KIND for check in after), after))
-    return olds, news
+    old_by_key.update(_numbered((check.KIND for check in before), before))
+    new_by_key.update(_numbered((check.KIND for check in after), after))
+    return old_by_key, new_by_key

@@ -1,9 +1,9 @@
-"""The canonical layout of a configuration text. Pure.
+"""The formatter behind `keepalive-ctl config fmt`. Pure.
 
-Works on physical lines, so comments, definitions, conditions and includes stay where they
-are and as they are written. It sets the indentation, puts `{` at the end of its keyword's
-line, keeps one blank line between top-level blocks and drops needless ones. What the text
-means never changes: the logical lines before and after are the same.
+It works on physical lines, so comments, definitions, conditions and includes stay where they are and as they
+are written. It sets the indentation, moves `{` to the end of its keyword's line, keeps one blank line between
+top-level blocks, and drops needless blank lines. The meaning never changes: the logical lines before and
+after are the same.
 """
 
 from __future__ import annotations
@@ -21,18 +21,16 @@ __all__ = ["format_text"]
 
 @dataclass(frozen=True, slots=True)
 class _Line:
-    """A physical line. `text` has no outer blanks unless `fixed`; a blank line has none at
-    all. `depth` is how deep its first word stands, `before` and `after` how many blocks are
-    open around it. `head` is a plain keyword line that can take a brace."""
+    """A physical line, with its position in the nesting of blocks."""
 
-    text: str
+    text: str  # without outer blanks, unless `fixed`
     original: str
-    depth: int
-    before: int
-    after: int
-    fixed: bool = False
+    depth: int  # the level of its indentation
+    before: int  # the number of open blocks before the line
+    after: int  # and after it
+    fixed: bool = False  # it must be kept exactly as it is
     comment: bool = False
-    head: bool = False
+    head: bool = False  # it is a plain keyword line, to which a `{` can be appended
     block: bool = False  # it opens a block, which may end on the same line
 
     @property
@@ -41,8 +39,9 @@ class _Line:
 
 
 def format_text(text: str, indent: str = "    ") -> str:
-    """`text` in canonical layout. Formatting twice is formatting once."""
-    lines = _spaced(_braces_joined(_parsed(text.removesuffix("\n").split("\n")), indent))
+    """Return `text` in canonical layout. Formatting the result again does not change it."""
+    parsed = _parsed(text.removesuffix("\n").split("\n"))
+    lines = _spaced(_braces_joined(parsed, indent))
     laid_out = [_laid_out(line, indent) for line in lines]
     return "\n".join([*laid_out, ""]) if laid_out else ""
 
@@ -78,10 +77,10 @@ def _parsed(physical: list[str]) -> Iterator[_Line]:
         elif not text or text[0] in "#!":
             yield _Line(text, original, depth, depth, depth, comment=bool(text))
         elif _may_define_lines(original):
-            for each in (original, *_further_lines(lines)):
-                yield _Line(each, each, depth, depth, depth, fixed=True)
+            for kept in (original, *_further_lines(lines)):
+                yield _Line(kept, kept, depth, depth, depth, fixed=True)
         else:
-            line = conditions.settled(_code(text, original, depth))
+            line = conditions.aligned(_code(text, original, depth))
             yield line
             depth = line.after
 
@@ -94,7 +93,9 @@ def _may_define_lines(line: str) -> bool:
 
 
 def _further_lines(lines: Iterator[str]) -> Iterator[str]:
-    """A line that is empty ends a definition, a broken one or one with only blanks or a comment does not."""
+    """Yield the further lines of a multi-line definition.
+
+    An empty line ends it. A broken line, or one with only blanks or a comment, does not."""
     for line in lines:
         line = line.rstrip("\r")
         yield line
@@ -105,21 +106,25 @@ def _further_lines(lines: Iterator[str]) -> Iterator[str]:
 
 
 def _code(text: str, original: str, depth: int) -> _Line:
+    """Analyze a line that is neither blank nor a comment. `depth` is the number of open blocks before it."""
     plain = _plain_parts(text)
-    if plain:
-        text = "".join(plain)
+    is_plain_code = False
+    if plain is not None:
+        code, comment = plain
+        text = code + comment
+        is_plain_code = not comment
     shape = _shape(text)
     after = depth
     for token in shape:
         after = max(0, after + _STEP[token])
-    closing = len(shape) - len(shape.lstrip("}"))
+    closing = len(shape) - len(shape.lstrip("}"))  # the closing braces at its start
     return _Line(
         text,
         original,
         max(0, depth - closing),
         depth,
         after,
-        head=plain is not None and not plain[1] and set(shape) == {"w"},
+        head=is_plain_code and set(shape) == {"w"},
         block="{" in shape,
     )
 
@@ -129,18 +134,26 @@ _PART = re.compile(r"""[{}]|(?:[^{}"]|"[^"]*")+""")
 
 
 def _plain_parts(text: str) -> tuple[str, str] | None:
-    """Code with one blank at each side of a brace, and the comment with the blanks before
-    it; None when a reference or the like may be in the line."""
+    """Split a line into its code, with one blank on each side of a brace, and its comment, with the blanks
+    before it. Return None if the line may need preprocessing, for example for a reference."""
     match = PLAIN.match(text)
-    if match is None or "include" in text or (text[match.end() :] and text[match.end()] not in "#!"):
+    if match is None or "include" in text:
         return None
     code = text[: match.end()]
-    parts = (part.strip(BLANKS) for part in _PART.findall(code))
     comment = text[match.end() :]
-    gap = code[len(code.rstrip(BLANKS)) :] or ("" if cuts_word(text, len(code)) else " ")
-    return " ".join(part for part in parts if part), f"{gap}{comment}" if comment else ""
+    if comment and comment[0] not in "#!":
+        return None
+    parts = (part.strip(BLANKS) for part in _PART.findall(code))
+    spaced_code = " ".join(part for part in parts if part)
+    if not comment:
+        return spaced_code, ""
+    gap = code[len(code.rstrip(BLANKS)) :]
+    if not gap and not cuts_word(text, len(code)):
+        gap = " "
+    return spaced_code, gap + comment
 
 
+# Text in which a brace neither opens nor closes a block.
 _NO_BRACES = re.compile(
     r"""
     "[^"]*"?                                        # double quotes
@@ -149,34 +162,40 @@ _NO_BRACES = re.compile(
     """,
     re.VERBOSE,
 )
-_ONE_THING = re.compile(r"(?:@\S*[ \t]+)?(?:include[rmwba]?[ \t]|\$[A-Za-z_][A-Za-z0-9_]*=)")
+# The start of an include or a definition, which takes the whole rest of the line as one value.
+_WHOLE_LINE_VALUE = re.compile(r"(?:@\S*[ \t]+)?(?:include[rmwba]?[ \t]|\$[A-Za-z_][A-Za-z0-9_]*=)")
 
 
 def _shape(text: str) -> str:
-    """`{`, `}` and `w` for what stands between them. Only the looks depend on it."""
-    if _ONE_THING.match(text):
+    """Reduce a line to its braces, with `w` for the words between them. Only the layout depends on this."""
+    if _WHOLE_LINE_VALUE.match(text):
         return "w"
     code = uncomment(Text.of_line(text))[0].text
-    return re.sub(r"\s+", "", re.sub(r"[^{}\s]+", "w", _NO_BRACES.sub("w", code))).replace("ww", "w")
+    code = _NO_BRACES.sub("w", code)
+    code = re.sub(r"[^{}\s]+", "w", code)
+    return re.sub(r"\s+", "", code).replace("ww", "w")
 
 
 _FIRST_WORD = re.compile(rf"@[^{BLANKS}]*")
 
 
 class _Conditions:
-    """Lines such as `@one server A {` and `@two server B {` stand for one another: they have
-    one depth, and only the first of them counts."""
+    """Tracks alternative lines, such as `@one server A {` followed by `@two server B {`.
+
+    A node reads only one of them. So they get the same indentation, and their braces count only once."""
 
     def __init__(self) -> None:
         self._condition = ""
         self._last: _Line | None = None
 
-    def settled(self, line: _Line) -> _Line:
-        last, condition = self._last, self._condition
+    def aligned(self, line: _Line) -> _Line:
+        """Return the line, with the nesting of the previous line if it is an alternative to that."""
+        last = self._last
+        last_condition = self._condition
         first_word = _FIRST_WORD.match(line.text)
         self._condition = first_word.group() if first_word else ""
-        other = bool(condition and self._condition and condition != self._condition)
-        if last and other and last.after - last.before == line.after - line.before:
+        is_alternative = bool(last_condition and self._condition and last_condition != self._condition)
+        if last and is_alternative and last.after - last.before == line.after - line.before:
             line = replace(line, depth=last.depth, before=last.before, after=last.after, block=False)
         self._last = line
         return line
@@ -204,25 +223,29 @@ def _both(head: _Line, brace: _Line) -> _Line:
 
 
 def _spaced(lines: list[_Line]) -> Iterator[_Line]:
+    """Yield the lines with blank lines added where they are wanted, and removed where they are needless."""
     wanted = _wanted_blanks(lines)
     last: _Line | None = None
-    owed = False
+    had_blank = False
     for index, line in enumerate(lines):
         if line.blank:
-            owed = True
+            had_blank = True
             continue
-        if last is not None and (index in wanted or (owed and _may_be_apart(last, line))):
+        if last is not None and (index in wanted or (had_blank and _may_be_apart(last, line))):
             yield _BLANK
         yield line
-        last, owed = line, False
+        last = line
+        had_blank = False
 
 
 _BLANK = _Line("", "", 0, 0, 0)
 
 
 def _may_be_apart(above: _Line, below: _Line) -> bool:
-    """No blank line just inside a block."""
-    return not (above.after > above.before and not above.fixed) and below.depth >= below.before
+    """Return whether a blank line may stay between two lines: not after a `{`, and not before a `}`."""
+    above_opens = above.after > above.before and not above.fixed
+    below_closes = below.depth < below.before
+    return not above_opens and not below_closes
 
 
 def _wanted_blanks(lines: list[_Line]) -> set[int]:

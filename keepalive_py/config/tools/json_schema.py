@@ -1,8 +1,9 @@
-"""The language as a JSON Schema (draft 2020-12), and a model as the JSON that it describes. Pure.
+"""Export the configuration language as a JSON Schema (draft 2020-12), and a configuration as JSON. Pure.
 
-Both come from the declarations: `schema` for editors and for programs that make configurations,
-`as_plain` for programs that read them. A block is an object by keyword; a keyword that may be
-repeated is an array; values other than numbers and switches are the text of the file.
+Both derive from the declarations of keywords. `schema` is for editors and for programs that generate
+configurations. `as_plain` is for programs that read them. A block becomes an object with its keywords as
+keys, and a repeatable keyword becomes an array. Values other than numbers and switches are written as in the
+file.
 """
 
 from __future__ import annotations
@@ -51,7 +52,7 @@ def schema(language: Language) -> Json:
 
 def _object(grammar: Grammar, blocks: dict[str, Json]) -> Json:
     properties: Json = {HEAD: {"type": "string", "description": "The words behind the keyword."}}
-    for keyword in {each.name: each for each in grammar.keywords.values()}.values():
+    for keyword in {keyword.name: keyword for keyword in grammar.keywords.values()}.values():
         properties[keyword.name] = _property(keyword, grammar, blocks)
     for former, present in KEYWORDS.get(grammar.title, {}).items():
         properties[former] = {**properties[present], "deprecated": True}
@@ -59,15 +60,15 @@ def _object(grammar: Grammar, blocks: dict[str, Json]) -> Json:
 
 
 def _property(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Json:
-    found = _of_kind(keyword, grammar, blocks)
+    result = _of_kind(keyword, grammar, blocks)
     if _is_many(keyword):
-        found = {"type": "array", "items": found}
-    about = {"description": keyword.doc, "x-unit": keyword.unit, "x-since": keyword.since}
+        result = {"type": "array", "items": result}
+    details = {"description": keyword.doc, "x-unit": keyword.unit, "x-since": keyword.since}
     if keyword.aliases:
-        found["x-aliases"] = list(keyword.aliases)
+        result["x-aliases"] = list(keyword.aliases)
     if keyword.deprecated:
-        found["deprecated"] = True
-    return {**found, **{name: text for name, text in about.items() if text}}
+        result["deprecated"] = True
+    return {**result, **{name: text for name, text in details.items() if text}}
 
 
 def _is_many(keyword: Keyword) -> bool:
@@ -102,21 +103,23 @@ def _scalar(kind: Kind) -> Json:
         case Integer():
             return {"type": "integer", "minimum": kind.low, "maximum": kind.high}
         case Seconds():
-            most = {} if kind.high >= MAX_TIMER else {"maximum": kind.high}
-            return {"type": "number", "minimum": kind.low, **most}
+            number = {"type": "number", "minimum": kind.low}
+            if kind.high < MAX_TIMER:
+                number["maximum"] = kind.high
+            return number
         case Choice():
             return {"enum": list(kind.values)}
     return {"type": "string", "x-form": kind.name}
 
 
-# A model
+# A configuration as JSON
 
 
 def as_plain(config: Config) -> Json:
     """Convert a model to JSON values: all settings in force with their defaults; None is left out."""
     values = _block(config)
-    loose = {keyword.name: keyword for keyword in Config.EXTRA_KEYWORDS}
-    for keyword in loose.values():
+    extra_keywords = {keyword.name: keyword for keyword in Config.EXTRA_KEYWORDS}
+    for keyword in extra_keywords.values():
         if hasattr(config.global_defs, keyword.into):
             values.setdefault(keyword.name, _value(keyword, getattr(config.global_defs, keyword.into), None))
     values["virtual_server"] = [
@@ -149,7 +152,8 @@ def own_settings(block: Any) -> Json:
         values = _block(dataclasses.replace(block, checks=()) if hasattr(block, "checks") else block)
     if isinstance(block, NetworkCheckConfig):
         values |= {"connect_ip": str(block.target.address), "connect_port": block.target.port}
-    for keyword in keywords_of(type(block)):  # numbers and texts as they are, and not as they are written
+    # Return numbers and texts as plain values, and not in the quoted spelling of the file.
+    for keyword in keywords_of(type(block)):
         value = getattr(block, keyword.into, None)
         if keyword.name in values and type(value) in (int, str) and not isinstance(keyword.kind, Choice):
             values[keyword.name] = value
@@ -158,15 +162,17 @@ def own_settings(block: Any) -> Json:
 
 def _extension(block: Any) -> Json:
     title = getattr(block, "name", None)
-    return {**({} if title is None else {HEAD: str(title)}), **_block(block)}
+    head = {} if title is None else {HEAD: str(title)}
+    return {**head, **_block(block)}
 
 
 def _lines(name: str, keyword: str, entries: Iterable[Any]) -> Json:
-    kind = next(each.kind for each in keywords_of(Config) if each.name == keyword)
+    kind = next(declared.kind for declared in keywords_of(Config) if declared.name == keyword)
     assert isinstance(kind, Lines)
     return {HEAD: name, "lines": [kind.entry.write(entry) for entry in entries]}
 
 
+# The keywords that `as_plain` converts itself.
 SPECIAL: Final = frozenset(("virtual_server", "virtual_server_group", "local_address_group", ALLOW, DENY))
 
 
@@ -174,8 +180,9 @@ SERVER_BLOCKS: Final = frozenset(("real_server", "backup_real_server", "dns_pool
 
 
 def _block(block: Any, omitted: Collection[str] = ()) -> Json:
+    """Convert a block to a JSON object, without the `omitted` keywords."""
     values: Json = {}
-    fields = {each.name for each in dataclasses.fields(block)}
+    fields = {field.name for field in dataclasses.fields(block)}
     without = (*getattr(type(block), "WITHOUT", ()), *omitted)
     for keyword in keywords_of(type(block)):
         if keyword.into in fields and keyword.name not in without and keyword.name not in SPECIAL:
@@ -185,9 +192,9 @@ def _block(block: Any, omitted: Collection[str] = ()) -> Json:
     if isinstance(block, VirtualServer) and block.has_dns_pools:
         _separate_pools(values, block)
     if hasattr(block, "extra_values"):
-        loose = {keyword.name: keyword for keyword in keywords_of(type(block))}
+        keywords = {keyword.name: keyword for keyword in keywords_of(type(block))}
         for name, value in block.extra_values():
-            _put(values, loose[name], _value(loose[name], value, block))
+            _put(values, keywords[name], _value(keywords[name], value, block))
     if hasattr(block, "checks"):
         _checks(values, block.checks)
     return values
@@ -225,17 +232,17 @@ def _value(keyword: Keyword, value: Any, owner: Any) -> Any:
     if isinstance(kind, Block):
         return _inner(keyword, kind, value)
     if isinstance(kind, Lines):
-        return [kind.entry.write(each) for each in value] if not isinstance(value, Mapping) else None
+        return [kind.entry.write(item) for item in value] if not isinstance(value, Mapping) else None
     if keyword.repeated:
-        return [_plain(kind, each, owner) for each in value]
+        return [_plain(kind, item, owner) for item in value]
     return _plain(kind, value, owner)
 
 
 def _inner(keyword: Keyword, kind: Block, value: Any) -> Any:
     if kind.keyed:
-        return [{HEAD: name, **_block(each)} for name, each in value.items()]
+        return [{HEAD: name, **_block(block)} for name, block in value.items()]
     if keyword.repeated:
-        return [{**_head(kind, each), **_block(each)} for each in value]
+        return [{**_head(kind, block), **_block(block)} for block in value]
     return _block(value)
 
 
@@ -250,7 +257,7 @@ def _plain(kind: Kind, value: Any, owner: Any) -> Any:
     if isinstance(kind, (Flag, Switch)) or isinstance(value, bool):
         return bool(value)
     if isinstance(kind, (Integer, Seconds)):
-        return value if kind.low <= value <= kind.high else None  # what stands for "not set"
+        return value if kind.low <= value <= kind.high else None  # a value out of range means "not set"
     if isinstance(kind, Choice):
         return next((word for word, meaning in kind.values.items() if meaning == value), None)
     if isinstance(kind, MethodKind) and not isinstance(value, Method):

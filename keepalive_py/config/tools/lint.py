@@ -1,7 +1,7 @@
-"""Settings that are allowed and doubtful. Pure.
+"""The rules of `keepalive-ctl config lint`: settings that are valid, but probably mistakes. Pure.
 
-keepalived runs them without a word. Each rule looks at the model and says what will happen;
-`keepalive-ctl config lint` shows them, with the place.
+keepalived accepts these settings silently. Each rule examines the model, and yields a warning that says what
+will happen. The rules in `RULES` run for each virtual server; the others examine the whole configuration.
 """
 
 from __future__ import annotations
@@ -26,8 +26,7 @@ __all__ = ["RULES", "lint"]
 
 Rule = Callable[[Config, VirtualServer], Iterator[Diagnostic]]
 
-# Checks that say something of a UDP service; a TCP connection to the same port does not.
-# Schedulers of ip_vs that look at weights beyond zero or not (ipvsadm(8)).
+# Schedulers of ip_vs that use the value of a weight, and not only whether it is 0 (ipvsadm(8)).
 WEIGHING: Final = frozenset({"wrr", "wlc", "sed", "nq", "lblc", "lblcr", "fo", "ovf", "mh", "twos", "sh"})
 MAX_STEPS: Final = 10  # of a slow start
 ARP_TIMEOUT: Final = 3.0  # s until a router reports that a host does not answer
@@ -35,9 +34,13 @@ SHORTEST_INTERVAL: Final = 0.2  # s
 
 
 def lint(config: Config) -> list[Diagnostic]:
-    """Report doubtful settings, service by service."""
+    """Return the warnings of all rules."""
+    warnings: list[Diagnostic] = []
+    for vs in config.virtual_servers:
+        for rule in RULES:
+            warnings += rule(config, vs)
     return [
-        *(found for vs in config.virtual_servers for rule in RULES for found in rule(config, vs)),
+        *warnings,
         *_same_service_twice(config),
         *_uneven_across_services(config),
         *_addresses_without_rule(config),
@@ -46,14 +49,14 @@ def lint(config: Config) -> list[Diagnostic]:
     ]
 
 
-def _doubt(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:
+def _warning(code: str, summary: str, where: Span | None, *notes: str) -> Diagnostic:
     return Diagnostic(Severity.WARNING, code, summary, subject=where, notes=notes, loses=False)
 
 
 def _unreachable_quorum(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     total = sum(rs.weight for rs in vs.primaries)
     if vs.quorum + vs.hysteresis > total and not vs.has_dns_pools:
-        yield _doubt(
+        yield _warning(
             "quorum-out-of-reach",
             f"quorum {vs.quorum} and hysteresis {vs.hysteresis} are more than all weights together ({total})",
             vs.where,
@@ -62,16 +65,16 @@ def _unreachable_quorum(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _no_checks(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    bare = [rs for rs in vs.real_servers if not rs.checks]
-    for rs in bare:
-        yield _doubt("no-check", f"real server {rs.label} has no check", rs.where, "it is always up")
+    unchecked = [rs for rs in vs.real_servers if not rs.checks]
+    for rs in unchecked:
+        yield _warning("no-check", f"real server {rs.label} has no check", rs.where, "it is always up")
 
 
 def _timeout_over_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs, check in _checks(vs):
         timeout = check.connect_timeout if isinstance(check, NetworkCheckConfig) else 0.0
         if timeout > check.delay_loop:
-            yield _doubt(
+            yield _warning(
                 "timeout-over-interval",
                 f"{check.KIND} of {rs.label} waits {timeout:g} s, its interval is {check.delay_loop:g} s",
                 check.where or rs.where,
@@ -79,10 +82,10 @@ def _timeout_over_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]
             )
 
 
-def _hectic(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+def _very_short_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs, check in _checks(vs):
         if check.delay_loop < SHORTEST_INTERVAL:
-            yield _doubt(
+            yield _warning(
                 "hectic-check",
                 f"{check.KIND} of {rs.label} runs every {check.delay_loop:g} s",
                 check.where or rs.where,
@@ -99,7 +102,7 @@ def _sibling_checked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
             continue
         for check in checks:
             if check.target.address in addresses:
-                yield _doubt(
+                yield _warning(
                     "sibling-checked",
                     f"{check.KIND} of {rs.label} goes to {check.target.address}, another real server",
                     check.where or rs.where,
@@ -107,17 +110,17 @@ def _sibling_checked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
                 )
 
 
-def _fullnat_alone(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+def _fullnat_and_local_addresses(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     fullnat = any(rs.forwarding is Forwarding.FNAT for rs in vs.real_servers)
     if fullnat and vs.local_address_group is None:
-        yield _doubt(
+        yield _warning(
             "fullnat-without-addresses",
             "FNAT without local addresses",
             vs.where,
             "real servers see the client's address, as with NAT: give it a `laddr_group_name`",
         )
     if not fullnat and vs.local_address_group is not None:
-        yield _doubt(
+        yield _warning(
             "addresses-without-fullnat",
             f"local_address_group {vs.local_address_group} is not used: no real server is FNAT",
             vs.where,
@@ -128,11 +131,11 @@ def _unbound_sources(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     group = config.local_address_groups.get(vs.local_address_group or "")
     if group is None or not vs.check_from_local_address:
         return
-    loose = [span for span in group.addresses if not isinstance(span, LocalSpan)]
-    if loose:
-        yield _doubt(
+    unbound = [span for span in group.addresses if not isinstance(span, LocalSpan)]
+    if unbound:
+        yield _warning(
             "checks-from-unbound-addresses",
-            f"checks leave from {', '.join(map(str, loose))}, which no line of the group has bound",
+            f"checks leave from {', '.join(map(str, unbound))}, which no line of the group has bound",
             vs.where,
             f"name an interface in local_address_group {group.name} (`lo` will do), or bind them yourself",
         )
@@ -144,7 +147,7 @@ def _udp_unchecked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs in vs.real_servers:
         if rs.checks and not any(check.OVER_UDP or check.TESTS_UDP for check in rs.checks):
             kinds = {check.KIND for check in rs.checks}
-            yield _doubt(
+            yield _warning(
                 "udp-checked-by-tcp",
                 f"{', '.join(sorted(kinds))} says nothing of the UDP service of {rs.label}",
                 rs.where,
@@ -156,7 +159,7 @@ def _silence_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs, check in _checks(vs):
         takes_silence = getattr(check, "require_reply", ()) is None
         if takes_silence and isinstance(check, NetworkCheckConfig) and check.connect_timeout <= ARP_TIMEOUT:
-            yield _doubt(
+            yield _warning(
                 "udp-timeout-short",
                 f"{check.KIND} of {rs.label} passes after {check.connect_timeout:g} s of silence",
                 check.where or rs.where,
@@ -168,7 +171,8 @@ def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     checked = [rs for rs in vs.real_servers if rs.checks]
     if config.global_defs.lvs_move_flows or not checked:
         return
-    inhibits, flags = any(rs.inhibit_on_failure for rs in checked), vs.scheduler_flags
+    inhibits = any(rs.inhibit_on_failure for rs in checked)
+    flags = vs.scheduler_flags
     lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
     members = config.groups[vs.group].members if vs.group is not None else ()
     if vs.is_udp_only(members) and SchedulerFlag.ONE_PACKET not in flags:
@@ -179,23 +183,23 @@ def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
         summary = f"with inhibit_on_failure, {vs.scheduler} refuses the clients of a server that has failed"
     else:
         return
-    yield _doubt(
+    yield _warning(
         "clients-stay", summary, vs.where, "`lvs_move_flows` in global_defs moves them to other servers"
     )
 
 
 def _sorry_is_real(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     if vs.sorry_server is not None and any(rs.endpoint == vs.sorry_server.endpoint for rs in vs.real_servers):
-        yield _doubt(
+        yield _warning(
             "sorry-is-real",
             f"sorry server {vs.sorry_server.endpoint} is a real server too",
             vs.sorry_server.where,
         )
 
 
-def _all_idle(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+def _all_weights_zero(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     if vs.real_servers and all(rs.weight == 0 for rs in vs.real_servers):
-        yield _doubt("no-weight", "every real server has weight 0: nothing is balanced", vs.where)
+        yield _warning("no-weight", "every real server has weight 0: nothing is balanced", vs.where)
 
 
 def _uneven_intervals(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
@@ -203,20 +207,20 @@ def _uneven_intervals(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
         intervals = defaultdict(set)
         for check in rs.checks:
             intervals[check.identity()].add(check.delay_loop)
-        for identity, found in intervals.items():
-            if len(found) > 1:
-                shown = " and ".join(f"{each:g} s" for each in sorted(found))
-                yield _doubt(
+        for identity, delays in intervals.items():
+            if len(delays) > 1:
+                shown = " and ".join(f"{delay:g} s" for delay in sorted(delays))
+                yield _warning(
                     "same-check-twice",
                     f"{identity[0]} of {rs.label} is there twice, every {shown}",
                     rs.where,
                 )
 
 
-def _always_in(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+def _checks_without_effect(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     size = sum(rs.weight > 0 for rs in vs.primaries)
     if vs.depool_threshold and not vs.has_dns_pools and size * vs.depool_threshold > 100 * (size - 1):
-        yield _doubt(
+        yield _warning(
             "checks-without-effect",
             f"depool_threshold {vs.depool_threshold}% of {size} servers: checks never take one out",
             vs.where,
@@ -226,9 +230,10 @@ def _always_in(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 def _idle_sorry_server(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     """Servers that `depool_threshold` keeps count for the quorum, in the worst case the lightest ones."""
     weights = sorted(rs.weight for rs in vs.primaries if rs.weight)
-    stay = sum(weights[: -(-len(weights) * vs.depool_threshold // 100)])
-    if vs.sorry_server is not None and stay and stay >= vs.quorum - vs.hysteresis:
-        yield _doubt(
+    kept_count = (len(weights) * vs.depool_threshold + 99) // 100  # rounded up
+    kept_weight = sum(weights[:kept_count])
+    if vs.sorry_server is not None and kept_weight and kept_weight >= vs.quorum - vs.hysteresis:
+        yield _warning(
             "idle-sorry-server",
             f"depool_threshold {vs.depool_threshold}% leaves a quorum: the sorry server never serves",
             vs.sorry_server.where or vs.where,
@@ -240,13 +245,13 @@ def _slow_start_without_steps(_: Config, vs: VirtualServer) -> Iterator[Diagnost
     if not vs.slow_start:
         return
     if vs.scheduler not in WEIGHING:
-        yield _doubt(
+        yield _warning(
             "slow-start-unweighed",
             f"slow_start has no effect with lb_algo {vs.scheduler}, which does not look at weights",
             vs.where,
         )
     elif any(0 < rs.weight < MAX_STEPS for rs in vs.real_servers):
-        yield _doubt(
+        yield _warning(
             "slow-start-in-few-steps",
             f"slow_start has {MAX_STEPS} steps, and a weight below {MAX_STEPS} has fewer (1: none)",
             vs.where,
@@ -254,35 +259,35 @@ def _slow_start_without_steps(_: Config, vs: VirtualServer) -> Iterator[Diagnost
         )
 
 
-def _damped_in_vain(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+def _damping_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     """Three failures must fit into little more than a half life to be noticed."""
     pauses = [check.delay_loop * check.rise for _, check in _checks(vs)]
     if vs.damping_half_life and pauses and vs.damping_half_life < 2 * min(pauses):
-        yield _doubt(
+        yield _warning(
             "damping-too-short",
             f"damping_half_life {vs.damping_half_life:g} s is short beside checks every {min(pauses):g} s",
             vs.where,
-            "what a failure is charged is forgotten before the server can fail again",
+            "the penalty of a failure decays before the server can fail again",
         )
 
 
 def _uneven_across_services(config: Config) -> Iterator[Diagnostic]:
-    """The same check of the same server under several services runs once, as often as the most
-    eager of them asks; it is rarely meant to differ."""
+    """Equal checks of one server in several services run only once, at the shortest of their intervals. So
+    different intervals are rarely intended."""
     first: dict[object, tuple[VirtualServer, RealServer, CheckConfig]] = {}
-    told: set[object] = set()
+    reported: set[object] = set()
     for vs in config.virtual_servers:
         for rs, check in _checks(vs):
             subject = (rs.endpoint, check.identity())
             other, _, known = first.setdefault(subject, (vs, rs, check))
-            if other is vs or known.delay_loop == check.delay_loop or subject in told:
+            if other is vs or known.delay_loop == check.delay_loop or subject in reported:
                 continue
-            told.add(subject)
-            place = f" (line {known.where.line})" if known.where is not None else ""
-            yield _doubt(
+            reported.add(subject)
+            location = f" (line {known.where.line})" if known.where is not None else ""
+            yield _warning(
                 "uneven-intervals",
                 f"{check.KIND} of {rs.label} runs every {check.delay_loop:g} s here and every"
-                f" {known.delay_loop:g} s in {service_name(other)}{place}",
+                f" {known.delay_loop:g} s in {service_name(other)}{location}",
                 check.where or rs.where,
             )
 
@@ -295,13 +300,15 @@ def _same_service_twice(config: Config) -> Iterator[Diagnostic]:
         identity = (vs.endpoint, vs.fwmark, vs.family, vs.protocol if vs.endpoint else None)
         if identity in seen:
             first = seen[identity].where
-            yield _doubt(
+            summary = "the same virtual server"
+            if first:
+                summary += f" as in {first.file}:{first.line}"
+            yield _warning(
                 "same-service-twice",
-                f"the same virtual server as in {first.file}:{first.line}"
-                if first
-                else "the same virtual server",
+                summary,
                 vs.where,
-                "the first decides the settings; a real server is there while either wants it",
+                "the first decides the settings; a real server is in the table while either block has "
+                "it in its pool",
             )
         seen.setdefault(identity, vs)
 
@@ -320,7 +327,7 @@ def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
         for address, names in _names_by_address(config).items():
             is_announced = address in named or any(address in prefix for prefix in block.prefixes)
             if is_announced and address not in decided and len(set(names)) < len(names):
-                yield _doubt(
+                yield _warning(
                     "address-without-rule",
                     f"if one virtual server of {address} fails, every node may withdraw the others with it",
                     block.where,
@@ -330,16 +337,21 @@ def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
 
 
 def _addresses_outside_prefixes(config: Config) -> Iterator[Diagnostic]:
-    """The host may get such an address in another way, but VRRP is the only one that the files show."""
-    blocks = [each for each in config.extensions.get("bgp_announcer", ()) if isinstance(each, BgpAnnouncer)]
+    """Warn of virtual addresses that neither BGP nor VRRP provides. The host may get them in a way that the
+    files do not show."""
+    blocks = [
+        block for block in config.extensions.get("bgp_announcer", ()) if isinstance(block, BgpAnnouncer)
+    ]
     prefixes = [prefix for block in blocks for prefix in block.prefixes]
     known = {vip.address for block in blocks for vip in block.vips}
     known.update(line.address for line in config.static_addresses)
     for instance in config.vrrp_instances.values():
         known.update(line.address for line in (*instance.virtual_addresses, *instance.excluded_addresses))
-    for address in _names_by_address(config) if prefixes else ():
+    if not prefixes:
+        return
+    for address in _names_by_address(config):
         if address not in known and not any(address in prefix for prefix in prefixes):
-            yield _doubt(
+            yield _warning(
                 "address-not-announced",
                 f"the virtual address {address} is in no `prefix` of bgp_announcer",
                 blocks[0].where,
@@ -349,14 +361,17 @@ def _addresses_outside_prefixes(config: Config) -> Iterator[Diagnostic]:
 
 def _misspelt_modules(config: Config) -> Iterator[Diagnostic]:
     """Any module of the kernel may be required, so only a name that resembles one of `toa` is reported."""
-    blocks = (each for each in config.extensions.get("toa", ()) if isinstance(each, Toa))
+    blocks = (block for block in config.extensions.get("toa", ()) if isinstance(block, Toa))
     known = [module.name for block in blocks for module in block.modules]
     for block in config.extensions.get("bgp_announcer", ()):
         if not isinstance(block, BgpAnnouncer):
             continue
         for name in block.modules:
-            if name.replace("-", "_") not in known and (meant := nearest(name, known)):
-                yield _doubt(
+            if name.replace("-", "_") in known:
+                continue
+            meant = nearest(name, known)
+            if meant:
+                yield _warning(
                     "unknown-module",
                     f"require_module {name} is no module of the `toa` block: did you mean `{meant}`?",
                     block.where,
@@ -381,20 +396,20 @@ def _checks(vs: VirtualServer) -> Iterator[tuple[RealServer, CheckConfig]]:
 
 RULES: Final[tuple[Rule, ...]] = (
     _unreachable_quorum,
-    _all_idle,
+    _all_weights_zero,
     _no_checks,
     _timeout_over_interval,
-    _hectic,
+    _very_short_interval,
     _sibling_checked,
     _uneven_intervals,
     _udp_unchecked,
     _silence_too_short,
     _clients_stay,
-    _fullnat_alone,
+    _fullnat_and_local_addresses,
     _unbound_sources,
     _sorry_is_real,
-    _always_in,
+    _checks_without_effect,
     _idle_sorry_server,
     _slow_start_without_steps,
-    _damped_in_vain,
+    _damping_too_short,
 )

@@ -1,8 +1,8 @@
-"""Where every setting of a service comes from: the line that says it, the block around that it is
-inherited from, or a default. Pure.
+"""The origin of each setting of a service, for `keepalive-ctl config explain`. Pure.
 
-While a configuration is read, `Written` notes for each block which line set what; `explained` lays
-the finished model over that.
+A setting is written in its block, inherited from an enclosing block, a default, or derived from others. While
+the files are parsed, `SettingSources` records which line set which field. `explained` combines that record
+with the finished model.
 """
 
 from __future__ import annotations
@@ -43,23 +43,22 @@ class SettingSources:
 
 @dataclass(frozen=True, slots=True)
 class Setting:
-    """`block` is what it belongs to, from the outside in. `origin`: "written", "inherited" (from
-    `giver`), "default", or "derived" from other settings. `where`: the line."""
+    """One effective value, and its origin."""
 
-    block: tuple[str, ...]
+    block: tuple[str, ...]  # the blocks that it belongs to, from the outside in
     keyword: str
     value: str
-    origin: str
-    where: Span | None = None
-    giver: str = ""
+    origin: str  # "written", "inherited", "default", or "derived" from other settings
+    where: Span | None = None  # the line that sets it
+    giver: str = ""  # the block that it is inherited from
 
 
-Around = tuple[str, dict[str, Span]]  # a block's name, and where its fields were set
+Scope = tuple[str, dict[str, Span]]  # a block's name, and where its fields were set
 
 
 def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
     """List the settings of the service, its real servers and their checks."""
-    service: Around = ("virtual_server", written.of(vs.where))
+    service: Scope = ("virtual_server", written.of(vs.where))
     name = (service_name(vs),)
     yield from _settings(vs, name, [service])
     for rs in vs.real_servers:
@@ -67,33 +66,34 @@ def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
 
 
 def _server(
-    rs: RealServer, outer: tuple[str, ...], service: Around, written: SettingSources
+    rs: RealServer, outer: tuple[str, ...], service: Scope, written: SettingSources
 ) -> Iterator[Setting]:
-    server: Around = (rs.block_name, written.of(rs.where))
+    server: Scope = (rs.block_name, written.of(rs.where))
     name = (*outer, f"{rs.block_name} {rs.label}")
     yield from _settings(rs, name, [server, service])
     for check in rs.checks:
-        own: Around = (check.KIND, written.of(check.where))
+        own: Scope = (check.KIND, written.of(check.where))
         yield from _settings(check, (*name, check.KIND), [own, server, service])
 
 
-def _settings(block: Any, name: tuple[str, ...], around: Sequence[Around]) -> Iterator[Setting]:
-    left = {each.name for each in dataclasses.fields(block)}
+def _settings(block: Any, name: tuple[str, ...], scopes: Sequence[Scope]) -> Iterator[Setting]:
+    remaining = {member.name for member in dataclasses.fields(block)}
     for keyword in keywords_of(type(block)):
-        if keyword.into in left and not isinstance(keyword.kind, Block):
-            left.remove(keyword.into)  # the first name of a setting is its own
-            yield _setting(block, keyword, name, around)
+        if keyword.into in remaining and not isinstance(keyword.kind, Block):
+            remaining.remove(keyword.into)  # of several keywords for one field, only the first is listed
+            yield _setting(block, keyword, name, scopes)
 
 
-def _setting(block: Any, keyword: Keyword, name: tuple[str, ...], around: Sequence[Around]) -> Setting:
+def _setting(block: Any, keyword: Keyword, name: tuple[str, ...], scopes: Sequence[Scope]) -> Setting:
     value = getattr(block, keyword.into)
     text = shown(value)
-    (_, own), *outer = around
+    (_, own), *outer = scopes
     if keyword.into in own:
         return Setting(name, keyword.name, text, "written", own[keyword.into])
-    for giver, fields in outer if keyword.inherit else ():
-        if keyword.into in fields:
-            return Setting(name, keyword.name, text, "inherited", fields[keyword.into], giver)
+    if keyword.inherit:
+        for giver, fields in outer:
+            if keyword.into in fields:
+                return Setting(name, keyword.name, text, "inherited", fields[keyword.into], giver)
     if value == _default(type(block), keyword):
         return Setting(name, keyword.name, text, "default")
     return Setting(name, keyword.name, text, "derived")
@@ -101,8 +101,9 @@ def _setting(block: Any, keyword: Keyword, name: tuple[str, ...], around: Sequen
 
 def _default(block: type, keyword: Keyword) -> Any:
     """Return the default of a keyword. The default of a check overrides that of its base class."""
-    for owner in block.__mro__ if issubclass(block, CheckConfig) else ():
-        own = vars(owner).get("DEFAULTS", {})
-        if keyword.into in own:
-            return own[keyword.into]
+    if issubclass(block, CheckConfig):
+        for owner in block.__mro__:
+            own = vars(owner).get("DEFAULTS", {})
+            if keyword.into in own:
+                return own[keyword.into]
     return keyword.default

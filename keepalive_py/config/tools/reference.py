@@ -1,6 +1,6 @@
-"""The keyword reference in Markdown, from the declarations. Pure.
+"""Generate the keyword reference, docs/reference.md, from the declarations. Pure.
 
-`docs/reference.md` is `reference(language(REGISTRY))`; a test holds it to that.
+A test checks that the page equals `reference(language(REGISTRY))`.
 """
 
 from __future__ import annotations
@@ -80,7 +80,8 @@ def _unsupported() -> list[str]:
 def _grammars(
     grammar: Grammar, path: tuple[str, ...] = (), since: str = ""
 ) -> Iterator[tuple[str, Grammar, str]]:
-    """Walk over the blocks below, each class once. Yield its title, and the `since` of it or its parents."""
+    """Walk over the inner blocks, each class once. Yield the heading, the grammar, and the `since` of the
+    block or of its parents."""
     seen: set[type] = set()
     for inner in grammar.blocks.values():
         is_described = grammar.title == "vrrp_script"  # its checks are those of a real server
@@ -88,7 +89,8 @@ def _grammars(
             seen.add(inner.block)
             names = (*path, inner.title)
             inner_since = grammar.keywords[inner.title].since or since
-            yield f"`{inner.title}`" + (f" in `{path[-1]}`" if path else ""), inner, inner_since
+            heading = f"`{inner.title}` in `{path[-1]}`" if path else f"`{inner.title}`"
+            yield heading, inner, inner_since
             if inner.block is not DnsPool:  # its checks are those of a real server too
                 yield from _grammars(inner, names, inner_since)
 
@@ -104,13 +106,12 @@ def _about(block: type) -> list[str]:
         return []
     own = [f"`{name}` is {_own_default(value)}" for name, value in own_defaults(block).items()]
     defaults = f" Its own defaults: {', '.join(own)}." if own else ""
-    base = KINDS_OF_CHECKS[issubclass(block, NetworkCheckConfig)][1]
-    known = f"It has the keywords of [{base.lower()}](#{base.lower().replace(' ', '-')})"
-    without = [name for name in block.WITHOUT if name]
-    return [
-        f"{known}{', except ' + ', '.join(f'`{name}`' for name in without) if without else ''}.{defaults}",
-        "",
-    ]
+    _, base = KINDS_OF_CHECKS[1] if issubclass(block, NetworkCheckConfig) else KINDS_OF_CHECKS[0]
+    sentence = f"It has the keywords of [{base.lower()}](#{base.lower().replace(' ', '-')})"
+    without = [f"`{name}`" for name in block.WITHOUT if name]
+    if without:
+        sentence += f", except {', '.join(without)}"
+    return [f"{sentence}.{defaults}", ""]
 
 
 def own_defaults(block: type[CheckConfig]) -> dict[str, Any]:
@@ -137,10 +138,10 @@ def _unique(grammar: Grammar) -> list[Keyword]:
 
 
 def _declared(block: type) -> list[Keyword]:
-    """The keywords of a class less those of its base."""
-    inherited = (
-        {keyword.name for keyword in keywords_of(block.__mro__[1])} if block is not CheckConfig else set()
-    )
+    """Return the keywords of a class without those of its base."""
+    inherited: set[str] = set()
+    if block is not CheckConfig:
+        inherited = {keyword.name for keyword in keywords_of(block.__mro__[1])}
     return [keyword for keyword in keywords_of(block) if keyword.name not in inherited]
 
 
@@ -184,7 +185,8 @@ def _value(keyword: Keyword) -> str:
 
 
 def _default(keyword: Keyword) -> str:
-    kind, default = keyword.kind, keyword.default
+    kind = keyword.kind
+    default = keyword.default
     if keyword.default_text:
         return keyword.default_text
     if isinstance(kind, Flag):

@@ -31,7 +31,7 @@ class SourceLines:
     _files: dict[str, list[str]] = field(default_factory=dict)
 
     def line(self, file: str, number: int) -> str | None:
-        """Line `number` (from 1) without its end, or None when it cannot be had."""
+        """Return line `number` (from 1) without its end, or None if it cannot be read."""
         if file not in self._files:
             content = self.source.read(file)
             if isinstance(content, SourceProblem):
@@ -67,17 +67,18 @@ def _excerpt(diagnostic: Diagnostic, lines: SourceLines, color: bool) -> Iterato
         return
     if diagnostic.code == "cut-value":
         return  # a definition may hold a password
-    start, end = span.column - 1, max(span.end_column - 1, span.column)
+    start = span.column - 1
+    end = max(span.end_column - 1, span.column)
     shown, marked, before = _window(text, start, end)
     label = f" {printable(diagnostic.label)}" if diagnostic.label else ""
     pointer = "^" * max(1, _cells(marked)) + label
     yield f"{span.line:>5} | {printable(shown)}".rstrip()
-    pad = "".join(each if each == "\t" else " " * _cells(each) for each in before)
+    pad = "".join(char if char == "\t" else " " * _cells(char) for char in before)
     yield f"      | {pad}{_painted(pointer, _COLOURS[diagnostic.severity]) if color else pointer}"
 
 
 def _window(text: str, start: int, end: int) -> tuple[str, str, str]:
-    """The part of the line to show, what of it is marked, and what stands before that."""
+    """Return the part of the line to show, the marked part of it, and the text before the mark."""
     left = max(0, start - _BEFORE_CARET) if len(text) > _WIDTH else 0
     right = left + _WIDTH
     return text[left:right], text[start : min(end, right)], text[left:start]
@@ -99,23 +100,27 @@ def _block(diagnostic: Diagnostic) -> Iterator[str]:
 
 
 def _inclusion(span: Span | None) -> Iterator[str]:
+    """Yield the chain of includes that leads to the file of `span`."""
     words = "included from"
-    while span is not None and (span := span.origin.included_from) is not None:
-        yield f"{words} {span.file}:{span.line}"
+    include = None if span is None else span.origin.included_from
+    while include is not None:
+        yield f"{words} {include.file}:{include.line}"
         words = "from"
+        include = include.origin.included_from
 
 
 def printable(text: str) -> str:
     """Replace control characters."""
-    return "".join(each if each.isprintable() or each == "\t" else "\ufffd" for each in text)
+    return "".join(char if char.isprintable() or char == "\t" else "\ufffd" for char in text)
 
 
 def _cells(text: str) -> int:
     """Return the width of the text in a terminal (Unicode Standard Annex 11; a tab counts as one)."""
-    return sum(
-        0 if unicodedata.combining(each) else 1 + (unicodedata.east_asian_width(each) in "WF")
-        for each in text
-    )
+    width = 0
+    for char in text:
+        if not unicodedata.combining(char):
+            width += 2 if unicodedata.east_asian_width(char) in "WF" else 1
+    return width
 
 
 def _painted(text: str, style: str) -> str:

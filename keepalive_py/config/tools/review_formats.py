@@ -23,8 +23,8 @@ CHECKSTYLE_LEVELS: Final = {Severity.ERROR: "error", Severity.WARNING: "warning"
 
 
 def sarif(diagnostics: Iterable[Diagnostic], version: str) -> str:
-    found = list(diagnostics)
-    codes = sorted({each.code for each in found})
+    listed = list(diagnostics)
+    codes = sorted({diagnostic.code for diagnostic in listed})
     driver = {
         "name": "keepalive_py",
         "version": version,
@@ -33,22 +33,24 @@ def sarif(diagnostics: Iterable[Diagnostic], version: str) -> str:
     run = {
         "tool": {"driver": driver},
         "columnKind": "unicodeCodePoints",
-        "results": list(map(_result, found)),
+        "results": list(map(_result, listed)),
     }
-    whole = {"$schema": "https://json.schemastore.org/sarif-2.1.0.json", "version": "2.1.0", "runs": [run]}
-    return json.dumps(whole, indent=2) + "\n"
+    document = {"$schema": "https://json.schemastore.org/sarif-2.1.0.json", "version": "2.1.0", "runs": [run]}
+    return json.dumps(document, indent=2) + "\n"
 
 
-def _result(each: Diagnostic) -> dict[str, Any]:
+def _result(diagnostic: Diagnostic) -> dict[str, Any]:
     result: dict[str, Any] = {
-        "ruleId": each.code,
-        "level": SARIF_LEVELS[each.severity],
-        "message": {"text": _message(each)},
+        "ruleId": diagnostic.code,
+        "level": SARIF_LEVELS[diagnostic.severity],
+        "message": {"text": _message(diagnostic)},
     }
-    if each.subject is not None:
-        result["locations"] = [_location(each.subject)]
-    if each.context is not None:
-        result["relatedLocations"] = [{**_location(each.context), "message": {"text": each.context_title}}]
+    if diagnostic.subject is not None:
+        result["locations"] = [_location(diagnostic.subject)]
+    if diagnostic.context is not None:
+        result["relatedLocations"] = [
+            {**_location(diagnostic.context), "message": {"text": diagnostic.context_title}}
+        ]
     return result
 
 
@@ -68,23 +70,23 @@ def _uri(path: str) -> str:
     return "".join(parts)
 
 
-def _message(each: Diagnostic) -> str:
-    return "\n".join([printable(each.summary), *map(printable, filter(None, each.notes))])
+def _message(diagnostic: Diagnostic) -> str:
+    return "\n".join([printable(diagnostic.summary), *map(printable, filter(None, diagnostic.notes))])
 
 
 def github(diagnostics: Iterable[Diagnostic]) -> str:
     """Lines for the log of a workflow."""
-    return "".join(f"{_command(each)}\n" for each in diagnostics)
+    return "".join(f"{_command(diagnostic)}\n" for diagnostic in diagnostics)
 
 
-def _command(each: Diagnostic) -> str:
-    place: Mapping[str, object] = {}
-    if each.subject is not None:
-        span = each.subject
-        place = {"file": span.file, "line": span.line, "col": span.column}
-    words = {**place, "title": each.code}
+def _command(diagnostic: Diagnostic) -> str:
+    location: Mapping[str, object] = {}
+    if diagnostic.subject is not None:
+        span = diagnostic.subject
+        location = {"file": span.file, "line": span.line, "col": span.column}
+    words = {**location, "title": diagnostic.code}
     properties = ",".join(f"{name}={_escaped(str(value), ':,')}" for name, value in words.items())
-    return f"::{GITHUB_COMMANDS[each.severity]} {properties}::{_escaped(_message(each), '')}"
+    return f"::{GITHUB_COMMANDS[diagnostic.severity]} {properties}::{_escaped(_message(diagnostic), '')}"
 
 
 def _escaped(text: str, more: str) -> str:
@@ -95,19 +97,21 @@ def _escaped(text: str, more: str) -> str:
 
 def checkstyle(diagnostics: Iterable[Diagnostic]) -> str:
     by_file: dict[str, list[Diagnostic]] = {}
-    for each in diagnostics:
-        by_file.setdefault(each.subject.file if each.subject is not None else "", []).append(each)
+    for diagnostic in diagnostics:
+        by_file.setdefault(diagnostic.subject.file if diagnostic.subject is not None else "", []).append(
+            diagnostic
+        )
     lines = ['<?xml version="1.0" encoding="utf-8"?>', '<checkstyle version="4.3">']
-    for file, found in by_file.items():
-        lines += [f"  <file name={quoteattr(printable(file))}>", *_error_lines(found), "  </file>"]
+    for file, of_file in by_file.items():
+        lines += [f"  <file name={quoteattr(printable(file))}>", *_error_lines(of_file), "  </file>"]
     return "\n".join([*lines, "</checkstyle>", ""])
 
 
-def _error_lines(found: Sequence[Diagnostic]) -> list[str]:
+def _error_lines(of_file: Sequence[Diagnostic]) -> list[str]:
     return [
-        f"    <error line={quoteattr(str(each.subject.line if each.subject else 1))}"
-        f" column={quoteattr(str(each.subject.column if each.subject else 1))}"
-        f" severity={quoteattr(CHECKSTYLE_LEVELS[each.severity])}"
-        f" message={quoteattr(_message(each))} source={quoteattr(f'keepalive_py.{each.code}')}/>"
-        for each in found
+        f"    <error line={quoteattr(str(diagnostic.subject.line if diagnostic.subject else 1))}"
+        f" column={quoteattr(str(diagnostic.subject.column if diagnostic.subject else 1))}"
+        f" severity={quoteattr(CHECKSTYLE_LEVELS[diagnostic.severity])}"
+        f" message={quoteattr(_message(diagnostic))} source={quoteattr(f'keepalive_py.{diagnostic.code}')}/>"
+        for diagnostic in of_file
     ]

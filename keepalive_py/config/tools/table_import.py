@@ -1,6 +1,7 @@
-"""A live table, or the output of `ipvsadm -Sn`, as a configuration. Pure.
+"""Convert a live IPVS table, or the output of `ipvsadm -Sn`, into a configuration. Pure.
 
-A table has no health checks: the caller chooses those of the new configuration.
+`from_ipvsadm` parses the output into services (`Found`) with real servers (`Real`). `text_of` writes them as
+keepalived.conf. A table has no health checks, so the caller chooses those of the new configuration.
 """
 
 from __future__ import annotations
@@ -19,19 +20,19 @@ __all__ = ["Found", "Real", "from_ipvsadm", "text_of"]
 
 @dataclass(frozen=True, slots=True)
 class Real:
-    """A destination; `forwarding` as in `lvs_method`, with its tunnel options."""
+    """A real server of an imported service. `forwarding` is as in `lvs_method`, with its tunnel options."""
 
     address: str
     port: int
     forwarding: str = "NAT"
     weight: int = 1
-    upper: int = 0
-    lower: int = 0
+    upper: int = 0  # uthreshold
+    lower: int = 0  # lthreshold
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """A service as the words of a configuration. `head` is what follows `virtual_server`."""
+    """An imported service, in the words of a configuration. `head` is what follows `virtual_server`."""
 
     head: str
     protocol: str | None
@@ -50,10 +51,11 @@ _TUNNELS = {"--tun-nocsum": "nocsum", "--tun-csum": "csum", "--tun-remcsum": "re
 
 
 def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnostic]]:
-    """Services in the order of the text, and what of it was not understood (ipvsadm(8), --save)."""
-    found: dict[str, Found] = {}
+    """Parse the output of `ipvsadm --save`. Return its services in order, and an error for each other
+    line."""
+    services: dict[str, Found] = {}
     reals: dict[str, list[Real]] = {}
-    trouble: list[Diagnostic] = []
+    errors: list[Diagnostic] = []
     for number, line in enumerate(text.split("\n"), 1):
         try:
             words = shlex.split(line, comments=True)
@@ -61,19 +63,22 @@ def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnost
                 raise ValueError(f"it has the character {character}")
             if words[:1] == ["-A"]:
                 name, entry = _service(words)
-                found[name], reals[name] = entry, []
+                services[name] = entry
+                reals[name] = []
             elif words:
-                reals[_service_of_real(words, found)].append(_real(words[3:]))
+                reals[_service_of_real(words, services)].append(_real(words[3:]))
         except (ValueError, IndexError, StopIteration) as error:
             why = str(error) if isinstance(error, ValueError) else "a value is missing"
             summary = f"this is not understood: {line.strip()} ({why})"
             where = Span(Origin(file), number, 1, len(line) + 1)
-            trouble.append(Diagnostic(Severity.ERROR, "not-ipvsadm", summary, subject=where))
-    return [replace(entry, reals=tuple(reals[name])) for name, entry in found.items()], trouble
+            errors.append(Diagnostic(Severity.ERROR, "not-ipvsadm", summary, subject=where))
+    return [replace(entry, reals=tuple(reals[name])) for name, entry in services.items()], errors
 
 
 def _service(words: list[str]) -> tuple[str, Found]:
-    kind, name = words[1], words[2]
+    """Parse a line `-A ...`. Return the key by which its real servers refer to it, and the service."""
+    kind = words[1]
+    name = words[2]
     options = words[3:]
     if kind == "-f":
         family = "inet6" if "-6" in options else "inet"
@@ -113,7 +118,9 @@ def _settings(entry: Found, options: list[str]) -> Found:
 def _service_of_real(words: list[str], services: dict[str, Found]) -> str:
     if words[0] != "-a":
         raise ValueError(f"unknown command {words[0]}")
-    kind, name, options = words[1], words[2], words[3:]
+    kind = words[1]
+    name = words[2]
+    options = words[3:]
     if kind == "-f":
         name = f"{name} {'inet6' if '-6' in options else 'inet'}"
     else:
@@ -124,7 +131,12 @@ def _service_of_real(words: list[str], services: dict[str, Found]) -> str:
 
 
 def _real(options: list[str]) -> Real:
-    address, port, method, weight, upper, lower = "", 0, "DR", 1, 0, 0
+    address = ""
+    port = 0
+    method = "DR"
+    weight = 1
+    upper = 0
+    lower = 0
     tunnel: list[str] = []
     rest = iter(options)
     for option in rest:

@@ -1,7 +1,8 @@
-"""A model as the text of a keepalived.conf that means the same: `load(write(m)) == m`. Pure.
+"""Write a model as a keepalived.conf with the same meaning: `load(write(m)) == m`. Pure.
 
-Only what differs from what would be understood anyway is written, save for protocol, lb_algo and
-lb_kind, which keepalived wants to see. The declarations say how each value is spelt.
+A value is written only if it differs from what the block would get anyway, by default or by inheritance. The
+exceptions are protocol, lb_algo and lb_kind, which keepalived expects. The declarations say how each value is
+spelt.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ def write(config: Config) -> str:
     blocks = [
         _top_level_lines(config),
         _block("global_defs", _lines(config.global_defs)),
-        _whole("SSL", _lines(config.ssl)) if config.ssl else [],
+        _block_even_if_empty("SSL", _lines(config.ssl)) if config.ssl else [],
         *_unnamed_blocks(config),
         *_keyed_blocks(config),
         *_extensions(config),
@@ -49,8 +50,8 @@ def _block(head: str, lines: Iterable[str]) -> list[str]:
     return [f"{head} {{", *inner, "}"] if inner else []
 
 
-def _whole(head: str, lines: Iterable[str]) -> list[str]:
-    """A block that means something without lines too."""
+def _block_even_if_empty(head: str, lines: Iterable[str]) -> list[str]:
+    """Format a block that has a meaning even without lines."""
     return _block(head, lines) or [f"{head} {{", "}"]
 
 
@@ -60,11 +61,11 @@ def _line(name: str, text: str) -> str:
 
 def _top_level_lines(config: Config) -> list[str]:
     defs = config.global_defs
-    plain = GlobalDefs()
+    defaults = GlobalDefs()
     return [
         _line(keyword.name, keyword.kind.write(getattr(defs, keyword.into)))
         for keyword in Config.EXTRA_KEYWORDS
-        if hasattr(plain, keyword.into) and getattr(defs, keyword.into) != getattr(plain, keyword.into)
+        if hasattr(defaults, keyword.into) and getattr(defs, keyword.into) != getattr(defaults, keyword.into)
     ]
 
 
@@ -81,8 +82,9 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
         if isinstance(keyword.kind, Block) and keyword.kind.keyed:
             for name, value in getattr(config, keyword.into).items():
                 lines = list(_lines(value))
-                for check in value.checks if isinstance(value, TrackScript) else ():
-                    lines += _check(check, LOCALHOST, (value.check_defaults,))
+                if isinstance(value, TrackScript):
+                    for check in value.checks:
+                        lines += _check(check, LOCALHOST, (value.check_defaults,))
                 yield _block(f"{keyword.name} {words_of(name)}", lines)
     for group in config.groups.values():
         yield _list_block("virtual_server_group", group.name, group.members)
@@ -96,7 +98,7 @@ def _keyed_blocks(config: Config) -> Iterator[list[str]]:
 def _list_block(name: str, title: str, entries: Iterable[Any]) -> list[str]:
     kind = _top_keyword(name).kind
     assert isinstance(kind, Lines)
-    return _whole(f"{name} {words_of(title)}", [kind.entry.write(entry) for entry in entries])
+    return _block_even_if_empty(f"{name} {words_of(title)}", [kind.entry.write(entry) for entry in entries])
 
 
 def _top_keyword(name: str) -> Keyword:
@@ -108,39 +110,42 @@ def _extensions(config: Config) -> Iterator[list[str]]:
         for block in blocks:
             title = getattr(block, "name", None)
             head = name if title is None else f"{name} {words_of(title)}"
-            yield _whole(head, _lines(block))
+            yield _block_even_if_empty(head, _lines(block))
 
 
 def _lines(value: Any, skip: Mapping[str, Any] | None = None) -> Iterator[str]:
-    """A line for each keyword of the block `value`. `skip` has the values that need no line, by
-    field; of others that is the default."""
-    loose: dict[str, Keyword] = {}
+    """Yield a line for each keyword of the block `value`, unless its value is implied.
+
+    `skip` has the implied values by field. For other fields, the keyword's default is implied."""
+    extra_by_name: dict[str, Keyword] = {}
     fields = {field.name for field in dataclasses.fields(value)}
-    others = [keyword for owner in type(value).__mro__ for keyword in vars(owner).get("EXTRA_KEYWORDS", ())]
+    extra_keywords = [
+        keyword for owner in type(value).__mro__ for keyword in vars(owner).get("EXTRA_KEYWORDS", ())
+    ]
     for keyword in keywords_of(type(value)):
-        if keyword.into not in fields or keyword in others:
-            loose[keyword.name] = keyword
+        if keyword.into not in fields or keyword in extra_keywords:
+            extra_by_name[keyword.name] = keyword
             continue
-        found = getattr(value, keyword.into)
-        unsaid = skip[keyword.into] if skip and keyword.into in skip else keyword.default
-        if found != unsaid:
-            yield from _keyword_lines(keyword, found, value)
+        setting = getattr(value, keyword.into)
+        implied = skip[keyword.into] if skip and keyword.into in skip else keyword.default
+        if setting != implied:
+            yield from _keyword_lines(keyword, setting, value)
     if hasattr(value, "extra_values"):
-        for name, found in value.extra_values():
-            yield from _keyword_lines(loose[name], found, value)
+        for name, setting in value.extra_values():
+            yield from _keyword_lines(extra_by_name[name], setting, value)
 
 
 def _keyword_lines(keyword: Keyword, setting: Any, owner: Any) -> Iterator[str]:
     kind = keyword.kind
     if isinstance(kind, Block):
-        for each in setting if keyword.repeated else [setting]:
-            head = keyword.name if kind.head is None else f"{keyword.name} {words_of(each.name)}"
-            yield from _whole(head, _lines(each))
+        for item in setting if keyword.repeated else [setting]:
+            head = keyword.name if kind.head is None else f"{keyword.name} {words_of(item.name)}"
+            yield from _block_even_if_empty(head, _lines(item))
     elif isinstance(kind, Lines):
-        yield from _block(keyword.name, [kind.entry.write(each) for each in setting])
+        yield from _block(keyword.name, [kind.entry.write(item) for item in setting])
     elif keyword.repeated:
-        for each in setting:
-            yield _line(keyword.name, kind.write(each))
+        for item in setting:
+            yield _line(keyword.name, kind.write(item))
     elif isinstance(kind, MethodKind):
         method = setting if isinstance(setting, Method) else Method(setting, owner.tunnel)
         yield _line(keyword.name, kind.write(method))
@@ -153,13 +158,13 @@ def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
     by_mark = service.fwmark is not None or (
         service.group is not None and config.groups[service.group].only_fwmarks
     )
-    skip = {
+    skip = {  # UNSET equals no value, so that field is always written
         "family": service.family if service.endpoint is not None else UNSET,
         "protocol": service.protocol if by_mark else UNSET,
         "scheduler": UNSET,
         "forwarding": UNSET,
         "smtp_alert": _alert(config.global_defs, False),
-        "quorum": 1 if service.quorum else 0,  # 0 comes of weights that are all 0
+        "quorum": 1 if service.quorum else 0,  # a quorum of 0 results from weights that are all 0
         "real_servers": service.real_servers,
         **{name: getattr(config.global_defs, name) for name in CLIENT_KEYWORDS},
     }
@@ -182,7 +187,11 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
     skip["forwarding"] = server.forwarding if same_method else UNSET
     skip["smtp_alert"] = _alert(defs, True)
     lines = list(_lines(server, skip))
-    outer = (_heritage(server), _heritage(service), {"log_all_failures": defs.checker_log_all_failures})
+    outer = (
+        _inherited_by_checks(server),
+        _inherited_by_checks(service),
+        {"log_all_failures": defs.checker_log_all_failures},
+    )
     base = server.endpoint
     if base.port == 0 and service.endpoint is not None:
         base = Endpoint(base.address, service.endpoint.port)
@@ -191,13 +200,13 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
     for check in server.checks:
         lines += _check(check, base, outer)
     if isinstance(server, DnsPool):
-        return _whole(f"dns_pool {server.label}", lines)
+        return _block_even_if_empty(f"dns_pool {server.label}", lines)
     head = f"{server.block_name} {server.endpoint.address}"
     head += f" {server.endpoint.port}" if server.endpoint.port else ""
-    return _whole(head, lines)
+    return _block_even_if_empty(head, lines)
 
 
-def _heritage(block: RealServer | VirtualServer) -> dict[str, Any]:
+def _inherited_by_checks(block: RealServer | VirtualServer) -> dict[str, Any]:
     """Return the settings that checks inherit from this block."""
     names = ("delay_loop", "alpha", "virtualhost")
     settings = {name: getattr(block, name) for name in names if hasattr(block, name)}
@@ -205,18 +214,19 @@ def _heritage(block: RealServer | VirtualServer) -> dict[str, Any]:
 
 
 def _check(check: CheckConfig, base: Endpoint, outer: tuple[Mapping[str, Any], ...]) -> list[str]:
-    # `warmup` and others may be the same as another field, so they are understood from the check's own.
-    unsaid: dict[str, Any] = {"delay_loop": check.delay_loop}
-    inherit(type(check), unsaid, outer)
-    plain: dict[str, Any] = {}
-    inherit(type(check), plain, outer)
-    unsaid["delay_loop"] = plain["delay_loop"]
-    unsaid.update({name: getattr(check, name) for name in check.WITHOUT if hasattr(check, name)})
-    lines = [*_aim(check, base), *_lines(check, unsaid)]
-    return _whole(check.KIND, lines)
+    # The default of `warmup` is the check's own `delay_loop`, so derive the implied values from that. Only
+    # for `delay_loop` itself is the inherited value the implied one.
+    implied: dict[str, Any] = {"delay_loop": check.delay_loop}
+    inherit(type(check), implied, outer)
+    inherited: dict[str, Any] = {}
+    inherit(type(check), inherited, outer)
+    implied["delay_loop"] = inherited["delay_loop"]
+    implied.update({name: getattr(check, name) for name in check.WITHOUT if hasattr(check, name)})
+    lines = [*_target_lines(check, base), *_lines(check, implied)]
+    return _block_even_if_empty(check.KIND, lines)
 
 
-def _aim(check: CheckConfig, base: Endpoint) -> Iterator[str]:
+def _target_lines(check: CheckConfig, base: Endpoint) -> Iterator[str]:
     if isinstance(check, NetworkCheckConfig):
         if check.target.address != base.address:
             yield f"connect_ip {check.target.address}"

@@ -59,7 +59,7 @@ def test_an_empty_allow_list_is_a_warning(tmp_path, capsys):
     _, *printed = run(
         tmp_path, capsys, "check", "allow_address_group a {\n}\n" + SERVICE % "waddr_group_name a"
     )
-    assert "it bars nobody" in "".join(printed)
+    assert "it denies nobody" in "".join(printed)
 
 
 def policy(tmp_path, text):

@@ -89,7 +89,7 @@ def test_the_same_check_at_two_paces_in_two_services():
 
 def test_every_doubt_is_explained():
     root = Path(__file__).resolve().parents[3]
-    codes = re.findall(r'_doubt\(\s*"([a-z-]+)"', (root / "keepalive_py/config/tools/lint.py").read_text())
+    codes = re.findall(r'_warning\(\s*"([a-z-]+)"', (root / "keepalive_py/config/tools/lint.py").read_text())
     docs = (root / "docs/reference-api.md").read_text()
     assert len(codes) > 15
     assert [code for code in codes if f"`{code}`" not in docs] == []

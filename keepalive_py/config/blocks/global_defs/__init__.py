@@ -46,7 +46,7 @@ TOP_LEVEL_GLOBALS: Final = (
 )
 
 
-# The order of fields, and so of `config diff`, is that of the last base class first.
+# The fields of the last base class come first, also in the output of `config diff`.
 @dataclass(frozen=True, slots=True, kw_only=True)
 class GlobalDefs(
     ClientKeywords,

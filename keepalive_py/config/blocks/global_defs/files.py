@@ -21,7 +21,7 @@ __all__ = ["FileSettings"]
 
 
 def set_include_level(words: list[str], draft: Draft) -> list[str]:
-    """Change the level of the reader at once, so that it applies to the includes that follow."""
+    """Change the reader's include checks at once, so that they apply to the includes that follow."""
     assert draft.parent is not None
     level = draft.parent.context
     problems = level.set(words[1:]) if level is not None else []
@@ -42,7 +42,8 @@ class FileSettings:
             "include_check",
             Custom("words", words_in, " ".join),
             check=set_include_level,
-            doc="Problems with includes that are errors: read, match, wildcard_match, brace_match, all.",
+            doc="Problems with includes that are errors: read, match, wildcard_match, brace_match. Without a "
+            "value, all of them are errors.",
         ),
     )
 

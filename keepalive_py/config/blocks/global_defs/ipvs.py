@@ -58,7 +58,8 @@ class IpvsSettings:
         Switch(),
         default=False,
         since="ours",
-        doc="Move the clients of failed and removed servers to others: flows, persistence and hashes.",
+        doc="Move the clients of failed and removed servers to other servers. This applies to flows, "
+        "persistence and hashing.",
     )
     lvs_flush: bool = keyword("lvs_flush", Flag(), default=False, doc="Clear the IPVS table at start.")
     lvs_flush_on_stop: LvsFlushOnStop = keyword(

@@ -193,7 +193,8 @@ class NotificationSettings:
         repeated=True,
         since="ours",
         on_missing=OnMissingValue.ERROR,
-        doc="Show problems of this kind as notes; with places, such as instances, only those.",
+        doc="Show problems of this kind as notes. With locations, such as instances, only the "
+        "problems there.",
     )
     mail: Mail = Mail()
     smtp_alert: bool | None = keyword(

@@ -1,4 +1,4 @@
-"""The sessions of a standard kernel: their number, and SYN cookies. Pure."""
+"""Global settings for a standard kernel: connection tracking, nftables and the SYN proxy. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ __all__ = ["SessionSettings"]
 
 @dataclass(frozen=True, kw_only=True)
 class SessionSettings:
-    """The sessions of a standard kernel: their number, and SYN cookies."""
+    """Settings of connection tracking, of the daemon's nftables rules and of the SYN proxy."""
 
     __slots__ = ()
 
@@ -21,7 +21,7 @@ class SessionSettings:
         Integer(0, 100_000_000),
         default=0,
         since="ours",
-        doc="Most sessions that the node will have: connection tracking is enlarged for them. 0: no change.",
+        doc="Peak number of sessions on the node. Connection tracking is enlarged for them. 0: no change.",
     )
     conntrack_memory: int = keyword(
         "conntrack_memory",
@@ -43,14 +43,15 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Do without the owned tables that carry connections and lists through `nft flush ruleset`.",
+        doc="Do not create the owned tables that preserve connections and access lists across "
+        "`nft flush ruleset`.",
     )
     mark_bit: int = keyword(
         "mark_bit",
         Integer(0, 31),
         default=MARK_BIT,
         since="ours",
-        doc="The bit of the firewall mark by which the daemon's rules know its own packets.",
+        doc="The bit of the firewall mark by which the daemon's rules recognize its own packets.",
     )
     require_default_route: bool = keyword(
         "require_default_route",
@@ -64,7 +65,7 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Accept for all services that the nftables dataplane serves clients whom `input` filters bar.",
+        doc="Accept for all services that the nftables dataplane serves clients that `input` filters deny.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",

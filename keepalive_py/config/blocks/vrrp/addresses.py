@@ -23,14 +23,24 @@ __all__ = ["AddressLine", "VirtualAddress"]
 
 LABEL_LIMIT: Final = 15  # IFNAMSIZ of linux/if.h, less the NUL
 FLAGS: Final = ("home", "mngtmpaddr", "noprefixroute", "autojoin")
+ETHERNET_HEADER: Final = 14  # bytes
+VRRP_HEADER: Final = 8
+VERSION_2_AUTHENTICATION: Final = 8  # the field at the end of an advert of version 2
+MAX_ADDRESSES: Final = 255
 
 
 def advert_capacity(family: Family, version: int, mtu: int, authentication: int) -> int:
-    """Return how many addresses an advert can have. `authentication`: bytes of AH header or HMAC. Keepalived
-    subtracts an Ethernet header, too, and refuses adverts with another number than its own (2.2.7)."""
+    """Return how many addresses fit into an advert. `authentication` is the size of the AH header or HMAC.
+
+    The Ethernet header is subtracted because keepalived does so, and keepalived 2.2.7 refuses adverts with
+    another number of addresses than its own."""
     is_ipv4 = family is Family.INET
-    headers = 14 + (20 if is_ipv4 else 40) + 8 + (8 if is_ipv4 and version == 2 else 0)
-    return min((mtu - headers - authentication) // (4 if is_ipv4 else 16), 255)
+    ip_header = 20 if is_ipv4 else 40
+    address_size = 4 if is_ipv4 else 16
+    overhead = ETHERNET_HEADER + ip_header + VRRP_HEADER + authentication
+    if is_ipv4 and version == 2:
+        overhead += VERSION_2_AUTHENTICATION
+    return min((mtu - overhead) // address_size, MAX_ADDRESSES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -50,7 +60,7 @@ class VirtualAddress:
     use_vmac: bool = False  # on a VMAC on `interface`
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
-    where: Span | None = field(default=None, compare=False, repr=False)  # until its instance is read
+    where: Span | None = field(default=None, compare=False, repr=False)  # cleared when the instance is built
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +74,8 @@ class AddressLine(Kind):
         options = OptionReader(line)
         options.advance()
         interface = options.prefix()
-        address, length = interface.ip, interface.network.prefixlen
+        address = interface.ip
+        length = interface.network.prefixlen
         values: dict[str, Any] = {}
         if address.version == 6 and length == address.max_prefixlen:
             values["preferred_lifetime"] = 0  # as keepalived: not a source of connections
@@ -125,9 +136,12 @@ class AddressLine(Kind):
             lifetime = value.preferred_lifetime
             words += ["preferred_lft", "forever" if lifetime is None else str(lifetime)]
         words += sorted(value.flags)
-        words += ["-nodad"] if value.detects_duplicates else []
-        words += ["use_vmac"] if value.use_vmac else []
-        words += [] if value.is_tracked else ["no_track"]
+        if value.detects_duplicates:
+            words.append("-nodad")
+        if value.use_vmac:
+            words.append("use_vmac")
+        if not value.is_tracked:
+            words.append("no_track")
         return words_of(*words)
 
 

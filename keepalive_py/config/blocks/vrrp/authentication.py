@@ -20,7 +20,8 @@ __all__ = [
 
 PASSWORD_LENGTH: Final = 8
 KEY_LENGTHS: Final = (32, 64)  # bytes
-HEX, FILE = "hex:", "file:"
+HEX: Final = "hex:"
+FILE: Final = "file:"
 NO_ACTIVE_KEY: Final = "auth_hmac has no usable key {} (active_key): adverts are not authenticated"
 
 
@@ -95,7 +96,8 @@ class HmacAuthentication:
     )  # fmt: skip
     mode: str = keyword(
         "mode", Choice({name: name for name in ("enforce", "permissive", "receive-only")}), default="enforce",
-        doc="permissive: accept adverts without HMAC, too; receive-only: and send them without.",
+        doc="`permissive` also accepts adverts without an HMAC. "
+        "`receive-only` also sends adverts without one.",
     )  # fmt: skip
 
     @property
@@ -115,7 +117,8 @@ def decode_key(secret: Secret) -> bytes:
 
 def find_key_mistake(secret: Secret) -> str:
     """Describe why a key cannot be used; return "" if it can."""
-    length, (shortest, longest) = len(decode_key(secret)), KEY_LENGTHS
+    length = len(decode_key(secret))
+    shortest, longest = KEY_LENGTHS
     return "" if shortest <= length <= longest else f"has {length} bytes, not {shortest} to {longest}"
 
 
@@ -144,7 +147,8 @@ def check_authentication(draft: Draft) -> None:
 
 def _check_hmac(draft: Draft) -> None:
     """Build the block, and leave it out if adverts cannot be signed, as keepalived does."""
-    values, block = draft.values, draft.values.get("hmac")
+    values = draft.values
+    block = values.get("hmac")
     if block is None:
         return
     hmac: HmacAuthentication = finish_block(block)

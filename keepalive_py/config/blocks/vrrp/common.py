@@ -22,7 +22,7 @@ TRACK: Final[dict[str, Any]] = {"default": (), "repeated": True}
 
 @dataclass(frozen=True, kw_only=True)
 class StateKeywords:
-    """What the state depends on, and who is notified of it. None: not set."""
+    """The keywords for what an instance or group tracks, and how it notifies of its state. None: not set."""
 
     __slots__ = ()
 
@@ -96,7 +96,7 @@ SCRIPT_FIELDS: Final = (
 TRACK_FIELDS: Final = tuple(
     f"track_{kind}" for kind in ("interface", "script", "process", "file", "bfd", "service")
 )
-# The block that defines a tracked object, and the field of the configuration that has them.
+# For each kind of tracked object: the keyword of the block that defines it, and its field in `Config`.
 DEFINITIONS: Final = {
     "track_script": ("vrrp_script", "vrrp_scripts"),
     "track_process": ("vrrp_track_process", "vrrp_processes"),
@@ -111,7 +111,8 @@ def finish_trackers(draft: Draft) -> None:
     join_blocks(draft, *TRACK_FIELDS)
     for field in TRACK_FIELDS:
         kind, definitions = DEFINITIONS.get(field, ("", ""))
-        defined, kept = draft.parent.values.get(definitions, ()), dict[str, TrackedName]()
+        defined = draft.parent.values.get(definitions, ())
+        kept: dict[str, TrackedName] = {}
         for entry in draft.values.get(field, ()):
             if entry.name in kept:
                 text = f"`{entry.name}` is tracked twice: remove the second line, which is ignored"

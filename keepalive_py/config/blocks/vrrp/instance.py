@@ -1,6 +1,6 @@
 """The block `vrrp_instance NAME { }`. Pure.
 
-None stands for "not written": then the `vrrp_*` keywords of `global_defs` have the default.
+A field that is None was not written. The matching `vrrp_*` keyword of `global_defs` then gives its default.
 """
 
 from __future__ import annotations
@@ -132,7 +132,7 @@ class StateWord(Kind):
 
 
 def _note_unicast(address: Address, draft: Draft) -> Address:
-    """Tell `unicast_src_ip` from `mcast_src_ip`, which sets the same field."""
+    """Record that `unicast_src_ip` was written, because `mcast_src_ip` sets the same field."""
     draft.written["unicast_src_ip"] = draft.written.get("source", draft.where)  # type: ignore[assignment]
     return address
 
@@ -154,7 +154,7 @@ def _keep_master(state: str, draft: Draft) -> str:
 
 
 def _keep_version(version: int, draft: Draft) -> int:
-    """The first version counts, and an IPv6 address above the line has decided for 3."""
+    """Refuse a version that differs from an earlier `version` line, and version 2 after an IPv6 address."""
     values = draft.values
     lists = (*values.get("virtual_addresses", ()), *values.get("unicast_peers", ()))
     first = next((entry.address for entries in lists for entry in entries), values.get("source"))
@@ -165,7 +165,7 @@ def _keep_version(version: int, draft: Draft) -> int:
 
 
 def _add_to_vmac(later: VirtualMac, draft: Draft) -> VirtualMac:
-    """A second line adds what the first does not have."""
+    """Merge a second `use_vmac` line into the first, whose name and address take precedence."""
     first: VirtualMac = draft.values.get("virtual_mac", later)
     return VirtualMac(
         interface=first.interface or later.interface,
@@ -471,7 +471,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     )  # fmt: skip
     timer_expired_backup: int | None = keyword(
         "timer_expired_backup", OtherPriority(), default=None, aliases=("thread_timer_expired",), since=NEWER,
-        doc="With nopreempt: become a backup after a pause in which a node of this priority takes over.",
+        doc="With nopreempt: become a backup after a stall during which a node of this priority takes over.",
     )  # fmt: skip
     sync_daemon_interface: str | None = keyword(
         "lvs_sync_daemon_interface", Interface(), on_duplicate=OnDuplicate.REFUSED, default=None,
@@ -533,7 +533,8 @@ def _set_family(draft: Draft) -> None:
     """Take the family of the first virtual address, the source or a peer, and drop addresses of the other."""
     values = draft.values
     addresses = [entry.address for entry in values.get("virtual_addresses", ())]
-    addresses += [values["source"]] if "source" in values else []
+    if "source" in values:
+        addresses.append(values["source"])
     addresses += [peer.address for peer in values.get("unicast_peers", ())]
     addresses += [entry.address for entry in values.get("excluded_addresses", ())]
     family = family_of(addresses[0]) if addresses else Family.INET
@@ -564,7 +565,8 @@ def _drop_duplicates(draft: Draft) -> None:
 def _check_peers(draft: Draft) -> None:
     values = draft.values
     virtual = {
-        each.address for each in (*values.get("virtual_addresses", ()), *values.get("excluded_addresses", ()))
+        entry.address
+        for entry in (*values.get("virtual_addresses", ()), *values.get("excluded_addresses", ()))
     }
     for peer in values.get("unicast_peers", ()):
         if peer.address in virtual:

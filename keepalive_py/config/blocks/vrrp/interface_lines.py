@@ -53,16 +53,19 @@ class ExtraGratuitousLine(Kind):
     name: str = "[all] seconds"
 
     def parse(self, line: LogicalLine) -> ExtraGratuitous:
-        numbers = [
-            (word.text, index) for index, word in enumerate(line.words) if index and word.text != "all"
-        ]
-        if not numbers:
+        interval = None
+        on_all = False
+        for index, text in enumerate(line.texts[1:], 1):
+            if text == "all":
+                on_all = True
+            else:
+                interval = Integer(0, 86400).read(text, index)  # the last number counts
+        if interval is None:
             raise MissingValue(line.keyword, "a time in seconds")
-        interval = [Integer(0, 86400).read(text, index) for text, index in numbers][-1]
-        return ExtraGratuitous(interval, on_all=len(numbers) < len(line.words) - 1)
+        return ExtraGratuitous(interval, on_all=on_all)
 
     def write(self, value: ExtraGratuitous) -> str:
-        return f"{'all ' * value.on_all}{value.interval}"
+        return f"all {value.interval}" if value.on_all else str(value.interval)
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +84,8 @@ class VirtualMacLine(Kind):
             except BadValue as bad:
                 error = error or bad
         if error is not None:
-            error.used, error.notes = VirtualMac(**values), ("the option is ignored, as in keepalived",)
+            error.used = VirtualMac(**values)
+            error.notes = ("the option is ignored, as in keepalived",)
             raise error
         return VirtualMac(**values)
 
@@ -101,10 +105,16 @@ class VirtualMacLine(Kind):
                 raise BadValue(f"`{word}` is a second name for the interface", word=index, code="extra-words")
 
     def write(self, value: VirtualMac) -> str:
-        words = [] if value.interface is None else ["name", words_of(value.interface)]
-        words += [] if value.address is None else [value.address]
-        words += [] if value.group is None else ["group", str(value.group)]
-        return " ".join(words + (["netlink_notify_msg"] if value.netlink_notify else []))
+        words = []
+        if value.interface is not None:
+            words += ["name", words_of(value.interface)]
+        if value.address is not None:
+            words.append(value.address)
+        if value.group is not None:
+            words += ["group", str(value.group)]
+        if value.netlink_notify:
+            words.append("netlink_notify_msg")
+        return " ".join(words)
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,7 +146,9 @@ class IpvlanLine(Kind):
             length = "" if value.prefix_length is None else f"/{value.prefix_length}"
             words.append(f"{value.address}{length}")
         words.append(value.mode)
-        return " ".join(words + ([] if value.group is None else ["group", str(value.group)]))
+        if value.group is not None:
+            words += ["group", str(value.group)]
+        return " ".join(words)
 
 
 def _group(words: Any, index: int) -> int:

@@ -23,8 +23,10 @@ INTERFACE_NAME_LIMIT: Final = 15
 
 
 class OptionReader:
-    """The words of a line, one after the other. Problems that do not drop the line are collected; the first
-    one is raised at the end with the value to use."""
+    """A cursor over the words of a line.
+
+    A problem that makes the whole line invalid is raised at once. Others are passed to `report`, and `finish`
+    raises one of them, together with the value to use."""
 
     def __init__(self, line: LogicalLine) -> None:
         self.line = line
@@ -44,8 +46,9 @@ class OptionReader:
         return self.line.text(self.index + 1)
 
     def value(self, expected: str, *, ends: bool = True) -> str:
-        """Go to the value of the present option. Without one keepalived exits if `ends`, else it ignores the
-        line."""
+        """Advance to the value of the current option, and return it.
+
+        `ends` says that keepalived exits if the value is missing; otherwise it ignores the line."""
         name = self.word
         if not self.advance():
             self.index -= 1
@@ -76,8 +79,9 @@ class OptionReader:
         text, slash, length = self.word.partition("/")
         address = literal_address(text, self.index)
         if slash and not (length.isascii() and length.isdigit() and int(length) <= address.max_prefixlen):
-            digits = re.match("[0-9]{0,3}(?![0-9])", length)
-            used = digits[0] if digits and digits[0] and int(digits[0]) <= address.max_prefixlen else ""
+            # Use the leading digits if they are a valid length.
+            digits = re.match("[0-9]{1,3}(?![0-9])", length)
+            used = digits[0] if digits and int(digits[0]) <= address.max_prefixlen else ""
             loses = not (used and HARMLESS_TAIL.fullmatch(length, len(used)))
             self.report(
                 f"`{length}` is not a prefix length", f"/{used or address.max_prefixlen} is used", loses=loses
@@ -90,7 +94,7 @@ class OptionReader:
         return BadValue(f"`{self.word}` is not valid here", expected=expected, word=self.index)
 
     def report(self, summary: str, note: str = "it is ignored", *, loses: bool = True) -> None:
-        """Report a problem of the present word, and go on. A loss displaces a harmless problem."""
+        """Record a problem of the current word. The first is kept, unless a later one is the first loss."""
         if self.problem is None or (loses and not self.problem.loses):
             self.problem = BadValue(summary, word=self.index, code="bad-option", notes=(note,), loses=loses)
 
@@ -125,7 +129,8 @@ def read_tos(options: OptionReader) -> int:
 def read_realms(options: OptionReader) -> int:
     """Read TO or FROM/TO, as numbers."""
     source, slash, target = options.value("realms, such as 1/2").rpartition("/")
-    numbers = [to_number(text) for text in ([source] if slash else []) + [target]]
+    texts = [source, target] if slash else [target]
+    numbers = [to_number(text) for text in texts]
     realms = 0
     for number in numbers:
         if number is None or not 0 <= number <= 0xFFFF:

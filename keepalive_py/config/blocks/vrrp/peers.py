@@ -20,7 +20,7 @@ class UnicastPeer:
     address: Address
     min_ttl: int | None = None
     max_ttl: int | None = None
-    where: Span | None = field(default=None, compare=False, repr=False)  # until its instance is read
+    where: Span | None = field(default=None, compare=False, repr=False)  # cleared when the instance is built
 
 
 @dataclass(frozen=True, slots=True)

@@ -84,6 +84,8 @@ class RouteLine(Kind):
 
 
 class _RouteReader:
+    """The parser of one route. The methods that return a bool say whether they know the current word."""
+
     def __init__(self, options: OptionReader, is_static: bool) -> None:
         self.options = options
         self.is_static = is_static
@@ -132,7 +134,9 @@ class _RouteReader:
         return address
 
     def _read_route_option(self) -> bool:
-        options, attributes, word = self.options, self.attributes, self.options.word
+        options = self.options
+        attributes = self.attributes
+        word = options.word
         if word in ("via", "gw"):
             if word == "gw":
                 options.report("`gw` is deprecated", "write `via`", loses=False)
@@ -192,8 +196,9 @@ class _RouteReader:
             if "gateway" in self.attributes:
                 self.hops.append(NextHop(gateway=self.attributes.pop("gateway")))
             hop["gateway"] = self._address()
-        while (word := options.peek()) in ("via", "dev", "oif", "weight", "onlink", "realms"):
+        while options.peek() in ("via", "dev", "oif", "weight", "onlink", "realms"):
             options.advance()
+            word = options.word
             if word == "via":
                 hop["gateway"] = self._address()
             elif word == "weight":
@@ -207,7 +212,8 @@ class _RouteReader:
         self.hops.append(NextHop(**hop))
 
     def _read_metric(self) -> bool:
-        options, word = self.options, self.options.word
+        options = self.options
+        word = options.word
         if word in LOCKABLE and options.peek() == "lock":
             options.advance()
             self.metrics["lock"] = int(self.metrics.get("lock", 0)) | 1 << LOCKABLE[word]

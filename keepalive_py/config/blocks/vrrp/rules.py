@@ -74,6 +74,8 @@ def number_rules(rules: Iterable[VirtualRule], counts: Counter[Family]) -> Itera
 
 
 class _RuleReader:
+    """The parser of one rule. The methods that return a bool say whether they know the current word."""
+
     def __init__(self, options: OptionReader, is_static: bool) -> None:
         self.options = options
         self.is_static = is_static
@@ -81,7 +83,8 @@ class _RuleReader:
         self.attributes: dict[str, Any] = {"protocol": KEEPALIVED_PROTOCOL}
 
     def read(self) -> VirtualRule:
-        options, attributes = self.options, self.attributes
+        options = self.options
+        attributes = self.attributes
         while options.advance():
             if not (self._read_selector() or self._read_action() or self._read_flag()):
                 raise options.invalid("an option of `ip rule add`")
@@ -102,7 +105,9 @@ class _RuleReader:
         )
 
     def _read_selector(self) -> bool:
-        options, attributes, word = self.options, self.attributes, self.options.word
+        options = self.options
+        attributes = self.attributes
+        word = options.word
         if word in ("from", "to"):
             self._read_prefix("source" if word == "from" else "destination")
         elif word == "fwmark":
@@ -143,7 +148,9 @@ class _RuleReader:
             self.attributes[name] = number
 
     def _read_action(self) -> bool:
-        options, attributes, word = self.options, self.attributes, self.options.word
+        options = self.options
+        attributes = self.attributes
+        word = options.word
         if word in ("table", "lookup"):
             self._set_action("to_tbl")
             attributes["table"] = number_or_name(options.value("a routing table"))
@@ -171,7 +178,8 @@ class _RuleReader:
         self.attributes["action"] = action
 
     def _read_flag(self) -> bool:
-        options, word = self.options, self.options.word
+        options = self.options
+        word = options.word
         if word in (*PRIORITY_WORDS[1:], "order"):
             self.attributes["priority"] = options.number(0, UINT32)
         elif word == "no_track":

@@ -35,14 +35,17 @@ NO_TRACKERS: Final = ("MISC_CHECK", "FILE_CHECK", "BFD_CHECK", "AGENT_CHECK", "T
 
 
 def _keep_reverse(line: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
-    """A second line replaces only the number, as in keepalived."""
-    return line[0], line[1] or draft.values.get("weight_line", line)[1]
+    """A second `weight` line replaces the number but keeps an earlier `reverse`, as in keepalived."""
+    weight, reverse = line
+    _, earlier_reverse = draft.values.get("weight_line", line)
+    return weight, reverse or earlier_reverse
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrackScript:
-    """A command that runs at an interval, or one of `checks` in its place. With weight 0 its failure is a
-    fault. Times are in seconds."""
+    """A `vrrp_script` block: a command that runs at an interval, or one of `checks` instead.
+
+    With weight 0, its failure puts the instances into the state FAULT. Times are in seconds."""
 
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
@@ -112,7 +115,8 @@ class TrackScript:
         values = draft.values
         values["name"] = draft.head
         values["weight"], values["reverse"] = values.get("weight_line", (0, False))
-        script, checks = values.get("script"), values.pop("checks", ())
+        script = values.get("script")
+        checks = values.pop("checks", ())
         if len(checks) + (script is not None) > 1:
             summary = f"vrrp_script {draft.head} has more than one script or check: it is left out"
             draft.refuse("several-checks", summary, "each needs a vrrp_script of its own: track them all")
@@ -130,7 +134,7 @@ def _check_defaults(interval: float, timeout: float | None) -> dict[str, Any]:
 
 
 def _build_check(draft: Draft, check: Draft) -> tuple[CheckConfig, ...]:
-    """Build the check with the timing of its vrrp_script. Without a usable one that is refused too."""
+    """Build the check with the timing of its vrrp_script. If the check is unusable, refuse the script too."""
     for name in TIMING:
         if name in check.written:
             advice = "the vrrp_script decides: use its interval, rise, fall and init_fail"
@@ -145,7 +149,8 @@ def _build_check(draft: Draft, check: Draft) -> tuple[CheckConfig, ...]:
             "no-port", f"{check.title} has no port, so {left_out}", "it checks no server: add connect_port"
         )
         return ()
-    interval = draft.context.service_delay_loop = draft.values.get("interval", 1.0)
+    interval = draft.values.get("interval", 1.0)
+    draft.context.service_delay_loop = interval
     built = build_check(check, [_check_defaults(interval, draft.values.get("timeout"))])
     parts = () if built is None else built.expand()
     if len(parts) != 1:

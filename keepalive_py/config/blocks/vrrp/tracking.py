@@ -35,7 +35,7 @@ MAX_WEIGHT: Final = 254
 
 @dataclass(frozen=True, slots=True)
 class TrackedName:
-    """An object that a `track_*` block names. `weight` and `reverse` None: those of the object."""
+    """A line of a `track_*` block. If `weight` or `reverse` is None, the object's definition decides it."""
 
     name: str
     weight: int | None = None
@@ -103,7 +103,7 @@ class CommandLine(Kind):
 
 @dataclass(frozen=True, slots=True)
 class ParamMatch(Kind):
-    """Without a word the value is ""."""
+    """`initial` or `partial`. Without a word, the value is the empty string."""
 
     WORDS = 1
     name: str = "[initial | partial]"
@@ -143,8 +143,9 @@ class ProcessTracker:
     arguments: tuple[str, ...] = ()
     param_match: str | None = keyword(
         "param_match", ParamMatch(), default=None,
-        doc="With `partial` more arguments may follow; with `initial` the last one may also be longer. "
-        "Alone: there are no others.",
+        doc="How arguments match. With `partial`, more arguments may follow. "
+        "With `initial`, the last one may "
+        "also be longer. Without a value, no other arguments may follow.",
     )  # fmt: skip
     weight: int = 0
     reverse: bool = False
@@ -188,7 +189,8 @@ class ProcessTracker:
         values["name"] = draft.head
         values["weight"], values["reverse"] = values.get("weight_line", (0, False))
         command = values.get("command", ("",))
-        values["process"], values["arguments"] = command[0], command[1:]
+        values["process"] = command[0]
+        values["arguments"] = command[1:]
         for name in ("terminate_delay", "fork_delay"):
             values.setdefault(name, values.get("delay", 0.0))
         if not values.get("process"):
