@@ -230,23 +230,23 @@ class _Reading:
         self.side: list[Draft | KnownBlock] = []  # those of the side file
 
     def read_main(self, path: str) -> list[str]:
-        files = self.read(path, self.known, own_file=False)
+        files = self.read(path, self.known, is_side_file=False)
         self.main = self.top.values.pop("virtual_servers", [])
         return files
 
     def read_side(self, path: str) -> list[str]:
         known = None if self.known is None else _known_in_side_file(self.main)
-        files = self.read(path, known, own_file=True)
+        files = self.read(path, known, is_side_file=True)
         self.side = self.top.values.pop("virtual_servers", [])
         return files
 
-    def read(self, path: str, known: KnownBlocks | None, *, own_file: bool) -> list[str]:
+    def read(self, path: str, known: KnownBlocks | None, *, is_side_file: bool) -> list[str]:
         """Read a file with its includes; return the paths of all."""
         reader = LineReader(path, self.source, self.options, self.top.diagnostics)
         self.top.context = reader.include_level
         finder = None if known is None else BlockFinder(known, reader)
         servers = RepeatedServers(reader) if self.repeats else None
-        Parser(self.grammars, reader, self.top.diagnostics, own_file, finder, servers).run(self.top)
+        Parser(self.grammars, reader, self.top.diagnostics, is_side_file, finder, servers).run(self.top)
         if finder is not None:
             self.texts.update(finder.texts)
         self.watched += reader.files.watched

@@ -26,8 +26,8 @@ class BlockLines:
     after an unknown block, or a stray or missing `{`. `is_out_of_sync` is set until they agree again.
     """
 
-    def __init__(self, lines: Iterable[LogicalLine], remarks: ParserDiagnostics) -> None:
-        self.remarks = remarks
+    def __init__(self, lines: Iterable[LogicalLine], reporter: ParserDiagnostics) -> None:
+        self.reporter = reporter
         self.depth = 0
         self.open: list[Draft] = []
         self.open_at_end: tuple[Draft, ...] | None = None
@@ -74,7 +74,7 @@ class BlockLines:
         if self.depth < 0:
             self.depth = 0
             if not self.is_out_of_sync:
-                self.remarks.extra_brace(line)
+                self.reporter.extra_brace(line)
                 self.is_out_of_sync = True
 
     def take_brace(self, draft: Draft, *, is_required: bool = True) -> bool:
@@ -91,7 +91,7 @@ class BlockLines:
     def miss_brace(self, line: LogicalLine, draft: Draft) -> None:
         """Report that `line` comes where the `{` of a block is missing."""
         if not self.is_out_of_sync:
-            self.remarks.no_brace(line, draft)
+            self.reporter.no_brace(line, draft)
             self.is_out_of_sync = True
 
     def skip_block(self, draft: Draft) -> None:
@@ -112,15 +112,15 @@ class BlockLines:
         if self.is_out_of_sync:
             self._lost_lines += 1
         elif word == "{":
-            self.remarks.stray_brace(line, draft)
+            self.reporter.stray_brace(line, draft)
             self.is_out_of_sync = True
         elif word == "}":
-            self.remarks.extra_brace(line)
+            self.reporter.extra_brace(line)
         elif self.take_brace(draft, is_required=False):
-            self.remarks.unknown_block(line, draft, grammar)
+            self.reporter.unknown_block(line, draft, grammar)
             self.is_out_of_sync = True
         else:
-            self.remarks.unknown_keyword(line, draft, grammar.title, grammar.current_names)
+            self.reporter.unknown_keyword(line, draft, grammar.title, grammar.current_names)
 
     def recover(self, line: LogicalLine) -> None:
         """Clear `is_out_of_sync` if braces and blocks agree again at `line`."""
@@ -128,5 +128,5 @@ class BlockLines:
             return
         self.is_out_of_sync = False
         if self._lost_lines:
-            self.remarks.back_on_track(line, self._lost_lines)
+            self.reporter.skipped_lines(line, self._lost_lines)
         self._lost_lines = 0

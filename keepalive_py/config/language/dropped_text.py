@@ -16,7 +16,7 @@ from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import Draft, Keyword, Kind, has_secrets
 from keepalive_py.config.schema.value_types import TRUE_WORDS, Flag, Lines, Seconds, Word
 
-__all__ = ["dropped_text", "has_wrong_unit", "is_remark", "is_text"]
+__all__ = ["dropped_text", "has_wrong_unit", "is_foreign_comment", "is_text"]
 
 
 def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) -> Iterator[Diagnostic]:
@@ -47,7 +47,7 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
             advice = "put the whole value in double quotes"
         else:
             advice = "write one setting on each line"
-        is_comment = is_remark(extra_words[0])
+        is_comment = is_foreign_comment(extra_words[0])
         loses = not is_comment and (cuts_text or _has_meaning(extra_words, kind, unit))
         yield warning(
             "extra-words", f"`{keyword.name}` ignores {shown}: {advice}", loses=has_effect and loses
@@ -58,7 +58,7 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         yield warning("cut-value", summary, loses=has_effect and cuts_text)
 
 
-def is_remark(word: str) -> bool:
+def is_foreign_comment(word: str) -> bool:
     """Return whether a word begins a comment of another language, or is a BOM whose comment was removed."""
     return word.startswith(("//", "/*", ";")) or word == "\ufeff"
 
@@ -104,5 +104,5 @@ def _has_meaning(words: list[str], kind: Kind, unit: str) -> bool:
         redundant += ("sec", "secs", "second", "seconds")
     if isinstance(kind, Flag):
         redundant += ("1", *TRUE_WORDS)
-    before_comment = takewhile(lambda word: not is_remark(word), words)
+    before_comment = takewhile(lambda word: not is_foreign_comment(word), words)
     return not is_text(kind) and any(word.rstrip(";,.").lower() not in redundant for word in before_comment)

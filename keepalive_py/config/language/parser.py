@@ -49,21 +49,21 @@ MAX_SHARED_VALUES: Final = 512
 
 
 class Parser:
-    """One pass over the lines of a file and its includes. `own_file` is true for the side file."""
+    """One pass over the lines of a file and its includes."""
 
     def __init__(
         self,
         language: Language,
         lines: Iterable[LogicalLine],
         diagnostics: Diagnostics,
-        own_file: bool = False,
+        is_side_file: bool = False,
         finder: BlockFinder | None = None,
         servers: RepeatedServers | None = None,
     ) -> None:
         self.language = language
         self.diagnostics = diagnostics
-        self.remarks = ParserDiagnostics(language, diagnostics, own_file)
-        self.lines = BlockLines(lines, self.remarks)
+        self.reporter = ParserDiagnostics(language, diagnostics, is_side_file)
+        self.lines = BlockLines(lines, self.reporter)
         self.finder = finder
         self.servers = servers
         # Parsed values, by the text of their line. Only lines without diagnostics are cached.
@@ -72,7 +72,7 @@ class Parser:
     def run(self, top: Draft) -> None:
         """Read all lines into `top`."""
         self._body(top, self.language.top, wants_brace=False)
-        self.remarks.unclosed(self.lines.depth, self.lines.open_at_end or (), self.lines.outermost_brace)
+        self.reporter.unclosed(self.lines.depth, self.lines.open_at_end or (), self.lines.outermost_brace)
 
     # blocks
 
@@ -102,7 +102,7 @@ class Parser:
             elif isinstance(keyword.kind, Lines):
                 self._value_block(line, keyword, keyword.kind, draft)
             elif isinstance(keyword.kind, Ignored):
-                self.remarks.not_implemented(line, keyword, draft)
+                self.reporter.not_implemented(line, keyword, draft)
                 following = lines.peek()
                 if following is not None and following.keyword == "{":
                     lines.skip_block(draft)
@@ -160,7 +160,7 @@ class Parser:
     def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
         """Return the value after the keyword of a block. If it is invalid, skip the block and return
         UNSET."""
-        self.remarks.keyword(line, keyword, parent)
+        self.reporter.keyword(line, keyword, parent)
         head = self._read(line, keyword, parent, kind.head or NO_HEAD)
         if head is UNSET:
             self.lines.skip_block(Draft(object, title_of(line), line.span, self.diagnostics, None, parent))
@@ -217,9 +217,9 @@ class Parser:
     def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
         # In a block with secrets, a word after the value may be one whose line break or keyword is missing.
         if keyword.secret or (len(line.words) > 2 and has_secret_keywords(draft.block)):
-            self.remarks.hide(line)
+            self.reporter.hide(line)
         if keyword.since or keyword.deprecated:
-            self.remarks.keyword(line, keyword, draft)
+            self.reporter.keyword(line, keyword, draft)
         cached_keyword, value = self._shared.get(line.raw, (None, None))
         if cached_keyword is not keyword or line.cut_text:
             count_before = self.diagnostics.count
@@ -242,7 +242,7 @@ class Parser:
         try:
             value = kind.parse(line)
         except BadValue as bad:
-            self.remarks.bad_value(line, keyword, draft, bad)
+            self.reporter.bad_value(line, keyword, draft, bad)
             if keyword.into not in draft.invalid:
                 draft.invalid += (keyword.into,)
             value = bad.used
@@ -257,7 +257,7 @@ class Parser:
         try:
             return keyword.check(value, draft)
         except BadValue as bad:
-            self.remarks.bad_value(line, keyword, draft, bad)
+            self.reporter.bad_value(line, keyword, draft, bad)
             return bad.used
 
     def _store(self, line: LogicalLine, keyword: Keyword, value: Any, draft: Draft) -> None:
@@ -270,14 +270,14 @@ class Parser:
                 known[value.name] = value
             else:
                 summary = f"{keyword.name} {value.name} is already defined"
-                self.remarks.again(line, keyword, draft, summary, known[value.name] != value)
+                self.reporter.again(line, keyword, draft, summary, known[value.name] != value)
             return
         if keyword.repeated:
             values.setdefault(name, []).append(value)
         elif keyword.on_duplicate is OnDuplicate.REPLACES or name not in draft.written:
             values[name] = value
         else:
-            self.remarks.again(
+            self.reporter.again(
                 line, keyword, draft, f"`{keyword.name}` is already set", values.get(name) != value
             )
             if keyword.on_duplicate is OnDuplicate.REFUSED:

@@ -15,7 +15,7 @@ from keepalive_py.config.language.diagnostics import (
     Severity,
     Span,
 )
-from keepalive_py.config.language.dropped_text import has_wrong_unit, is_remark, is_text
+from keepalive_py.config.language.dropped_text import has_wrong_unit, is_foreign_comment, is_text
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.redact import SECRET_KEYWORDS, has_secret
@@ -82,12 +82,12 @@ def is_plain(word: str) -> bool:
 
 
 class ParserDiagnostics:
-    """The parser's reporter. `own_file` is true for the side file, which keepalived need not understand."""
+    """The parser's reporter. With `is_side_file`, keepalived need not understand the text."""
 
-    def __init__(self, language: Language, diagnostics: Diagnostics, own_file: bool) -> None:
+    def __init__(self, language: Language, diagnostics: Diagnostics, is_side_file: bool) -> None:
         self.language = language
         self.diagnostics = diagnostics
-        self.own_file = own_file
+        self.is_side_file = is_side_file
         self._reported: set[str] = set()
         self._unknown_words = 0
         self._suspect: Draft | None = (
@@ -173,7 +173,7 @@ class ParserDiagnostics:
             self.add(line, "deprecated", summary, exit_class, context=draft)
         if keyword.no_effect_reason:
             self.note(line, "no-effect", f"`{keyword.name}` has no effect here", keyword.no_effect_reason)
-        if keyword.since == "ours" and not (self.own_file or draft.in_extension):
+        if keyword.since == "ours" and not (self.is_side_file or draft.in_extension):
             summary = f"keepalived does not know `{keyword.name}`"
             can_move = not draft.title or draft.title.startswith(JOINED_BLOCKS)
             what = "it" if can_move else "its whole block"
@@ -212,7 +212,7 @@ class ParserDiagnostics:
         self.diagnostics.secret_lines.update(lines)
 
     def unknown_keyword(self, line: LogicalLine, draft: Draft, title: str, known: Iterable[str]) -> None:
-        note = IGNORED if draft.in_extension or self.own_file else f"{IGNORED}, as in keepalived"
+        note = IGNORED if draft.in_extension or self.is_side_file else f"{IGNORED}, as in keepalived"
         self._unknown(line, draft, title, known, "unknown-keyword", note)
 
     def unknown_block(self, line: LogicalLine, draft: Draft, grammar: Grammar) -> None:
@@ -258,7 +258,7 @@ class ParserDiagnostics:
                 replacement=replacement,
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
-                loses=code == "unknown-block" or not (word.text in OBSOLETE or is_remark(word.text)),
+                loses=code == "unknown-block" or not (word.text in OBSOLETE or is_foreign_comment(word.text)),
                 may_recur=code == "unknown-keyword" and not is_hidden,
                 drops_block=code == "unknown-block",
             )
@@ -348,7 +348,7 @@ class ParserDiagnostics:
             note = "the end of the text closes the block, as in keepalived, and its lines take effect"
             outermost.warn("unfinished-block", f"{outermost.title} is not closed", note)
 
-    def back_on_track(self, line: LogicalLine, lost: int) -> None:
+    def skipped_lines(self, line: LogicalLine, lost: int) -> None:
         summary = f"{lost} lines before this one were ignored because of the error above"
         self.diagnostics.add(Diagnostic(Severity.NOTE, "back-on-track", summary, line.span))
 

@@ -63,7 +63,7 @@ class Expansion:
     text: Text
     changed: bool
     use: Use | None
-    troubles: tuple[ReferenceProblem, ...]
+    problems: tuple[ReferenceProblem, ...]
 
 
 def parse_definition(text: str) -> tuple[str, str] | None:
@@ -109,7 +109,7 @@ class Definitions:
         """Resolve the references from left to right. `directory` is the value of `${_PWD}`."""
         position = 0
         count = 0
-        troubles: list[ReferenceProblem] = []
+        problems: list[ReferenceProblem] = []
         used: dict[str, str] = {}  # the values that were inserted, by name
         while match := _REFERENCE.search(text.text, position):
             start, end = match.span()
@@ -120,7 +120,7 @@ class Definitions:
                 if match["braced"]:
                     is_quoted = text.text.count('"', 0, start) % 2 == 1
                     code = "undefined-in-quotes" if is_quoted else "undefined-reference"
-                    troubles.append(ReferenceProblem(code, name, at))
+                    problems.append(ReferenceProblem(code, name, at))
                 position = start + 1
             elif not definition.spread:
                 text = text.replace(start, end, definition.lines[0])
@@ -129,15 +129,15 @@ class Definitions:
                 used[name] = definition.lines[0]
                 if count > MAX_REFERENCES or len(text) > MAX_LINE_LENGTH:
                     code = "endless-definition" if _has_cycle(used) else "definition-too-long"
-                    troubles.append(ReferenceProblem(code, name, at))
-                    return Expansion(text.cut(0, 0), True, None, tuple(troubles))
+                    problems.append(ReferenceProblem(code, name, at))
+                    return Expansion(text.cut(0, 0), True, None, tuple(problems))
             elif end == len(text):
                 use = Use(name, definition.lines, at)
-                return Expansion(text.cut(0, start), True, use, tuple(troubles))
+                return Expansion(text.cut(0, start), True, use, tuple(problems))
             else:
-                troubles.append(ReferenceProblem("definition-not-last", name, at))
+                problems.append(ReferenceProblem("definition-not-last", name, at))
                 position = end
-        return Expansion(text, count > 0, None, tuple(troubles))
+        return Expansion(text, count > 0, None, tuple(problems))
 
     def _resolve(self, match: re.Match[str], directory: str) -> Definition | None:
         name = _name(match)

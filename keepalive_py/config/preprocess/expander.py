@@ -141,7 +141,7 @@ class Expander:
             self._stack.append(MadeLines(lines, place, self._sequence_lines, use.name))
 
     def _report_problems(self, expansion: Expansion, place: PhysicalLine) -> None:
-        for problem in expansion.troubles:
+        for problem in expansion.problems:
             at = place.whole(problem.at)
             if problem.code == "endless-definition":
                 self._physical_lines.report_broken(
@@ -158,7 +158,7 @@ class Expander:
         """Report a bad reference, once for each position: text after a brace, and each row of a
         sequence, is expanded again."""
         self._reported.add(at)
-        diagnostic = preprocess_diagnostics.reference_trouble(problem, at, self._definitions.names())
+        diagnostic = preprocess_diagnostics.bad_reference(problem, at, self._definitions.names())
         if diagnostic is not None:
             self._diagnostics.add(diagnostic)
 

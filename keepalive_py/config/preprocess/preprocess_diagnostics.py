@@ -92,7 +92,7 @@ def trailing_backslash(subject: Span) -> Diagnostic:
 # Definitions and sequences
 
 
-def reference_trouble(problem: ReferenceProblem, subject: Span, known: Iterable[str]) -> Diagnostic | None:
+def bad_reference(problem: ReferenceProblem, subject: Span, known: Iterable[str]) -> Diagnostic | None:
     """Describe a bad reference. None for `${NAME}` in double quotes that resembles no definition: it is
     a variable of a shell."""
     if problem.code == "definition-not-last":

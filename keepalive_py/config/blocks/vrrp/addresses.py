@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.options import SCOPES, OptionReader, to_number
 from keepalive_py.config.language.diagnostics import Span
-from keepalive_py.config.language.dropped_text import is_remark
+from keepalive_py.config.language.dropped_text import is_foreign_comment
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
@@ -116,7 +116,7 @@ class AddressLine(Kind):
         elif word == "track_group" and self.is_static:
             values["track_group"] = options.value("the name of a track_group", ends=False)
         else:
-            loses = not any(map(is_remark, options.line.texts[: options.index + 1]))
+            loses = not any(map(is_foreign_comment, options.line.texts[: options.index + 1]))
             options.report(f"`{word}` is not an option of an address", loses=loses)
 
     def write(self, value: VirtualAddress) -> str:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from keepalive_py.config.language.diagnostics import Span
-from keepalive_py.config.language.dropped_text import is_remark
+from keepalive_py.config.language.dropped_text import is_foreign_comment
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind, used_as
 from keepalive_py.config.schema.value_types import Integer, read_address
@@ -43,7 +43,7 @@ class PeerLine(Kind):
                         f"`{words[index]}` is not an option of a peer",
                         expected=self.name,
                         word=index,
-                        loses=not is_remark(words[index]),
+                        loses=not is_foreign_comment(words[index]),
                     )
                 number = Integer(0, 255).read(words[index + 1], index + 1)
             except BadValue as bad:
