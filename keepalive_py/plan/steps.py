@@ -65,7 +65,7 @@ class DeleteDestination:
 
 @dataclass(frozen=True, slots=True)
 class AddLocalAddress:
-    """`interface`: where DPVS adds the address; "" if not configured."""
+    """A new local address for FULLNAT. `interface` is where DPVS adds it, or "" if not configured."""
 
     key: ServiceKey
     address: Address

@@ -120,7 +120,7 @@ class NameServerKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class Percent(Integer):
-    """`20` or `20%`."""
+    """A percentage, written as `20` or `20%`."""
 
     def parse(self, line: LogicalLine) -> int:
         text = only_word(line, f"a number {self.range}")

@@ -76,7 +76,9 @@ class SourceKind(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """`name` is the path of a file, or the name for modprobe(8) or dkms(8); "" is the module's own name."""
+    """Where a module comes from.
+
+    `name` is the path of a file, or the name for modprobe(8) or dkms(8); "" is the module's own name."""
 
     kind: SourceKind = SourceKind.MODPROBE
     name: str = ""

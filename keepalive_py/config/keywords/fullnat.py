@@ -43,7 +43,7 @@ LIMITED_KEYWORDS: Final[Mapping[str, tuple[str, str]]] = {  # field: keyword, wh
 
 @dataclass(frozen=True, slots=True)
 class ProxyProtocolKind(Kind):
-    """`v1`, `v2`, `v1 insecure` or `v2 insecure`. In the value a `-` replaces the blank."""
+    """A version of the PROXY protocol: `v1` or `v2`, optionally with `insecure`, stored as `v1-insecure`."""
 
     name: str = "v1 | v2 [insecure]"
 

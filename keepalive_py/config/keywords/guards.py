@@ -24,7 +24,7 @@ _FRACTION = re.compile(r"([01])(?:\.([0-9]{1,2}))?|\.([0-9]{1,2})")
 
 @dataclass(frozen=True, slots=True)
 class Percentage(Kind):
-    """`50%` or the fraction `0.5`. The value is whole percent."""
+    """A share, written as `50%` or as the fraction `0.5`. The value is whole percent."""
 
     WORDS = 1
     name: str = "percent % | fraction 0..1"

@@ -138,7 +138,8 @@ def _lines(value: Any, skip: Mapping[str, Any] | None = None) -> Iterator[str]:
 def _keyword_lines(keyword: Keyword, setting: Any, owner: Any) -> Iterator[str]:
     kind = keyword.kind
     if isinstance(kind, Block):
-        for item in setting if keyword.repeated else [setting]:
+        items = setting if keyword.repeated else [setting]
+        for item in items:
             head = keyword.name if kind.head is None else f"{keyword.name} {words_of(item.name)}"
             yield from _block_even_if_empty(head, _lines(item))
     elif isinstance(kind, Lines):

@@ -19,7 +19,7 @@ MODES: Final = ("bridge", "private", "vepa")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VirtualMac:
-    """`use_vmac [NAME] [MAC] [group G] [netlink_notify_msg]`. None: the default."""
+    """The value of `use_vmac [NAME] [MAC] [group G] [netlink_notify_msg]`. None: the default."""
 
     interface: str | None = None
     address: str | None = None  # as written, 5 or 6 bytes
@@ -29,7 +29,7 @@ class VirtualMac:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ipvlan:
-    """`use_ipvlan [NAME] [IP] [bridge|private|vepa] [group G]`. None: the default."""
+    """The value of `use_ipvlan [NAME] [IP] [bridge|private|vepa] [group G]`. None: the default."""
 
     interface: str | None = None
     address: Address | None = None
@@ -40,7 +40,7 @@ class Ipvlan:
 
 @dataclass(frozen=True, slots=True)
 class ExtraGratuitous:
-    """`garp_extra_if [all] SECONDS`. 0: never. `on_all`: not only on VMACs."""
+    """The value of `garp_extra_if [all] SECONDS`. 0: never. `on_all`: not only on VMACs."""
 
     interval: int
     on_all: bool = False

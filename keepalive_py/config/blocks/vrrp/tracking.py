@@ -103,7 +103,7 @@ class CommandLine(Kind):
 
 @dataclass(frozen=True, slots=True)
 class ParamMatch(Kind):
-    """`initial` or `partial`. Without a word, the value is the empty string."""
+    """How arguments match: `initial` or `partial`. Without a word, the value is the empty string."""
 
     WORDS = 1
     name: str = "[initial | partial]"
