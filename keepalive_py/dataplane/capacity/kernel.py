@@ -77,7 +77,7 @@ def read_addresses_of_patched_kernel() -> tuple[AddressUsage, ...]:
     ports = sessions.local_ports()
     if not may_be_crowded(sessions.services(), ports):
         return ()
-    return tuple(address_usage(sessions.read_with_local_addresses(), ports))
+    return tuple(address_usage(sessions.read(), ports))
 
 
 def delete_entries(reliefs: Sequence[Relief], classifier: Classifier) -> dict[Relief, Counter[Service]]:
