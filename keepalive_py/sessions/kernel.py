@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import lru_cache
 from pathlib import Path
+from typing import Final
 
 from keepalive_py.errors import FeatureMissing, KernelError
 from keepalive_py.kernel import namespaces
@@ -30,19 +31,20 @@ from keepalive_py.sessions.proc import Services, parse, parse_services, parse_wi
 from keepalive_py.system.interruption import PROCESS_END
 
 # Below `namespaces.thread_net`.
-CONNECTIONS, SERVICES = Path("ip_vs_conn"), Path("ip_vs")
+CONNECTIONS = Path("ip_vs_conn")
+SERVICES = Path("ip_vs")
 ORIGINS = Path("ip_vs_conn_sync")  # the connections again, each with LOCAL or SYNC before its last word
-COUNT, LIMIT = (Path("/proc/sys/net/netfilter", name) for name in ("nf_conntrack_count", "nf_conntrack_max"))
+COUNT = Path("/proc/sys/net/netfilter/nf_conntrack_count")
+LIMIT = Path("/proc/sys/net/netfilter/nf_conntrack_max")
 MAX_COPY_TIME = 900  # s
 MAX_SWEPT_ENTRIES = 300_000  # a sweep of so many takes half a second
 # The kernel walks through a table of this size in some 50 ms.
 QUICK_WALK_ENTRIES = 100_000
 QUICK_WALK_BUCKETS = 1 << 19
-NO_FAMILY = 255  # of addresses
-BE_LIBERAL, ESTABLISHED_TIMEOUT = (
-    Path("/proc/sys/net/netfilter", name)
-    for name in ("nf_conntrack_tcp_be_liberal", "nf_conntrack_tcp_timeout_established")
-)
+NO_FAMILY = 255  # an address family that no entry has
+BE_LIBERAL = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
+ESTABLISHED_TIMEOUT = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
+CLIENT_FIELDS: Final = 5  # the first of a Session: protocol, and address and port of client and service
 TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
 PORT_RANGE = tuple(TRACKED.with_name(f"fullnat_lport_{end}") for end in ("min", "max"))
 CLOCK_INTERVAL = 32  # lines between two looks at the clock
@@ -146,16 +148,17 @@ def _are_tracked() -> bool:
     return TRACKED.exists() and TRACKED.read_text().strip() == "1"
 
 
-def _tracked(services: Services, others: Iterable[str]) -> Iterator[Session]:
+def _tracked(services: Services, ipvs_lines: Iterable[str]) -> Iterator[Session]:
+    """Yield the services' sessions from conntrack, and then those that only `ipvs_lines` have."""
     seen: set[tuple[object, ...]] = set()
     owners = services.owners()
     for family in Family:
         for session in filter(owners.find, tracked(family)):
-            if others:
-                seen.add(session[:5])
+            if ipvs_lines:
+                seen.add(session[:CLIENT_FIELDS])
             yield session
-    for session in parse(others):
-        if session[:5] not in seen:
+    for session in parse(ipvs_lines):
+        if session[:CLIENT_FIELDS] not in seen:
             yield session
 
 
@@ -193,7 +196,7 @@ def tracked(family: Family | None = None) -> Iterator[Session]:
 
 
 def sample(size: int) -> tuple[list[Session], float]:
-    """Return what `tracked` finds among so many entries, and for how many connections each stands."""
+    """Return the sessions among `size` conntrack entries, and how many connections each one represents."""
     raw_entries, scale = sample_entries(size)
     return list(decode_sessions(map(memoryview, raw_entries))), scale
 
@@ -239,8 +242,9 @@ def decode_sessions(views: Iterable[memoryview], *, copies_too: bool = False) ->
 def session_of(flow: conntrack.Flow, view: memoryview) -> Session:
     protocol, client, client_port, virtual, virtual_port, local, local_port, server, server_port = flow
     state, timeout = conntrack.decode_state(view, 0, len(view), protocol)
-    if local == client and local_port == client_port:
-        local, local_port = b"", 0
+    if local == client and local_port == client_port:  # no source NAT
+        local = b""
+        local_port = 0
     return Session(
         protocol, _shared(client), client_port, _shared(virtual), virtual_port,
         _shared(local), local_port, _shared(server), server_port, state, timeout,

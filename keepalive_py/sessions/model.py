@@ -39,7 +39,8 @@ def parse_end(text: str) -> End:
     """Parse `ADDRESS`, `ADDRESS:PORT`, `[V6]:PORT` or `:PORT`. Raises ValueError."""
     if text.startswith(":") and text[1:].isdigit():
         return b"", int(text[1:])
-    address, port = text, ""
+    address = text
+    port = ""
     if text.startswith("["):
         address, closed, port = text[1:].partition("]")
         if not closed:
@@ -96,19 +97,27 @@ class Filter(NamedTuple):
 
     def _tests(self) -> list[Callable[[Session], bool]]:
         tests: list[Callable[[Session], bool]] = []
-        for field, end in ((1, self.client), (3, self.service), (5, self.local), (7, self.server)):
+        wanted_ends = {
+            "client": self.client,
+            "virtual": self.service,
+            "local": self.local,
+            "server": self.server,
+        }
+        for name, end in wanted_ends.items():
             if end is not None:
-                tests.append(_matches(field, end))
+                tests.append(_matches(Session._fields.index(name), end))
         if self.protocol is not None:
             tests.append(lambda session, wanted=self.protocol: session.protocol == wanted)  # type: ignore[misc]
         if self.state is not None:
             tests.append(lambda session, wanted=self.state: session.state == wanted)  # type: ignore[misc]
-        if (ranges := self.ranges) is not None:
+        ranges = self.ranges
+        if ranges is not None:
             tests.append(lambda session: any(addresses.has(session) for addresses in ranges))
         return tests
 
 
 def _matches(field: int, end: End) -> Callable[[Session], bool]:
+    """Return a test of the address at the index `field` of a Session, and of the port that follows it."""
     address, port = end
 
     def test(session: Session) -> bool:
@@ -121,23 +130,28 @@ def _service(session: Session) -> str:
     return f"{NAMES[session.protocol]} {show_end(session.virtual, session.virtual_port)}"
 
 
+def _getter(*names: str) -> Callable[[Session], object]:
+    """Return a function that reads these fields of a Session, by their indexes."""
+    return itemgetter(*map(Session._fields.index, names))
+
+
 # The fields of a Session that are compared, in this order.
 SORTS: dict[str, Callable[[Session], object]] = {
-    "client": itemgetter(1, 2),
-    "service": itemgetter(0, 3, 4),
-    "local": itemgetter(5, 6),
-    "server": itemgetter(7, 8),
-    "state": itemgetter(9),
-    "timeout": itemgetter(10),
+    "client": _getter("client", "client_port"),
+    "service": _getter("protocol", "virtual", "virtual_port"),
+    "local": _getter("local", "local_port"),
+    "server": _getter("server", "server_port"),
+    "state": _getter("state"),
+    "timeout": _getter("timeout"),
 }
 
 # For each kind of count: a cheap key for all sessions, and the text for one of them.
 COUNTS: dict[str, tuple[Callable[[Session], object], Callable[[Session], str]]] = {
-    "service": (itemgetter(0, 3, 4), _service),
-    "server": (itemgetter(7, 8), lambda session: show_end(session.server, session.server_port)),
-    "local": (itemgetter(5), lambda session: show_address(session.local)),
-    "client": (itemgetter(1), lambda session: show_address(session.client)),
-    "state": (itemgetter(9), lambda session: session.state),
+    "service": (SORTS["service"], _service),
+    "server": (SORTS["server"], lambda session: show_end(session.server, session.server_port)),
+    "local": (_getter("local"), lambda session: show_address(session.local)),
+    "client": (_getter("client"), lambda session: show_address(session.client)),
+    "state": (SORTS["state"], lambda session: session.state),
 }
 
 

@@ -34,12 +34,18 @@ class Path(NamedTuple):
 Connection = Flow | Session | Path
 
 
-def path_of(each: Connection) -> Path:
-    return Path(each.protocol, each.virtual, each.virtual_port, each.server, each.server_port)
+def path_of(connection: Connection) -> Path:
+    return Path(
+        connection.protocol,
+        connection.virtual,
+        connection.virtual_port,
+        connection.server,
+        connection.server_port,
+    )
 
 
 def is_translated(connection: Connection) -> bool:
-    """A health check is not: it has its server as its destination."""
+    """Return whether the destination was changed. That of a health check is not: it goes to the server."""
     return connection.server != connection.virtual or connection.server_port != connection.virtual_port
 
 
@@ -118,14 +124,21 @@ class Owners:
             return at_address
         members = []
         for port in _ports_of_server(connection):
-            members += [member for member in at_address if member[1].port == port]
+            for member in at_address:
+                _, server = member
+                if server.port == port:
+                    members.append(member)
         if not members and connection.server_port == connection.virtual_port:
-            return [member for member in at_address if member[0] in self._persistent]
+            for member in at_address:
+                service, _ = member
+                if service in self._persistent:
+                    members.append(member)
         return members
 
 
 def _ports_of_server(connection: Connection) -> tuple[int, ...]:
-    """Return the ports that its server can have in a service. One with port 0 keeps that of the client."""
+    """Return the ports that the connection's server can have in the configuration. A server with port 0 keeps
+    the port that the client has used."""
     if connection.server_port == connection.virtual_port:
         return connection.server_port, 0
     return (connection.server_port,)

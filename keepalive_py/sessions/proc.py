@@ -46,15 +46,19 @@ def parse(lines: Iterable[str]) -> Iterator[Session]:
             continue
         if with_local and words[2] == "0000":  # a template of persistence, with the client as local address
             continue
-        local, words = (words[5:7], words[:5] + words[7:]) if with_local else ([], words)
+        local = []
+        if with_local:  # take LocalIP and LPrt out, so that the other columns have their usual positions
+            local = words[5:7]
+            del words[5:7]
         with contextlib.suppress(ValueError, IndexError):
+            _, client, client_port, virtual, virtual_port, server, server_port, state, expires = words[:9]
             yield Session(
                 protocol,
-                _address(words[1]), int(words[2], 16),
-                _address(words[3]), int(words[4], 16),
-                *((_address(local[0]), int(local[1], 16)) if local else (b"", 0)),
-                _address(words[5]), int(words[6], 16),
-                words[7], int(words[8]),
+                _address(client), int(client_port, 16),
+                _address(virtual), int(virtual_port, 16),
+                _address(local[0]) if local else b"", int(local[1], 16) if local else 0,
+                _address(server), int(server_port, 16),
+                state, int(expires),
             )  # fmt: skip
 
 
@@ -90,7 +94,7 @@ def parse_services(lines: Iterable[str]) -> Services:
     for line in lines:
         words = line.split()
         with contextlib.suppress(ValueError):
-            if len(words) > 2 and words[0] == "->":
+            if len(words) > 2 and words[0] == "->":  # address, method, weight, active, inactive
                 address, port = _end(words[1])
                 services.only_nat &= words[2] == "Masq"
                 connections = sum(map(int, words[4:6]))
@@ -108,7 +112,8 @@ def parse_services(lines: Iterable[str]) -> Services:
 
 
 def _keys(words: list[str]) -> list[ServiceKey]:
-    """Return the service in a line of `ip_vs`. It does not show the family of a firewall mark: both."""
+    """Return the service in a line of `ip_vs`. The line of a firewall mark has no family, so it gives
+    both."""
     if words[0] == "FWM":
         return [ServiceKey(family, fwmark=int(words[1], 16)) for family in Family]
     if words[0] not in _PROTOCOLS:

@@ -1,4 +1,9 @@
-"""Make one record for each connection from its closing packets and its entry of conntrack. Pure."""
+"""Make one log record for each connection from its closing packets and its conntrack entry. Pure.
+
+A connection is logged when a FIN or RST closes it, or else when its entry leaves conntrack. `follower`
+supplies both kinds of reports. A `Usage` is a conntrack entry with its counters and times. Its `record` is
+the connection as packed bytes, and *ends* are the packed 5-tuple of one direction.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,12 @@ REMOVED_TIME: Final = 5 * SECOND  # in which the packet of a replaced entry is r
 # Only a packet that the rules report leads to these states.
 CLOSED: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 RESET: Final = TCP_STATES.index("CLOSE")
-NUMBERS: Final = 1 << 32  # of the reported packets
+NUMBERS: Final = 1 << 32  # the kernel's numbers of the reported packets wrap around here
+MAX_REMOVED: Final = 3  # earlier entries with the same 5-tuple that are kept beside the latest
+# A Record has the protocol, then the client, the virtual address, the local address and the server, each
+# with its port, and then the state of TCP.
+PROTOCOL_BYTE: Final = 0
+STATE_BYTE: Final = -1
 
 
 class Ending(enum.StrEnum):
@@ -89,9 +99,11 @@ class Recent(Generic[K, V]):
 
 
 class Endings:
-    """Remembers which connections it has returned: a FIN can be repeated, and the entry goes much later.
+    """Turns the kernel's reports into ended connections, each only once.
 
-    `missed` counts the closing packets that were lost, or whose entry was gone when they were read."""
+    It remembers which connections it has returned, because a FIN can be repeated, and the entry goes much
+    later. `missed` counts the closing packets that were lost, or whose entry was gone when they were read.
+    """
 
     def __init__(self) -> None:
         self.missed = 0
@@ -121,6 +133,7 @@ class Endings:
         return sorted(ended, key=lambda connection: connection.end)
 
     def _count_gaps(self, packets: Sequence[Segment]) -> None:
+        """Count the packets that were lost, from the gaps in their numbers."""
         if packets:
             last = packets[-1].number
             self.missed += (last - self._next_number) % NUMBERS + 1 - len(packets)
@@ -132,9 +145,12 @@ class Endings:
             record = usage.record
             is_logged = bool(self._logged.pop(_key(usage)))
             both = _both_ends(record)
-            is_closed = record[0] == Protocol.TCP and (record[-1] in CLOSED or not closing.isdisjoint(both))
+            is_tcp = record[PROTOCOL_BYTE] == Protocol.TCP
+            is_closed = is_tcp and (record[STATE_BYTE] in CLOSED or not closing.isdisjoint(both))
             if is_logged or (is_closed and usage.status & ASSURED):
-                entries = [*(self._removed.get(both[0]) or ())[-3:], (usage, not is_logged)]
+                client_ends, _ = both
+                earlier = self._removed.get(client_ends) or ()
+                entries = [*earlier[-MAX_REMOVED:], (usage, not is_logged)]
                 for ends in both:
                     self._removed.put(ends, entries)
             elif _is_translated(record):
@@ -150,7 +166,8 @@ class Endings:
                 self._logged.put(_key(usage), True)  # it may have gone only after it was read
                 return usage
         if present is None or _is_outside(packet.time, present):
-            self.missed += not earlier
+            if not earlier:
+                self.missed += 1
             return None
         if self._logged.get(_key(present)):
             return None
@@ -160,7 +177,7 @@ class Endings:
 
 def _key(usage: Usage) -> int:
     """Identify a connection in less memory than its ends take."""
-    return hash((usage.record[:-1], usage.start))
+    return hash((usage.record[:STATE_BYTE], usage.start))
 
 
 def _is_outside(time: int, usage: Usage) -> bool:
@@ -170,15 +187,19 @@ def _is_outside(time: int, usage: Usage) -> bool:
 
 def _both_ends(record: Record) -> tuple[Ends, Ends]:
     """Return the ends of the client's packets, and those of the server's."""
-    width = SIZES[len(record)] + 2
+    width = SIZES[len(record)] + 2  # of an address with its port
     local_at = 1 + 2 * width
     server_at = 1 + 3 * width
-    return record[:local_at], record[:1] + record[server_at:-1] + record[local_at:server_at]
+    client_ends = record[:local_at]
+    server_ends = record[:1] + record[server_at:STATE_BYTE] + record[local_at:server_at]
+    return client_ends, server_ends
 
 
 def _is_translated(record: Record) -> bool:
-    width = SIZES[len(record)] + 2
-    return record[1 + width : 1 + 2 * width] != record[1 + 3 * width : -1]
+    width = SIZES[len(record)] + 2  # of an address with its port
+    virtual = record[1 + width : 1 + 2 * width]
+    server = record[1 + 3 * width : STATE_BYTE]
+    return virtual != server
 
 
 def _closed_by(packet: Segment, usage: Usage) -> Ending:
@@ -188,16 +209,19 @@ def _closed_by(packet: Segment, usage: Usage) -> Ending:
 
 
 def _removed_for(usage: Usage) -> Ending:
-    is_tcp = usage.record[0] == Protocol.TCP
+    """Return how a connection has ended whose entry was removed without a closing packet."""
+    is_tcp = usage.record[PROTOCOL_BYTE] == Protocol.TCP
     if not usage.status & SEEN_REPLY:
-        return Ending.REFUSED if is_tcp and usage.record[-1] == RESET else Ending.UNANSWERED
+        return Ending.REFUSED if is_tcp and usage.record[STATE_BYTE] == RESET else Ending.UNANSWERED
     if is_tcp and not usage.status & ASSURED:
         return Ending.UNFINISHED
     return Ending.DELETED if usage.sender else Ending.TIMEOUT
 
 
 def _ended(usage: Usage, ending: Ending, end: int) -> Ended:
-    session = Session(*RECORDS[SIZES[len(usage.record)]].unpack(usage.record)[:-1], ending, 0)  # type: ignore[call-arg]
+    layout = RECORDS[SIZES[len(usage.record)]]
+    flow = layout.unpack(usage.record)[:STATE_BYTE]
+    session = Session(*flow, ending, 0)  # type: ignore[call-arg]
     if (session.local, session.local_port) == (session.client, session.client_port):
         session = session._replace(local=b"", local_port=0)
     return Ended(session, usage.start, end, usage.bytes_in, usage.bytes_out)

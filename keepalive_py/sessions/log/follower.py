@@ -1,4 +1,4 @@
-"""Follow the connections of the services to their end."""
+"""Collect the ended connections of our services, for `keepalive-ctl sessions --follow`."""
 
 from __future__ import annotations
 
@@ -118,8 +118,12 @@ class Follower:
         missed_before = self._endings.missed
         ended: list[Ended] = []
         for connection in self._endings.update(packets, present, removed, time.time_ns()):
-            if not self._is_copy(connection):
-                (ended if self._owners.find(connection.session) else self._undecided).append(connection)
+            if self._is_copy(connection):
+                continue
+            if self._owners.find(connection.session):
+                ended.append(connection)
+            else:
+                self._undecided.append(connection)
         has_new_services = False
         if self._undecided and time.monotonic() >= self._refreshed_at + REFRESH_INTERVAL:
             has_new_services = run_in(self._namespace, self._refresh)

@@ -71,7 +71,10 @@ class Reports:
             self._sockets = sockets.pop_all()
 
     def _bind_free_group(self) -> int:
-        """The kernel refuses a group that is taken as it refuses a user without the privilege."""
+        """Bind to the first nflog group that no other reader has, and return it.
+
+        The kernel gives the same error for a group that is taken as for a user without the privilege.
+        """
         for group in CONNECTION_LOG_GROUPS:
             sequence = self._packets.reserve(1)
             self._packets.send(

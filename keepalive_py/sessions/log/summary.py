@@ -52,9 +52,11 @@ class Summary:
         key = path_of(session)
         tally = self._tallies.get(key)
         if tally is None:
-            tally = self._tallies[key] = _Tally(service_name)
+            tally = _Tally(service_name)
+            self._tallies[key] = tally
         tally.connections += 1
-        tally.failed += session.state in FAILURES
+        if session.state in FAILURES:
+            tally.failed += 1
         if duration is not None and session.state in BY_PACKET:
             tally.durations.append(duration)
 

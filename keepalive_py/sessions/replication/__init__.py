@@ -1,22 +1,36 @@
-"""Copies of connections on other nodes, so that they survive the death of their node.
+"""Session replication: copies of connections on other nodes, so that they survive the death of their node.
 
-The kernel's connection tracking table is the only state. Each node copies its established connections to one
-other node, its *buddy*: the next member in the order of addresses. When a packet of a connection arrives that
-a node does not know, because the switches chose another way or a node died, the kernel drops it and tells us;
-we ask the other members for the connection and put it into the kernel. TCP sends the packet again.
+The kernel's connection tracking table (conntrack) is the only state. Each node copies its established
+connections to one other node. When a node gets a packet of a connection that it does not know, because the
+switches chose another path or a node died, the kernel drops the packet and reports it. The node asks the
+other members for the connection and inserts it into conntrack. TCP then retransmits the packet.
 
-A node that starts first gets the connections that use its own local addresses: their ports must not be given
-to new connections. Short connections are not copied. A copy expires unless it is prolonged, so nobody has to
-clean up after a dead node. The members compare their tables now and then, which heals what a message missed.
+A starting node first fetches the connections that use its own local addresses, because their ports must not
+be given to new connections. Short connections are not copied. A copy expires unless it is prolonged, so
+nobody has to clean up after a dead node. The members compare their tables periodically, which repairs the
+effects of lost messages.
+
+| term | meaning |
+|---|---|
+| member | a node that takes part in the replication |
+| buddy | the replication peer that keeps a node's copies: the next member in the order of addresses |
+| record | a connection as packed bytes: protocol, client, virtual address, local address, server, TCP state |
+| ends | a packet's 5-tuple as packed bytes. The *client's ends* and the *server's ends* both find an entry |
+| copy | a conntrack entry that was created for another node's connection, and that no packet has used |
+| stamp | the timestamp at which a connection began. It tells successive uses of the same ports apart |
+| report | the news that some connections have ended, with the time of their end |
+| size | as an argument: the bytes of an address, 4 or 16 |
 
 | module | purpose |
 |---|---|
-| `holdings`, `pending`, `journal` | pure: what a node should hold, what is not sent yet, and what has ended |
-| `expiries` | pure: when the flows of UDP that have left this node would lose their entries |
-| `replicator`, `sender`, `keeper` | send the changes of this node, and apply those of others |
-| `peer`, `server`, `messages`, `offsets`, `earlier_releases` | the connections between the members |
-| `table`, `rules`, `resets` | the kernel |
-| `component`, `members`, `worker` | the part in the daemon, and the process for the rest |
+| `holdings` | pure: decides between a member's connection and this node's entries with the same ports |
+| `pending`, `journal` | pure: the connections that are not copied yet, and those that have ended |
+| `expiries` | pure: when the entries of UDP flows will expire |
+| `replicator`, `sender` | the main loops, and the sending of this node's changes |
+| `reconciler` | applies the changes of other members to conntrack |
+| `peer`, `server`, `messages`, `offsets`, `earlier_releases` | the protocol between the members |
+| `table`, `rules`, `resets` | access to the kernel |
+| `component`, `members`, `worker` | the part in the daemon, and the worker process that runs the rest |
 
 docs/replication.md has the limits that matter for planning. The following cases need an unlucky moment, or
 two faults.

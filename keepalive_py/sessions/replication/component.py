@@ -39,33 +39,56 @@ TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 
 def _translated_services(config: Config) -> dict[tuple[bytes, int, int], None]:
-    return {
-        (endpoint.address.packed, int(vs.protocol), endpoint.port): None
-        for vs in config.virtual_servers
-        if _methods_of(vs) & TRANSLATED
-        for slot in slots(vs, config)
-        if (endpoint := slot.service.key.endpoint) is not None
-    }
+    """Return the address, protocol and port of each NAT and FULLNAT service, as an ordered set."""
+    services: dict[tuple[bytes, int, int], None] = {}
+    for vs in config.virtual_servers:
+        if not _methods_of(vs) & TRANSLATED:
+            continue
+        for slot in slots(vs, config):
+            endpoint = slot.service.key.endpoint
+            if endpoint is not None:
+                services[endpoint.address.packed, int(vs.protocol), endpoint.port] = None
+    return services
 
 
 def _local_addresses(config: Config) -> dict[Address, None]:
+    """Return the local addresses of the FULLNAT services, as an ordered set."""
     groups = {
         vs.local_address_group: config.local_address_groups[vs.local_address_group]
         for vs in config.virtual_servers
         if vs.local_address_group is not None and Forwarding.FNAT in _methods_of(vs)
     }
-    return {
-        address: None for group in groups.values() for span in group.addresses for address in span.addresses()
-    }
+    addresses: dict[Address, None] = {}
+    for group in groups.values():
+        for span in group.addresses:
+            addresses |= dict.fromkeys(span.addresses())
+    return addresses
+
+
+def _proxied_addresses(config: Config) -> frozenset[bytes]:
+    """Return the packed virtual addresses of the services with `syn_proxy`."""
+    addresses = set()
+    for vs in config.virtual_servers:
+        if not vs.syn_proxy:
+            continue
+        for slot in slots(vs, config):
+            endpoint = slot.service.key.endpoint
+            if endpoint is not None:
+                addresses.add(endpoint.address.packed)
+    return frozenset(addresses)
 
 
 def _methods_of(vs: VirtualServer) -> set[Forwarding]:
-    """An empty pool counts with the method that its servers will inherit, so that the first of them does not
-    restart the replication of all services."""
+    """Return the forwarding methods of a service's real servers.
+
+    An empty pool counts with the method that its servers will inherit, so that its first server does not
+    restart the replication of all services.
+    """
     return {rs.forwarding for rs in vs.real_servers} or {vs.forwarding}
 
 
 def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:
+    """Return the worker's settings for the node with the address `own`."""
     written = config.filled_from or config  # a dns_pool can have its own method
     services = _translated_services(written) | _translated_services(config)
     local = _local_addresses(written) | _local_addresses(config)
@@ -82,13 +105,7 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
         copy_after=block.copy_after,
         pools=digest_of_pools(config),
         mark=1 << config.global_defs.mark_bit,
-        proxied=frozenset(
-            endpoint.address.packed
-            for vs in config.virtual_servers
-            if vs.syn_proxy
-            for slot in slots(vs, config)
-            if (endpoint := slot.service.key.endpoint) is not None
-        ),
+        proxied=_proxied_addresses(config),
     )
 
 
@@ -104,7 +121,7 @@ def digest_of_pools(config: Config) -> bytes:
 
 
 def digest_of_certificates(settings: Settings) -> bytes:
-    """Raises OSError if they cannot be read, or do not belong together."""
+    """Return a digest of the TLS files. Raises OSError if they cannot be read, or do not belong together."""
     disk.touch(settings.certificate, settings.key, settings.authority)
     files = filter(None, (settings.certificate, settings.key, settings.authority))
     digest = hashlib.sha256(b"".join(map(content_of, files))).digest()
@@ -122,13 +139,17 @@ def own_address(block: SessionReplication) -> Address | None:
 
 
 class SessionReplicator(Component):
-    """The component. It is idle while the configuration has no `session_replication` block, or while `lack`
-    returns why this host cannot have it."""
+    """The daemon's component that starts, configures and stops the replication worker.
+
+    It is idle while the configuration has no `session_replication` block, or while `lack` returns a reason
+    why this host cannot replicate.
+    """
 
     name = "session replication"
 
     def __init__(self, dataplane: str, state: StateDirectory, lack: Callable[[], str] = str) -> None:
-        self._dataplane, self._lack = dataplane, lack
+        self._dataplane = dataplane
+        self._lack = lack
         self._is_supported = dataplane in KERNEL_DATAPLANES
         self._is_configured = False
         self._condition = Condition()
@@ -203,18 +224,22 @@ class SessionReplicator(Component):
             self._condition.wake()
 
     async def _attempt(self) -> list[Problem]:
+        """Try to apply the configuration, and return the problem that prevents it, if any."""
         async with self._configuring:
             if self._config is None:
                 return []
             block = session_replication_of(self._config.extensions)
             if block is None:
                 self.published_address = ""
-            settings, why = (None, "") if block is None else await self._find_settings(self._config, block)
+                await self._use(None, None)
+                return []
+            settings, why = await self._find_settings(self._config, block)
             await self._use(block, settings)
         what = OFF.what if settings is None else "it keeps its previous settings"
         return [replace(OFF, what=what, evidence=why)] if why else []
 
     async def _use(self, block: SessionReplication | None, settings: Settings | None) -> None:
+        """Start, update or stop the worker, so that it runs with these settings."""
         if settings is not None and settings == self._settings:
             return
         self._settings = settings
@@ -261,11 +286,12 @@ class SessionReplicator(Component):
 
     def _on_start(self) -> None:
         assert self._worker is not None
-        self._status = Status()  # that of a process that crashed would allow a stop
+        self._status = Status()  # the last status of a crashed worker would wrongly allow a stop
         self._worker.send(self._settings)
 
     def _on_status(self, status: Status) -> None:
-        self._status, self._status_at = status, time.monotonic()
+        self._status = status
+        self._status_at = time.monotonic()
         if status.is_complete:
             self._has_copies.set()
 
@@ -312,7 +338,8 @@ class SessionReplicator(Component):
         if self._worker is not None:
             self._worker.send(Stop(keep_connections))
             await self._worker.stop()
-            self._worker, self._status = None, Status()
+            self._worker = None
+            self._status = Status()
             self._has_copies.clear()
         elif not await asyncio.to_thread(has_table, rules.NAME):
             return

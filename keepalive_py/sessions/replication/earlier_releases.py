@@ -1,6 +1,20 @@
-"""The reports of ends of the releases up to 0.3, which know no stamps. Pure.
+"""Translate reports of ended connections to and from the messages of the releases up to 0.3. Pure.
 
-Such a member deletes an entry as soon as it is told, so its reports are sent after LINGER_TIME.
+During a rolling upgrade, a member may still run such a release. `sender` encodes reports for that member
+here, and `server` decodes the member's reports.
+
+The present protocol has one message for ended connections, OVER. Its two times (`holdings.End`) let the
+receiver tell the ended connection from a later one with the same ports. The earlier releases have no such
+timestamps, and three messages. Each message lists the 5-tuples of connections:
+
+| message | what the receiver does with its conntrack entries |
+|---|---|
+| ENDED | deletes them: the server has closed the connections |
+| ENDED_BEFORE | deletes those that had no packet within the last N seconds; N precedes the 5-tuples |
+| STALE | deletes those that are only copies. It is for members too old to know ENDED_BEFORE |
+
+An earlier release deletes an entry as soon as the message arrives, but the last packets of a connection may
+still need the entry. So both sides send these messages only LINGER_TIME after the end.
 """
 
 from __future__ import annotations
@@ -14,26 +28,50 @@ from keepalive_py.sessions.replication.journal import Report
 from keepalive_py.sessions.replication.messages import TIME, Kind, decode_ends, encode, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 
+# The kinds of messages that `decode_report` accepts.
 REPORTS: Final = frozenset((Kind.ENDED, Kind.ENDED_BEFORE, Kind.STALE))
+MAX_AGE_ERROR: Final = 1.0  # s that an earlier release may have added to the age in ENDED_BEFORE
 
 
 def encode_report(
     ends: Iterable[Ends], age: float, *, is_certain: bool, has_welcomed: bool
 ) -> Iterator[bytes]:
-    for size, body in join_records(ends):
+    """Yield the messages that report connections as ended to a member with an earlier release.
+
+    `ends` are the 5-tuples of the connections, and `age` is the seconds since they ended. `is_certain` means
+    that the server has closed them; otherwise they may be alive on the receiver. `has_welcomed` means that
+    the member has answered HELLO with WELCOME, which shows that it knows ENDED_BEFORE.
+    """
+    for address_size, packed_ends in join_records(ends):
         if is_certain:
-            yield encode(Kind.ENDED, size, body)
-        elif has_welcomed:  # it rounds idle times up, so a lower age would delete an entry in use
-            yield encode(Kind.ENDED_BEFORE, size, TIME.pack(max(age, LINGER_TIME)) + body)
+            yield encode(Kind.ENDED, address_size, packed_ends)
+        elif has_welcomed:
+            # The receiver rounds idle times up, so with a lower age it would delete an entry that is in use.
+            packed_age = TIME.pack(max(age, LINGER_TIME))
+            yield encode(Kind.ENDED_BEFORE, address_size, packed_age + packed_ends)
         else:
-            yield encode(Kind.STALE, size, body)
+            yield encode(Kind.STALE, address_size, packed_ends)
 
 
-def decode_report(kind: int, size: int, body: bytes, now: float) -> Report:
-    """Raise struct.error, KeyError if the message is malformed."""
-    if kind == Kind.STALE:  # any packet on this node speaks against it
-        return Report(decode_ends(size, body), End(now, UNKNOWN))
+def decode_report(kind: int, address_size: int, body: bytes, now: float) -> Report:
+    """Turn a message of an earlier release into a report, with estimates of the two times that it lacks.
+
+    The report deletes the entries that began up to `earliest` and had no packet after `latest`. Raises
+    struct.error, KeyError if the message is malformed.
+    """
+    if kind == Kind.STALE:
+        # UNKNOWN is before every packet, so an entry stays if this node has ever forwarded a packet for it.
+        return Report(decode_ends(address_size, body), End(earliest=now, latest=UNKNOWN))
+
     if kind == Kind.ENDED:
-        return Report(decode_ends(size, body), End(now - LINGER_TIME, now - LINGER_TIME), is_certain=True)
-    at = now - TIME.unpack_from(body)[0]  # the sender has added up to a second to the age
-    return Report(decode_ends(size, body[TIME.size :]), End(at + 1, at + 0.5))
+        ended_at = now - LINGER_TIME  # the sender has waited so long
+        end = End(earliest=ended_at, latest=ended_at)
+        return Report(decode_ends(address_size, body), end, is_certain=True)
+
+    # ENDED_BEFORE. The age may be too high, so the true end lies up to MAX_AGE_ERROR after the reported one.
+    # Connections that began until the end of that interval are covered. A packet after its middle shows
+    # that a connection is alive.
+    (age,) = TIME.unpack_from(body)
+    reported_end = now - age
+    end = End(earliest=reported_end + MAX_AGE_ERROR, latest=reported_end + MAX_AGE_ERROR / 2)
+    return Report(decode_ends(address_size, body[TIME.size :]), end)

@@ -1,14 +1,19 @@
-"""What each node should hold of a connection, and the changes that lead there. Pure.
+"""Decide how this node's conntrack table must change when a member sends its connections. Pure.
 
-- While a connection is open, a node that forwards it has an entry, and its buddy has a copy.
-- When it has ended, no node has it as open.
-- A client's address and port belong to its newest connection, on every node.
+The reconciler calls `merge`, and applies the resulting `Changes`. The goals are:
 
-The client's ends of a connection recur on any node, so its end is named by the server's ends: only the node
-with that local address can use them again.
+- While a connection is open, a node that forwards it has an entry, and that node's buddy (its replication
+  peer) has a copy.
+- When a connection has ended, no node has it as open.
+- A client's address and port belong to the client's newest connection, on every node.
 
-A *stamp* tells the uses of the same ports apart: the time at which a connection began. Records and ends
-carry their times, so the newer wins in any order of messages. Times are those of this node's monotonic clock.
+A *record* is a connection as packed bytes, and *ends* are the packed 5-tuple of one direction. The client's
+5-tuple can recur on any node. So an ended connection is identified by the server's 5-tuple, which only the
+node with that local address can use again.
+
+A *stamp* is the timestamp at which a connection began. It tells successive uses of the same ports apart.
+Connections and reports of their end both carry times, so the newer one wins in any order of messages. All
+times are on this node's monotonic clock.
 """
 
 from __future__ import annotations
@@ -24,6 +29,10 @@ from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_e
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.port_usage import closed_time
 
+# Indexes into a Record. Ends begin with the protocol, too.
+PROTOCOL_BYTE: Final = 0
+STATE_BYTE: Final = -1  # the state of TCP, or 0 for UDP
+
 ESTABLISHED: Final = TCP_STATES.index("ESTABLISHED")
 TIME_WAIT: Final = TCP_STATES.index("TIME_WAIT")
 OPEN_STATES: Final = frozenset((0, ESTABLISHED))  # 0: UDP
@@ -35,87 +44,105 @@ ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
 UNKNOWN: Final = -math.inf  # a time, such as the stamp of a copy from a release without stamps
 CLOCK_ERROR: Final = 0.15  # s by which a stamp can change on its way through the members
 STAMP_DELAY: Final = 0.8  # s by which a copy's stamp can be late: it is the time at which an event was read
+TIMEOUT_RESOLUTION: Final = 1  # s: conntrack shows timeouts in whole seconds
+END_STEPS_PER_SECOND: Final = 8  # the times of an End are rounded up to these steps
 
 
 class End(NamedTuple):
-    """The connections with a stamp up to `earliest` have ended, and had no packet after `latest`."""
+    """The time at which some connections ended, as two bounds.
+
+    The connections with a stamp up to `earliest` have ended, and had no packet after `latest`. So an entry
+    with a later stamp is a new connection, and an entry with a later packet is still alive.
+    """
 
     earliest: float
     latest: float
 
     @classmethod
     def after(cls, earliest: float, latest: float) -> End:
-        """Allow for the error of the clocks, and round up, so that many connections share a report."""
-        return cls(*(math.ceil((time + CLOCK_ERROR) * 8) / 8 for time in (earliest, latest)))
+        """Return an End with a margin for the error of the clocks. The times are rounded up, so that many
+        connections share a report."""
+        steps = END_STEPS_PER_SECOND
+        return cls(
+            math.ceil((earliest + CLOCK_ERROR) * steps) / steps,
+            math.ceil((latest + CLOCK_ERROR) * steps) / steps,
+        )
 
     @property
     def next_stamp(self) -> float:
-        """Return the stamp with which a connection goes on if this end was wrong."""
+        """The new stamp for a connection that turns out to be alive, so that this End no longer covers it."""
         return self.earliest + 2 * CLOCK_ERROR
 
 
 class Entry(NamedTuple):
-    """What the kernel knows of a connection. `is_copy`: no packet has used it here. `last_packet` is up to a
-    second early, and infinite for a flow of UDP in use. `has_ended`: it saw a reset or the server's FIN.
-    `is_attempt`: it was never established, so its source may be forged. `expiry` is up to a second early,
-    and infinite except for a flow of UDP in use. `began_here`: the stamp is the time of its first packet."""
+    """What this node's conntrack table knows of a connection."""
 
-    stamp: float
-    is_copy: bool
-    last_packet: float = UNKNOWN
-    has_ended: bool = False
-    is_attempt: bool = False
-    expiry: float = math.inf
-    began_here: bool = False
+    stamp: float  # when the connection began
+    is_copy: bool  # no packet has used the entry on this node
+    last_packet: float = UNKNOWN  # up to a second early; infinite for a UDP flow in use
+    has_ended: bool = False  # the entry saw a reset or the server's FIN
+    is_attempt: bool = False  # it was never established, so its source may be forged
+    expiry: float = math.inf  # up to a second early; infinite except for a UDP flow in use
+    began_here: bool = False  # the stamp is the time of the first packet
 
     @property
     def latest_stamp(self) -> float:
-        """Return the latest stamp that its copy can have. That is the end of the handshake, which takes
-        seconds if packets are lost."""
-        return (max(self.stamp, self.last_packet) if self.began_here else self.stamp) + STAMP_DELAY
+        """The latest stamp that a copy of this entry can have. A copy is stamped at the end of the
+        handshake, which takes seconds if packets are lost."""
+        if self.began_here:
+            return max(self.stamp, self.last_packet) + STAMP_DELAY
+        return self.stamp + STAMP_DELAY
 
     def outlives(self, end: End) -> bool:
+        """Return whether the entry had a packet after the reported end."""
         return self.last_packet > end.latest
 
 
 Entries = Mapping[Record, Entry]
-Stamped = Mapping[Record, float]
+Stamped = Mapping[Record, float]  # connections with their stamps
 
 
 @dataclass(frozen=True, slots=True)
 class Timeouts:
-    """The seconds that an entry lives: as a `copy`, and after its last packet. `tcp` is by state."""
+    """The timeouts of conntrack entries, in seconds."""
 
-    copy: int
-    tcp: Mapping[int, int]
-    unacknowledged: int
+    copy: int  # of a copy
+    tcp: Mapping[int, int]  # after the last packet, by the state of TCP
+    unacknowledged: int  # of an established connection whose data is not acknowledged yet
 
     def idle_time(self, record: Record, left: int) -> float:
-        """Return the seconds since the last packet of TCP, rounded up; infinity if they are unknown."""
-        full = self.tcp.get(record[-1], 0)
-        if record[-1] == ESTABLISHED and left <= self.unacknowledged < full:
+        """Return the seconds since a TCP connection's last packet, rounded up, or infinity if unknown.
+
+        Each packet restarts the entry's timeout, so this is the full timeout less the seconds `left`.
+        """
+        state = record[STATE_BYTE]
+        full = self.tcp.get(state, 0)
+        if state == ESTABLISHED and left <= self.unacknowledged < full:
             full = self.unacknowledged
-        elif record[-1] == TIME_WAIT:  # it has the host's timeout or that of our rules
-            full = min((seconds for seconds in (full, closed_time(full)) if left <= seconds), default=full)
+        elif state == TIME_WAIT:
+            # The entry has the host's timeout or that of our rules. Take the shorter one that is possible.
+            possible = [seconds for seconds in (full, closed_time(full)) if left <= seconds]
+            full = min(possible, default=full)
         return full - left if left <= full else math.inf
 
 
 @dataclass(slots=True)
 class Changes:
-    """Changes of the table, of which `delete` comes first. `refused` are connections whose ends another one
-    has, if the stamps do not tell which is left over. `ended` and `newer` correct the members."""
+    """The result of `merge`: changes of the conntrack table, and corrections to send to the members."""
 
-    delete: list[Ends] = field(default_factory=list)
+    delete: list[Ends] = field(default_factory=list)  # must be applied first
     create: dict[Record, float] = field(default_factory=dict)
     prolong: dict[Record, float] = field(default_factory=dict)
     restamp: dict[Record, float] = field(default_factory=dict)
+    # Offered connections whose 5-tuple another entry has, if the stamps do not tell which one is stale.
     refused: list[Record] = field(default_factory=list)
+    # For the members: offered connections that have ended, and entries that have taken the ports of others.
     ended: dict[Ends, End] = field(default_factory=dict)
     newer: dict[Record, float] = field(default_factory=dict)
 
 
 def is_open(record: Record) -> bool:
-    return record[-1] in OPEN_STATES
+    return record[STATE_BYTE] in OPEN_STATES
 
 
 def buddy_of(own: str, members: Iterable[str]) -> str | None:
@@ -126,63 +153,102 @@ def buddy_of(own: str, members: Iterable[str]) -> str | None:
 
 
 def keeps_copies(protocol: int, *, is_buddy: bool) -> bool:
-    """The kernel gives an unknown datagram to any real server without asking, so all members keep UDP."""
+    """Return whether a member keeps copies of a node's connections of this protocol.
+
+    The buddy keeps all. Every member keeps UDP, because the kernel gives an unknown datagram to any real
+    server without asking the members.
+    """
     return is_buddy or protocol == Protocol.UDP
 
 
 def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Changes:
-    """Return what to do with connections of a member whose ends the entries `held` may have. `keeps`: this
-    node should have copies of them."""
-    by_ends = dict(zip([*extract_ends(held), *extract_server_ends(held)], [*held, *held], strict=True))
+    """Return the changes that follow from the connections that a member has `offered`.
+
+    `held` are this node's entries that may have the same 5-tuples. `keeps` says whether this node should
+    have copies of the connections.
+    """
+    held_by_ends = dict(zip(extract_ends(held), held, strict=True))
+    held_by_ends.update(zip(extract_server_ends(held), held, strict=True))
     changes = Changes()
-    for record, *ends in zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True):
-        stamp, rivals = offered[record], {by_ends[e]: held[by_ends[e]] for e in ends if e in by_ends}
-        same = next((rival for rival in rivals if rival[:-1] == record[:-1]), None)
+    all_ends = zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True)
+    for record, client_ends, server_ends in all_ends:
+        stamp = offered[record]
+        # The entries that have the connection's 5-tuple in either direction: at most two.
+        conflicting: dict[Record, Entry] = {}
+        for ends in (client_ends, server_ends):
+            if ends in held_by_ends:
+                held_record = held_by_ends[ends]
+                conflicting[held_record] = held[held_record]
+        # The entry that equals the connection in everything but the state of TCP.
+        same = next((other for other in conflicting if other[:STATE_BYTE] == record[:STATE_BYTE]), None)
+
         if same is None or held[same].is_attempt:
-            replaces = _contest(record, stamp, rivals, now, changes)
+            replaces = _resolve_conflict(record, stamp, conflicting, now, changes)
         elif not is_open(record):
             continue
         elif is_open(same):
             replaces = _update(record, stamp, held[same], changes, keeps=keeps)
-        elif not (replaces := stamp > held[same].latest_stamp) and held[same].has_ended:
-            changes.ended[ends[1]] = _end_of(held[same], stamp, now)
+        else:
+            # It is open on the member and closing here: the ports were reused, or the member is behind.
+            replaces = stamp > held[same].latest_stamp
+            if not replaces and held[same].has_ended:
+                changes.ended[server_ends] = _end_of(held[same], stamp, now)
+
         if replaces:
-            changes.delete += extract_ends(rivals)
+            changes.delete += extract_ends(conflicting)
             changes.create[record] = stamp
     return changes
 
 
-def _contest(record: Record, stamp: float, rivals: Entries, now: float, changes: Changes) -> bool:
-    """Return whether a connection replaces the other entries that have its ends."""
-    sessions = {rival: entry for rival, entry in rivals.items() if not entry.is_attempt}
-    # Any other attempt than a handshake comes from a packet of this connection that was here before its copy.
-    rivals = sessions | {rival: entry for rival, entry in rivals.items() if rival[-1] in OPENING_STATES}
-    if stamp == UNKNOWN:  # after a FIN, the other side can go on sending for a long time
+def _resolve_conflict(
+    record: Record, stamp: float, conflicting: Entries, now: float, changes: Changes
+) -> bool:
+    """Return whether an offered connection replaces the entries of other connections with its 5-tuples."""
+    sessions = {other: entry for other, entry in conflicting.items() if not entry.is_attempt}
+    # Of the attempts, only handshakes count. Any other attempt comes from a packet of the offered connection
+    # that arrived before its copy.
+    handshakes = {other: entry for other, entry in conflicting.items() if other[STATE_BYTE] in OPENING_STATES}
+    competitors = sessions | handshakes
+
+    if stamp == UNKNOWN:
+        # Without a stamp, only entries that are finished give way. A half-closed entry must also be silent,
+        # because after a FIN the other side can go on sending for a long time.
         wins = is_open(record) and all(
-            rival[-1] in CLOSED_STATES
-            or (rival[-1] in HALF_CLOSED_STATES and entry.last_packet < now - ACK_TIME)
-            for rival, entry in rivals.items()
+            other[STATE_BYTE] in CLOSED_STATES
+            or (other[STATE_BYTE] in HALF_CLOSED_STATES and entry.last_packet < now - ACK_TIME)
+            for other, entry in competitors.items()
         )
-    elif newer := {rival: each.stamp for rival, each in sessions.items() if each.stamp > stamp + CLOCK_ERROR}:
-        changes.newer |= newer if is_open(record) else {}
-        return False
-    elif not is_open(record) and any(
-        is_open(rival) and entry.last_packet > now - 1 - STAMP_DELAY for rival, entry in sessions.items()
-    ):
-        return False  # a SYN may have reopened it, and its new stamp is still to come
     else:
-        wins = all(entry.stamp < stamp for entry in rivals.values())
+        newer = {other: entry.stamp for other, entry in sessions.items() if entry.stamp > stamp + CLOCK_ERROR}
+        if newer:
+            if is_open(record):
+                changes.newer |= newer
+            return False
+        recently = now - TIMEOUT_RESOLUTION - STAMP_DELAY
+        if not is_open(record) and any(
+            is_open(other) and entry.last_packet > recently for other, entry in sessions.items()
+        ):
+            return False  # a SYN may have reopened the entry, and its new stamp is still to come
+        wins = all(entry.stamp < stamp for entry in competitors.values())
+
     if not wins and is_open(record):
         changes.refused.append(record)
     return wins
 
 
 def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:
-    """Take a connection that is open here too. Return whether it replaces the copy of an earlier use, which
-    has other offsets of the SYN proxy. That of a flow of UDP stays, since no datagram waits for it."""
+    """Handle an offered connection that is open here too, and return whether it replaces the entry.
+
+    The copy of an earlier use of the ports is replaced, because it has other sequence offsets of the SYN
+    proxy. The copy of a UDP flow stays, because a datagram does not wait for the new copy.
+    """
     is_newer = stamp > entry.stamp + CLOCK_ERROR
-    may_go = entry.is_copy and (record[0] != Protocol.UDP or entry.stamp == UNKNOWN)
-    if may_go and (is_newer if keeps else stamp > entry.stamp + STAMP_DELAY > UNKNOWN):
+    is_replaceable = entry.is_copy and (record[PROTOCOL_BYTE] != Protocol.UDP or entry.stamp == UNKNOWN)
+    if keeps:
+        is_later_use = is_newer
+    else:
+        is_later_use = entry.stamp != UNKNOWN and stamp > entry.stamp + STAMP_DELAY
+    if is_replaceable and is_later_use:
         return True
     if keeps and entry.is_copy:
         changes.prolong[record] = stamp if is_newer else entry.stamp
@@ -192,8 +258,13 @@ def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, kee
 
 
 def _end_of(closed: Entry, stamp: float, now: float) -> End:
-    """Return the end that an entry shows, for a member that has its connection as open with this stamp."""
-    latest = now if closed.last_packet == UNKNOWN else min(closed.last_packet + 1, now)
+    """Return the End of a closed entry, for a member that still has the connection as open with `stamp`."""
+    if closed.last_packet == UNKNOWN:
+        latest = now
+    else:
+        latest = min(closed.last_packet + TIMEOUT_RESOLUTION, now)
     began = max(closed.stamp, stamp)
-    end = End.after(latest - 1 if began == UNKNOWN else began, latest)
+    if began == UNKNOWN:
+        began = latest - TIMEOUT_RESOLUTION
+    end = End.after(began, latest)
     return end._replace(earliest=min(end.earliest, now))

@@ -1,4 +1,9 @@
-"""The ends of connections that this node has seen or heard of, by the server's ends. Pure."""
+"""The record of connections that have ended, whether this node saw the end or a member reported it. Pure.
+
+Connections are identified by their *ends*: the packed 5-tuple of the server's packets. An `End` is the time
+at which they ended, and a *stamp* is the time at which a connection began. The replicator adds reports, and
+the reconciler consults the journal before it creates or deletes a conntrack entry.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +24,21 @@ T = TypeVar("T", float, End)
 
 
 class Report(NamedTuple):
-    """Connections that have ended together. `is_certain`: the server has closed them. Others may be alive:
-    anybody can send a reset, and a flow can move. `is_own`: this node tells the members."""
+    """The news that some connections have ended at the same time."""
 
     ends: Collection[Ends]
     end: End
+    # The server has closed them. Otherwise they may be alive: anybody can send a reset, and a flow can move.
     is_certain: bool = False
-    is_own: bool = False
+    is_own: bool = False  # this node saw the end, and has to tell the members
 
 
 class Latest(Generic[T]):
-    """The latest time for each of the recent ends, in two generations. `forgotten` is the latest that was
-    dropped with the older one."""
+    """A map from each recently seen 5-tuple to the latest time that was noted for it.
+
+    It has a `young` and an `old` generation, and `rotate` drops the old one. `forgotten` is the latest time
+    that was dropped so.
+    """
 
     def __init__(self, never: T) -> None:
         self.young: dict[Ends, T] = {}
@@ -40,76 +48,105 @@ class Latest(Generic[T]):
         self._latest_old: T = never
 
     def note(self, ends: Collection[Ends], time: T) -> None:
+        """Note a time for these 5-tuples, except where a later time is known."""
         if len(self.young) >= GENERATION_SIZE:
             self.rotate()
         known = self.look_up(ends) if time < self._latest else {}
         self._latest = max(self._latest, time)
         self.young.update(zip(ends, repeat(time)))
-        self.young.update({each: later for each, later in known.items() if later > time})
+        self.young.update({key: later for key, later in known.items() if later > time})
 
     def look_up(self, ends: Collection[Ends]) -> dict[Ends, T]:
-        return {each: known[each] for known in (self.old, self.young) for each in known.keys() & ends}
+        """Return the time of each of these 5-tuples that has one."""
+        times = {}
+        for generation in (self.old, self.young):
+            for key in generation.keys() & ends:
+                times[key] = generation[key]
+        return times
 
     def select_later(self, ends: Collection[Ends], time: T) -> set[Ends]:
-        generations = (self.old, self.young) if self._latest_old > time else (self.young,)
-        return {each for known in generations for each in ends if known.get(each, time) > time}
+        """Return the 5-tuples for which a time after `time` was noted."""
+        later = {key for key in ends if self.young.get(key, time) > time}
+        if self._latest_old > time:
+            later |= {key for key in ends if self.old.get(key, time) > time}
+        return later
 
     def rotate(self) -> None:
-        self.old, self.young = self.young, {}
-        self.forgotten, self._latest_old = self._latest_old, self._latest
+        self.old = self.young
+        self.young = {}
+        self.forgotten = self._latest_old
+        self._latest_old = self._latest
 
 
 class Journal:
-    """Remembers ends, so that a late copy cannot bring a connection back, and holds each report for
-    LINGER_TIME. It outlives a change of the settings."""
+    """The recent ends and beginnings of connections, and the reports that are waiting to be applied.
+
+    It remembers ends, so that a late copy cannot bring a connection back. It holds each report for
+    LINGER_TIME, because the last packets still need their entry. It outlives a change of the settings.
+    """
 
     def __init__(self) -> None:
         self._ends = Latest(End(-math.inf, -math.inf))
         self._stamps = Latest(-math.inf)
-        self._calm_since = self._gap_until = -math.inf
+        self._calm_since = -math.inf  # the last rotation, or the last time that a member was away
+        self._gap_until = -math.inf  # connections may have begun unnoticed until then
         self._lingering: list[Report] = []
-        self._fetched: deque[tuple[float, Collection[Ends]]] = deque()
+        self._fetched: deque[tuple[float, Collection[Ends]]] = deque()  # each with the time of the fetch
 
     def note(self, ends: Collection[Ends], end: End) -> None:
         self._ends.note(ends, end)
 
     def look_up(self, ends: Collection[Ends]) -> dict[Ends, End]:
-        """Return the latest end of those that have one."""
+        """Return the latest End of each of these 5-tuples that has one."""
         return self._ends.look_up(ends)
 
     def add(self, report: Report) -> None:
+        """Note a report, and hold it until `take` returns it."""
         self.note(report.ends, report.end)
         self._lingering.append(report)
 
     def note_fetch(self, ends: Collection[Ends], now: float) -> None:
-        """Note that packets were dropped for lack of these entries, which must wait for the retransmits."""
+        """Note that these entries were fetched from a member after their packets were dropped. They must not
+        be deleted before the retransmits have passed."""
         self._fetched.append((now, ends))
 
     def take(self, now: float) -> list[Report]:
-        """Remove and return the reports whose last packets have had their time."""
-        due = [each for each in self._lingering if each.end.latest + LINGER_TIME <= now]
+        """Remove and return the reports that have been held for LINGER_TIME."""
+        due = [report for report in self._lingering if report.end.latest + LINGER_TIME <= now]
         if due:
-            self._lingering = [each for each in self._lingering if each.end.latest + LINGER_TIME > now]
-        while self._fetched and self._fetched[0][0] + LINGER_TIME <= now:
+            self._lingering = [report for report in self._lingering if report.end.latest + LINGER_TIME > now]
+        while self._fetched:
+            fetched_at, _ = self._fetched[0]
+            if fetched_at + LINGER_TIME > now:
+                break
             self._fetched.popleft()
-        return list(self._postpone_fetched(due)) if due and self._fetched else due
+        if due and self._fetched:
+            return list(self._postpone_fetched(due))
+        return due
 
     def _postpone_fetched(self, due: list[Report]) -> Iterator[Report]:
-        fetched = {each for _, ends in self._fetched for each in ends}
+        """Yield the reports without the recently fetched connections, which are held longer."""
+        fetched: set[Ends] = set()
+        for _, batch in self._fetched:
+            fetched.update(batch)
         for report in due:
-            if waiting := [each for each in report.ends if each in fetched]:
+            waiting = [ends for ends in report.ends if ends in fetched]
+            if waiting:
                 self._lingering.append(report._replace(ends=waiting))
-            if others := [each for each in report.ends if each not in fetched]:
+            others = [ends for ends in report.ends if ends not in fetched]
+            if others:
                 yield report._replace(ends=others)
 
     def recent(self) -> list[Report]:
-        """Return this node's reports that still linger."""
-        return [each for each in self._lingering if each.is_own]
+        """Return this node's own reports that are still held."""
+        return [report for report in self._lingering if report.is_own]
 
     def since(self, time: float) -> dict[Ends, End]:
+        """Return the connections that have ended at or after `time`."""
         return {ends: end for ends, end in (self._ends.old | self._ends.young).items() if end.latest >= time}
 
     def expire(self, now: float, *, is_member_away: bool) -> None:
+        """Drop the old generation once all members have been connected for GENERATION_TIME."""
         if is_member_away:
             self._calm_since = now
         elif now > self._calm_since + GENERATION_TIME:
@@ -126,14 +163,16 @@ class Journal:
         self._gap_until = until
 
     def select_reused(self, ends: Collection[Ends], end: End) -> set[Ends]:
-        """Return those that a later connection is known to have."""
+        """Return the 5-tuples that a connection is known to have reused after `end`."""
         return self._stamps.select_later(ends, end.earliest)
 
     def knows_stamps_after(self, end: End) -> bool:
+        """Return whether the journal knows all connections that began after `end`."""
         return end.earliest >= max(self._gap_until, self._stamps.forgotten)
 
 
 def group_reports(ended: dict[Ends, End]) -> list[Report]:
+    """Return one report of this node for each distinct End, the earliest first."""
     groups: dict[End, list[Ends]] = {}
     for ends, end in ended.items():
         groups.setdefault(end, []).append(ends)

@@ -1,4 +1,8 @@
-"""Bring the kernel's table in line with what the members know, as `holdings` decides.
+"""Apply what the members send to this node's conntrack table, as `holdings` decides.
+
+The server calls it for the members' messages, and the replicator for the kernel's events. *Ends* are a packed
+5-tuple, a *stamp* is the time at which a connection began, and `size` is the bytes of an address. A *foreign*
+entry has another node's local address.
 
 The methods raise ValueError, KeyError or struct.error for a malformed message.
 """
@@ -8,7 +12,6 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
-from itertools import chain
 from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
@@ -22,6 +25,7 @@ from keepalive_py.sessions.replication import holdings
 from keepalive_py.sessions.replication.expiries import NOTICE_TIME, Expiries
 from keepalive_py.sessions.replication.holdings import (
     CLOSED_STATES,
+    STATE_BYTE,
     UNKNOWN,
     End,
     Entries,
@@ -38,8 +42,8 @@ SYN_RETRY_TIME: Final = 5.0  # s within which a client repeats its SYN
 
 
 class Keeper:
-    """Collects what the members have to be told: the `ended` connections that one of them holds, the `newer`
-    ones that have taken the ports of others, and the server's ends of those whose copies are `missing`."""
+    """Creates, prolongs and deletes conntrack entries, and collects the corrections that the replicator has
+    to send to the members."""
 
     def __init__(
         self,
@@ -51,14 +55,16 @@ class Keeper:
     ) -> None:
         self.table = table
         self.journal = journal
-        self.ended: dict[Ends, End] = {}
-        self.newer: dict[Record, float] = {}
-        self.missing: list[Ends] = []
+        # The corrections. The replicator sends and empties them.
+        self.ended: dict[Ends, End] = {}  # connections that have ended, but that a member still has
+        self.newer: dict[Record, float] = {}  # connections that have taken the ports of a member's entries
+        self.missing: list[Ends] = []  # the server's ends of connections that must be copied again
         self.expiries = Expiries()
         self._local = local
         self._pending = pending
         self._counters = counters
-        self._vacated: deque[tuple[float, set[Record]]] = deque()  # deleted for a SYN at this time
+        # Foreign entries that were deleted to make room for a client's SYN, with the time of that SYN.
+        self._vacated: deque[tuple[float, set[Record]]] = deque()
 
     def set_local_addresses(self, local: Collection[bytes]) -> None:
         self._local = local
@@ -66,61 +72,76 @@ class Keeper:
     # ------------------------------------------------------------ connections of members
 
     def add(self, size: int, offered: Stamped, *, is_needed: bool = False) -> tuple[int, list[Record]]:
-        """Keep copies. Return how many were created, and the connections that this node still lacks.
-        `is_needed`: a packet waits for them, which may be the last of its connection."""
-        offered = self._exclude_ended(offered, self.table.now() - LINGER_TIME if is_needed else math.inf)
+        """Create copies of a member's connections. Return how many were created, and the refused ones.
+
+        `is_needed` means that a packet waits for them. That packet may be the last of its connection, so
+        connections that have only just ended are created too.
+        """
+        ended_before = self.table.now() - LINGER_TIME if is_needed else math.inf
+        offered = self._exclude_ended(offered, ended_before)
         if self._vacated and not is_needed:
             offered = self._exclude_vacated(offered)
         taken, refused = self._create(size, offered)
         created = len(offered) - len(taken) - len(refused)
         if taken:
+            # Other entries have these 5-tuples. Find them by the client's side, or else by the server's.
             held = self.table.find(size, b"".join(extract_ends(taken)), attempts_too=True)
-            strangers = [record for record in taken if record not in held]
-            held |= self.table.find(size, b"".join(extract_server_ends(strangers)), attempts_too=True)
+            not_held = [record for record in taken if record not in held]
+            held |= self.table.find(size, b"".join(extract_server_ends(not_held)), attempts_too=True)
             changes = self._merge(size, {record: offered[record] for record in taken}, held, keeps=True)
-            failed = list(chain(*self._create(size, changes.create)))
+            still_taken, refused_now = self._create(size, changes.create)
+            failed = still_taken + refused_now
             created += len(changes.create) - len(failed)
             refused += changes.refused + failed
         self._counters["refused"] += len(refused)
         return created, refused
 
     def compare(self, size: int, offered: Stamped) -> None:
-        """Take connections of which this node needs no copy."""
+        """Compare a member's connections with this node's entries, without creating copies."""
         offered = self._exclude_ended(offered, math.inf)
-        if held := self.table.find(size, b"".join(extract_ends(offered)), attempts_too=True):
+        held = self.table.find(size, b"".join(extract_ends(offered)), attempts_too=True)
+        if held:
             self._merge(size, offered, held, keeps=False)
 
     def _exclude_ended(self, offered: Stamped, before: float) -> Stamped:
+        """Leave out the connections that ended `before` that time. All that have ended become corrections."""
         all_ends = extract_server_ends(offered)
         self.journal.note_stamp(all_ends, max(offered.values(), default=UNKNOWN))
-        if not (known := self.journal.look_up(all_ends)):
+        known_ends = self.journal.look_up(all_ends)
+        if not known_ends:
             return offered
         current = dict(offered)
         for ends, (record, stamp) in zip(all_ends, offered.items(), strict=True):
-            if (end := known.get(ends)) and is_open(record) and UNKNOWN < stamp <= end.earliest:
+            end = known_ends.get(ends)
+            if end and is_open(record) and UNKNOWN < stamp <= end.earliest:
                 self.ended[ends] = end
                 if end.latest < before:
                     del current[record]
         return current
 
     def _exclude_vacated(self, offered: Stamped) -> Stamped:
-        """A member's stale entry must not take the port back before the client's next SYN."""
+        """Leave out the entries that `reopen` has just deleted. A member's stale entry must not take the port
+        back before the client's next SYN."""
         self._expire_vacated()
         current = dict(offered)
-        for at, records in self._vacated:
+        for deleted_at, records in self._vacated:
             for record in records.intersection(current):
-                if current[record] <= at:
+                if current[record] <= deleted_at:
                     del current[record]
         return current
 
     def _expire_vacated(self) -> None:
-        while self._vacated and self._vacated[0][0] < self.table.now() - SYN_RETRY_TIME:
+        while self._vacated:
+            deleted_at, _ = self._vacated[0]
+            if deleted_at >= self.table.now() - SYN_RETRY_TIME:
+                break
             self._vacated.popleft()
 
     def _create(self, size: int, copies: Stamped) -> tuple[list[Record], list[Record]]:
         return self.table.create(size, b"".join(copies), list(copies.values()))
 
     def _merge(self, size: int, offered: Stamped, held: Entries, *, keeps: bool) -> holdings.Changes:
+        """Apply the result of `holdings.merge`, except for `create`, which is left to the caller."""
         changes = holdings.merge(offered, held, self.table.now(), keeps=keeps)
         self.table.delete(size, b"".join(changes.delete))
         self.table.prolong(size, b"".join(changes.prolong), list(changes.prolong.values()))
@@ -133,20 +154,26 @@ class Keeper:
 
     def find(self, size: int, ends: bytes) -> Stamped:
         """Return the connections that a member asks for."""
-        found = self.table.find(size, ends)
-        self._pending.share(extract_server_ends(found))
-        return {record: entry.stamp for record, entry in found.items()}
+        entries = self.table.find(size, ends)
+        self._pending.share(extract_server_ends(entries))
+        return {record: entry.stamp for record, entry in entries.items()}
 
     def find_open(self, ends: Iterable[Ends]) -> Entries:
         return {record: entry for record, entry in self._look_up(ends).items() if is_open(record)}
 
     def select_current(self, held: Entries) -> Stamped:
-        """Return the open entries that are neither held back nor known to have ended, for the members."""
+        """Return the entries to send to the members: those that are old enough and not known to have ended.
+
+        An entry that had a packet after its reported end is alive, and gets a new stamp.
+        """
         current = {record: held[record].stamp for record in self._pending.exclude_new(held)}
         all_ends = extract_server_ends(current)
-        known = self.journal.look_up(all_ends)
-        for ends, record in zip(all_ends, list(current), strict=True) if known else ():
-            if (end := known.get(ends)) and UNKNOWN < current[record] <= end.earliest:
+        known_ends = self.journal.look_up(all_ends)
+        if not known_ends:
+            return current
+        for ends, record in zip(all_ends, list(current), strict=True):
+            end = known_ends.get(ends)
+            if end and UNKNOWN < current[record] <= end.earliest:
                 if held[record].outlives(end):
                     current[record] = end.next_stamp
                     self._restamp({record: end.next_stamp})
@@ -156,17 +183,22 @@ class Keeper:
         return current
 
     def renew(self, size: int, ends: bytes) -> None:
-        """Have those copied again that are used here. Copies would renew each other for ever."""
-        found = self.table.find(size, ends)
-        self.missing += extract_server_ends([record for record in found if not found[record].is_copy])
+        """Have the connections that a member has lost copied again, if they are in use here. Mere copies do
+        not count, because they would renew each other for ever."""
+        entries = self.table.find(size, ends)
+        self.missing += extract_server_ends([record for record in entries if not entries[record].is_copy])
 
     def reopen(self, ends: Collection[Ends], at: float) -> None:
-        """Take entries that a SYN has met: the kernel leaves them their old times. The rules drop the SYN if
-        the local address is another node's, so that entry has to go."""
-        guests = self._select_guests(ends)
-        self.stamp(set(ends) - guests, at)
-        held = self._look_up(guests)
-        if idle := {record for record in held if held[record].last_packet <= at - LINGER_TIME}:
+        """Handle established entries that a new SYN has hit at the time `at`.
+
+        The kernel leaves such an entry its old start time, so it gets a new stamp. If the entry is foreign,
+        our rules have dropped the SYN, and the entry has to be deleted once it is idle.
+        """
+        foreign = self._select_foreign(ends)
+        self.stamp(set(ends) - foreign, at)
+        held = self._look_up(foreign)
+        idle = {record for record in held if held[record].last_packet <= at - LINGER_TIME}
+        if idle:
             self._delete(extract_server_ends(idle))
             self._expire_vacated()
             self._vacated.append((at, idle))
@@ -180,47 +212,63 @@ class Keeper:
             self.journal.note_stamp(extract_server_ends(stamped), max(stamped.values()))
             self.table.restamp(stamped)
 
-    # ------------------------------------------------------------ ends
+    # ------------------------------------------------------------ connections that have ended
 
     def retire_flows(self) -> Report | None:
-        """Replace the entries of UDP that are about to expire by copies, and return the end of their flows.
-        The copies last until a member that uses a flow has objected."""
-        if not (due := self.expiries.take(self.table.now())):
+        """Replace the UDP entries that are about to expire by copies, and return a report of their end.
+
+        The copies last long enough for a member that still uses a flow to correct the report.
+        """
+        due = self.expiries.take(self.table.now())
+        if not due:
             return None
-        held, now = self._look_up(extract_ends(due)), self.table.now()
-        idle = {each: held.pop(each).stamp for each in list(held) if held[each].expiry <= now + NOTICE_TIME}
-        self.expiries.watch(held)
+        held = self._look_up(extract_ends(due))
+        now = self.table.now()
+        idle = {}
+        for record in list(held):
+            if held[record].expiry <= now + NOTICE_TIME:
+                idle[record] = held.pop(record).stamp
+        self.expiries.watch(held)  # a datagram has postponed the expiry of the others
         if not idle:
             return None
         for size, records in group_records(idle):
             self.table.delete(size, b"".join(extract_ends(records)))
             self._create(size, {record: idle[record] for record in records})
-        return Report(extract_server_ends(idle), End.after(max(now, *idle.values()), now + 1), is_own=True)
+        end = End.after(earliest=max(now, *idle.values()), latest=now + 1)
+        return Report(extract_server_ends(idle), end, is_own=True)
 
     def forget(self, report: Report) -> None:
-        """Delete the entries that a report concerns. Reading an entry costs more than all other work for its
-        copy, so that is left out where no later connection can have the ends."""
-        doubted, end = report.ends, report.end
-        if report.is_certain and report.is_own:  # the entries are closing, and expire
-            doubted = self._select_guests(doubted)
+        """Delete the entries of the connections that a report declares ended.
+
+        Reading an entry costs more than all other work for its copy. So an entry is deleted unread where no
+        later connection can have its 5-tuple.
+        """
+        end = report.end
+        to_check = report.ends
+        if report.is_certain and report.is_own:
+            # The entries with our local addresses are closing, and expire by themselves.
+            to_check = self._select_foreign(report.ends)
         elif report.is_certain and self.journal.knows_stamps_after(end):
-            ours = select_destinations(doubted, self._local) if self._local else ()
-            ended, doubted = doubted, self.journal.select_reused(doubted, end).union(ours)
-            self._delete(set(ended) - doubted if doubted else ended)
-        held, guests, obsolete = self._look_up(doubted), self._select_guests(doubted), []
+            ours = select_destinations(report.ends, self._local) if self._local else ()
+            to_check = self.journal.select_reused(report.ends, end).union(ours)
+            self._delete(set(report.ends) - to_check if to_check else report.ends)
+
+        held = self._look_up(to_check)
+        foreign = self._select_foreign(to_check)
+        obsolete = []
         for ends, (record, entry) in zip(extract_server_ends(held), held.items(), strict=True):
             # A closed entry keeps its ports from early reuse, and a client may send after the server's FIN.
-            is_spared = record[-1] in CLOSED_STATES or (entry.has_ended and ends not in guests)
+            is_spared = record[STATE_BYTE] in CLOSED_STATES or (entry.has_ended and ends not in foreign)
             if is_spared or entry.stamp > end.earliest:
                 continue
             if not entry.outlives(end):
                 obsolete.append(ends)
-            elif is_open(record):
+            elif is_open(record):  # the report is wrong, and the members have deleted their copies
                 self.missing.append(ends)
         self._delete(obsolete)
 
-    def _select_guests(self, ends: Collection[Ends]) -> set[Ends]:
-        """Return those with another node's local address."""
+    def _select_foreign(self, ends: Collection[Ends]) -> set[Ends]:
+        """Return those of the server's ends that have another node's local address."""
         return set(ends).difference(select_destinations(ends, self._local)) if self._local else set()
 
     def _look_up(self, ends: Iterable[Ends]) -> dict[Record, Entry]:

@@ -1,4 +1,7 @@
-"""The members that a cluster in etcd knows."""
+"""Find the members of session replication among the nodes of an etcd cluster.
+
+This is used when `session_replication` has `member_network` and no list of members.
+"""
 
 from __future__ import annotations
 
@@ -20,12 +23,16 @@ MAX_ABSENCE: Final = 86400.0  # s
 
 
 class ClusterMembers:
-    """Addresses that the nodes of the cluster publish. One that is gone stays a member for a day: the node
-    may have lost etcd only. They are saved, so that a restart without etcd finds them."""
+    """The replication addresses that the nodes of the cluster publish.
+
+    A node that disappears stays a member for a day, because it may only have lost etcd. The addresses are
+    saved, so that a restart without etcd finds them.
+    """
 
     def __init__(self, state: StateDirectory) -> None:
-        self._state, self._lock = state, asyncio.Lock()
-        self._absent_since: dict[str, float] = {}  # by address; 0: it is there
+        self._state = state
+        self._lock = asyncio.Lock()
+        self._absent_since: dict[str, float] = {}  # by address; 0 while the node is present
 
     @property
     def addresses(self) -> tuple[str, ...]:

@@ -3,6 +3,9 @@
 A message between nodes is a header with its kind, the size of addresses and the length of the rest; then
 come records of a fixed size, all of one protocol. All integers are in network byte order. Times are those
 of the monotonic clock of the node that listens.
+
+A connection is sent as a packed record. *Ends* are a packed 5-tuple, and a *stamp* is the time at which a
+connection began.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
 from keepalive_py.kernel_resources import MARK_BIT
 from keepalive_py.problem import Problem
-from keepalive_py.sessions.replication.holdings import UNKNOWN
+from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, UNKNOWN
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them
@@ -34,13 +37,16 @@ OFF: Final = Problem(
     "replication_off",
     "connections are not copied",
     "session replication",
-    remedy="mend the cause; it starts by itself",
+    remedy="fix the cause; replication then starts by itself",
 )
 
 
 class Kind(enum.IntEnum):
-    """The kinds of messages. The node that connects sends the first group, the other answers with the
-    second. Each ignores those that it does not know."""
+    """The kinds of messages between nodes.
+
+    The node that connects sends the first group, and the listening node answers with the second. A node
+    ignores kinds that it does not know.
+    """
 
     HELLO = 1  # version of the protocol, and the digest of pools
     COPY = 2  # connections to keep a copy of
@@ -88,12 +94,13 @@ def group_records(records: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]
     for family in _partition(records, len):
         length = len(family[0])
         count = min(MAX_RECORDS, MAX_BODY // length)
-        for group in _partition(family, itemgetter(0)):
+        for group in _partition(family, itemgetter(PROTOCOL_BYTE)):
             for start in range(0, len(group), count):
                 yield SIZES[length], group[start : start + count]
 
 
 def _partition(records: Iterable[bytes], key: Callable[[bytes], int]) -> Iterator[list[bytes]]:
+    """Yield the records in groups that have the same key."""
     rest = sorted(records, key=key)
     while rest:
         end = bisect_right(rest, key(rest[0]), key=key)
@@ -102,6 +109,7 @@ def _partition(records: Iterable[bytes], key: Callable[[bytes], int]) -> Iterato
 
 
 def encode_stamps(stamps: Sequence[float], offset: float = 0.0) -> bytes:
+    """Return a STAMPS message. `offset` converts to the receiver's clock. Equal stamps are sent once."""
     if stamps.count(stamps[0]) == len(stamps):
         stamps = stamps[:1]
     return encode(Kind.STAMPS, 0, b"".join(TIME.pack(stamp + offset) for stamp in stamps))
@@ -112,7 +120,9 @@ def decode_stamped(size: int, body: bytes, stamps: bytes, offset: float = 0.0) -
     struct.error, KeyError, ValueError if the messages are malformed."""
     times = [stamp - offset for (stamp,) in TIME.iter_unpack(stamps)] or [UNKNOWN]
     records = decode_records(size, body)
-    return dict.fromkeys(records, times[0]) if len(times) == 1 else dict(zip(records, times, strict=True))
+    if len(times) == 1:
+        return dict.fromkeys(records, times[0])
+    return dict(zip(records, times, strict=True))
 
 
 def decode_records(size: int, body: bytes) -> list[Record]:
@@ -126,8 +136,8 @@ def decode_ends(size: int, body: bytes) -> list[Ends]:
 
 
 def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the messages that ask for the connections with these local addresses. The last one is always
-    there, since the answer also has the UDP flows."""
+    """Yield the messages that ask for the connections with these local addresses. A message is sent even for
+    a family without addresses, because the answer also has the UDP flows."""
     by_size: dict[int, list[bytes]] = {4: [], 16: []}
     for address in addresses:
         by_size[len(address)].append(address)
@@ -173,14 +183,14 @@ class Settings:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """The worker has to end. `keep_connections`: IPVS still serves them."""
+    """The command that ends the worker. `keep_connections` means that IPVS still serves the connections."""
 
     keep_connections: bool
 
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """Another member. `delay`: seconds until it had processed what we sent."""
+    """The state of another member. `delay` is the seconds that it took to process what we sent."""
 
     is_connected: bool = False
     has_sent_ours: bool = False
@@ -190,17 +200,13 @@ class PeerStatus:
 
 @dataclass(frozen=True, slots=True)
 class Status:
-    """What the worker tells the main process.
+    """The state of the replication, which the worker sends to the main process."""
 
-    `is_complete`: all members that can be reached have sent the connections of this node, and shown it
-    theirs. `buddy`: the member that keeps our copies, or ""; `is_copied`: it has confirmed all of them.
-    `connections` are used on this node, `copies_held` are for others.
-    """
-
+    # All reachable members have sent the connections of this node, and their own for comparison.
     is_complete: bool = False
-    buddy: str = ""
-    is_copied: bool = False
-    connections: int = 0
-    copies_held: int = 0
+    buddy: str = ""  # the member that keeps our copies, if there is one
+    is_copied: bool = False  # the buddy has confirmed all copies
+    connections: int = 0  # that are used on this node
+    copies_held: int = 0  # for other nodes
     peers: Mapping[str, PeerStatus] = field(default_factory=dict)
     counters: Mapping[str, int] = field(default_factory=dict)

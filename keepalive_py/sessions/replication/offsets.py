@@ -1,4 +1,8 @@
-"""Connections that `syn_proxy` has opened are sent with their offsets, in a message before them."""
+"""Encode connections together with their TCP sequence offsets.
+
+A connection that `syn_proxy` has opened has different sequence numbers on its two sides, and a copy needs the
+offsets between them. They travel in an OFFSETS message just before the message with the connections.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,7 @@ from collections.abc import Iterator
 
 from keepalive_py.kernel.codecs.conntrack_changes import select_destinations
 from keepalive_py.net import Protocol
-from keepalive_py.sessions.replication.holdings import Stamped
+from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, Stamped
 from keepalive_py.sessions.replication.messages import (
     Kind,
     Settings,
@@ -20,15 +24,17 @@ from keepalive_py.sessions.replication.table import ConnectionTable
 
 def encode_offsets(table: ConnectionTable, settings: Settings, size: int, body: bytes) -> list[bytes]:
     """Return the message with the offsets of the connections in `body`, if any has some."""
-    if not settings.proxied or body[0] != Protocol.TCP:
+    if not settings.proxied or body[PROTOCOL_BYTE] != Protocol.TCP:
         return []
-    found = table.read_offsets(size, select_destinations(decode_records(size, body), settings.proxied))
-    return [encode(Kind.OFFSETS, size, found)] if found else []
+    proxied = select_destinations(decode_records(size, body), settings.proxied)
+    offsets = table.read_offsets(size, proxied)
+    return [encode(Kind.OFFSETS, size, offsets)] if offsets else []
 
 
 def encode_connections(
     table: ConnectionTable, settings: Settings, kind: Kind, stamped: Stamped
 ) -> Iterator[bytes]:
+    """Yield messages of this kind with the connections, each preceded by their offsets and timestamps."""
     for size, records in group_records(stamped):
         body = b"".join(records)
         yield from encode_offsets(table, settings, size, body)

@@ -1,4 +1,8 @@
-"""The connection to another member, over TLS. Both sides need a certificate that the authority signed."""
+"""The outgoing TLS connection to another member. Both sides need a certificate that the authority signed.
+
+The replicator has one `Peer` for each member. It sends its requests here, and reads the answers. The member's
+own requests arrive over a second connection, in `server`.
+"""
 
 from __future__ import annotations
 
@@ -47,8 +51,11 @@ def create_contexts(settings: Settings) -> tuple[ssl.SSLContext, ssl.SSLContext]
 
 
 async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int, int, bytes, bytes]]:
-    """Yield kind, size of addresses, body and stamps of each message until the end. Raises ValueError,
-    OSError."""
+    """Yield the kind, address size, body and timestamps of each message until the connection ends.
+
+    The timestamps are the body of a STAMPS message that came just before, or empty. Raises ValueError,
+    OSError.
+    """
     stamps = b""
     with contextlib.suppress(asyncio.IncompleteReadError):
         while True:
@@ -62,8 +69,11 @@ async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int
 
 
 class Peer:
-    """Another member, as the side that connects sees it. `on_entries` gets the connections that it sends
-    and its refusals, and `on_change` is called when it comes or goes. Times are those of `clock`."""
+    """The client side of the connection to another member. It reconnects until it is closed.
+
+    `on_entries` gets the connections and refusals that the member sends. `on_change` is called when the
+    member connects or is lost. Times are those of `clock`.
+    """
 
     def __init__(
         self,
@@ -76,15 +86,16 @@ class Peer:
     ) -> None:
         self.address = address
         self.is_connected = False
-        self.has_sent_ours = False
-        self.has_compared = False
-        self.was_tried = False
+        self.has_sent_ours = False  # the member has sent the connections with our local addresses
+        self.has_compared = False  # the member has sent all its connections for comparison
+        self.was_tried = False  # an attempt to connect has ended
+        # What the member's release knows: OPENED and ENDED_BEFORE, and the timestamps of connections.
         self.has_welcomed = False
         self.has_stamps = False
-        self.offset = 0.0  # s by which its clock is ahead
-        self.away_since = -math.inf  # `confirmed_at` of its last connection
-        self.confirmed_at = -math.inf  # it has processed what we sent until then
-        self.delay: float | None = None  # s until it has processed what we sent
+        self.offset = 0.0  # s by which the member's clock is ahead
+        self.away_since = -math.inf  # `confirmed_at` when the last connection was lost
+        self.confirmed_at = -math.inf  # the member has processed what we sent until then
+        self.delay: float | None = None  # s that the last ping took
         self.error = ""
         self._settings = settings
         self._pools = settings.pools
@@ -101,8 +112,10 @@ class Peer:
 
     @property
     def has_answered(self) -> bool:
-        """Return whether it has sent the connections of this node and shown its own, or cannot be reached.
-        Until then, an old entry here could take the packets of the next connection with its ports."""
+        """Whether the member has sent this node's connections and its own, or cannot be reached.
+
+        Until then, an old entry here could take the packets of the next connection with the same ports.
+        """
         is_done = self.has_sent_ours and (self.has_compared or not self.has_stamps)
         return is_done or (self.was_tried and not self.is_connected)
 
@@ -118,7 +131,7 @@ class Peer:
             self._writer.transport.abort()
 
     def set_pools(self, digest: bytes) -> None:
-        """Greet the member again if the digest is new. Every release takes that at any time."""
+        """Send HELLO again if the digest of the pools is new. Every release accepts HELLO at any time."""
         if digest != self._pools:
             self._pools = digest
             self.send([encode(Kind.HELLO, VERSION, digest)])
@@ -142,7 +155,8 @@ class Peer:
                 await self._writer.drain()
 
     async def _run(self) -> None:
-        delay, logged = 0.0, ""
+        delay = 0.0
+        logged = ""  # the last TLS error in the log
         while True:
             try:
                 await self._connect()
@@ -160,8 +174,11 @@ class Peer:
                     )
             self.was_tried = True
             if self.is_connected:
-                self.is_connected, self.delay, self.away_since = False, None, self.confirmed_at
-                delay, logged = 0.0, ""
+                self.is_connected = False
+                self.delay = None
+                self.away_since = self.confirmed_at
+                delay = 0.0
+                logged = ""
                 log.condition(
                     "replication_member_lost",
                     f"Session replication: lost {self.address} ({self.error}); connecting again",
@@ -184,7 +201,9 @@ class Peer:
             self._answers_expected = len(requests)
             greeted_at = self._clock()
             writer.writelines([encode(Kind.HELLO, VERSION, self._pools), *requests])
-            self._writer, self.has_welcomed, self.has_stamps = writer, False, False
+            self._writer = writer
+            self.has_welcomed = False
+            self.has_stamps = False
             await self._read(reader, greeted_at)
         finally:
             self._writer = None
@@ -219,21 +238,33 @@ class Peer:
                 self._on_pong(TIME.unpack(body)[0])
 
     def _on_welcome(self, greeted_at: float, body: bytes) -> None:
-        """Assume that both nodes have the same time of day, unless the answers show otherwise."""
-        self.has_welcomed, self.has_stamps = True, bool(body)
+        """Note what the member's release knows, and estimate the offset of its monotonic clock.
+
+        The estimate assumes that both nodes have the same time of day, unless the answers show otherwise.
+        """
+        self.has_welcomed = True
+        self.has_stamps = bool(body)
         if body:
             answered_at, time_of_day = TIMES.unpack_from(body)
             self.offset = answered_at - self._clock() + time.time() - time_of_day
             self._correct_offset(greeted_at, answered_at)
 
     def _correct_offset(self, sent_at: float, answered_at: float) -> None:
-        """The member has read its clock between our question and now. So a slow answer changes nothing."""
-        self.offset = min(max(self.offset, answered_at - self._clock()), answered_at - sent_at)
+        """Keep the offset within the bounds that an answer proves.
+
+        The member has read its clock (`answered_at`) between our question (`sent_at`) and now. A slow answer
+        gives wide bounds, and so changes nothing.
+        """
+        lowest = answered_at - self._clock()
+        highest = answered_at - sent_at
+        self.offset = min(max(self.offset, lowest), highest)
 
     def _on_pong(self, sent_at: float) -> None:
-        """The member accepted us, since it answers, and has processed everything that came before."""
-        self.confirmed_at, self.delay = sent_at, self._clock() - sent_at
+        """Note that the member has accepted us, and has processed everything that preceded the ping."""
+        self.confirmed_at = sent_at
+        self.delay = self._clock() - sent_at
         if not self.is_connected:
-            self.is_connected, self.error = True, ""
+            self.is_connected = True
+            self.error = ""
             log.info(f"Session replication: connected to {self.address}", peer=self.address)
             self._on_change(self)

@@ -1,4 +1,8 @@
-"""New connections that are not sent yet. They are known by the server's ends. Pure."""
+"""Hold new connections back until they have lasted long enough to be copied. Pure.
+
+The replicator feeds the kernel's events in here. Connections are identified by their *ends*: the packed
+5-tuple of the server's packets. A *stamp* is the time at which a connection began.
+"""
 
 from __future__ import annotations
 
@@ -13,59 +17,68 @@ LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to 
 
 
 class Events(NamedTuple):
-    """Connections that were established, those that the server has closed, and those that the client has
-    reset, with the flows of UDP that are gone. `lost` are open ones that the kernel has dropped, as IPVS does
-    when it forgets an earlier use of the port; `deleted` are those of TCP that a program has removed.
-    `expired` are closing ones whose end no packet has shown, in groups with their timeout."""
+    """A batch of the kernel's events about connections."""
 
-    opened: Sequence[Record] = ()
-    closed: Sequence[Ends] = ()
-    abandoned: Sequence[Ends] = ()
+    opened: Sequence[Record] = ()  # were established
+    closed: Sequence[Ends] = ()  # by the server
+    abandoned: Sequence[Ends] = ()  # reset by the client, or UDP flows that are gone
+    # Open connections that the kernel has dropped, as IPVS does when it forgets an earlier use of the port.
     lost: Sequence[Ends] = ()
-    deleted: Sequence[Ends] = ()
+    deleted: Sequence[Ends] = ()  # TCP connections that a program has removed
+    # Closing connections whose end no packet has shown, in groups with their timeout.
     expired: Sequence[tuple[int, Sequence[Ends]]] = ()
 
 
 class PendingChanges:
-    """Holds new connections back for `copy_after` seconds, because most end before and are never copied."""
+    """The connections that are younger than `copy_after` seconds. Most end before, and are never copied."""
 
     def __init__(self, copy_after: float) -> None:
         self.copy_after = copy_after
-        self._opened: dict[Ends, tuple[Record, float]] = {}  # with the stamp, in its order
-        self._shared: set[Ends] = set()  # those of them that a member has already
-        self._offered: deque[set[Ends]] = deque([set()], maxlen=2)  # to members, since each of two updates
+        self._opened: dict[Ends, tuple[Record, float]] = {}  # each with its stamp, the oldest first
+        self._shared: set[Ends] = set()  # the keys of `_opened` that a member has already
+        # What was sent to members since each of the last two updates. Its opening event may come later.
+        self._offered: deque[set[Ends]] = deque([set()], maxlen=2)
 
     def exclude_new(self, records: Collection[Record]) -> list[Record]:
-        """Return the connections that are not held back, for a member."""
+        """Return the connections that are not held back, and note that they are sent to a member."""
         pairs = zip(extract_server_ends(records), records, strict=True)
         older = {ends: record for ends, record in pairs if ends not in self._opened}
         self._offered[-1].update(older)
         return list(older.values())
 
     def update(self, opened: Sequence[Record], now: float) -> set[Ends]:
-        """Add what the kernel has reported since the last call, and return its ends."""
+        """Add the connections that were established since the last call, and return their ends."""
         new = extract_server_ends(opened)
-        if in_use := set(new):
-            for ends in self._opened.keys() & in_use:
+        in_use = set(new)
+        if in_use:
+            for ends in self._opened.keys() & in_use:  # a reused key has to move to the end of the order
                 del self._opened[ends]
-            self._opened.update(zip(new, zip(opened, repeat(now)), strict=True))
-            self._shared.update(*(in_use & offered for offered in self._offered))
+            with_stamps = zip(opened, repeat(now))
+            self._opened.update(zip(new, with_stamps, strict=True))
+            for offered in self._offered:
+                self._shared |= in_use & offered
         self._offered.append(set())
         return in_use
 
     def share(self, ends: Collection[Ends]) -> None:
-        """Note that a member has these connections, so it must learn of their end. Their begin may not have
-        been reported yet."""
+        """Note that a member has these connections, so it must learn of their end. The kernel may not have
+        reported their opening yet."""
         self._shared |= self._opened.keys() & ends
         self._offered[-1].update(ends)
 
     def drop(self, ended: Iterable[Ends]) -> list[Ends]:
-        """Do not copy these connections. Return those that other nodes may have."""
-        return [ends for ends in ended if self._opened.pop(ends, None) is None or ends in self._shared]
+        """Cancel the copying of ended connections. Return those that other nodes may have already."""
+        known_elsewhere = []
+        for ends in ended:
+            was_held_back = self._opened.pop(ends, None) is not None
+            if not was_held_back or ends in self._shared:
+                known_elsewhere.append(ends)
+        return known_elsewhere
 
     def take(self, now: float) -> dict[Record, float]:
-        """Remove the connections that have lasted, and return them with their stamps."""
-        lasting, limit = {}, now - self.copy_after
+        """Remove the connections that have lasted `copy_after`, and return them with their stamps."""
+        lasting = {}
+        limit = now - self.copy_after
         for record, stamp in self._opened.values():
             if stamp > limit:
                 break

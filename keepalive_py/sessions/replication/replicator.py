@@ -1,5 +1,13 @@
-"""Session replication on one node: copies its connections to others, keeps theirs, and finds those of unknown
-packets."""
+"""The main loops of session replication on one node. The worker process runs one `Replicator`.
+
+- Every BATCH_TIME it reads the kernel's events, copies the connections that have lasted, and reports those
+  that have ended.
+- Periodically, and when a member comes or goes, it sends the whole table for comparison.
+- It sends copies again that a member has refused.
+- It asks the members for the connection of each packet that conntrack does not know.
+
+The package's docstring defines the terms *buddy*, *ends*, *stamp* and *report*.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +32,8 @@ from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.holdings import (
     CLOCK_ERROR,
+    PROTOCOL_BYTE,
+    TIMEOUT_RESOLUTION,
     End,
     Stamped,
     buddy_of,
@@ -55,19 +65,24 @@ from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 BATCH_TIME: Final = 0.2  # s in which events are collected: one message costs as much as 30 connections
-MIN_COMPARE_INTERVAL, COMPARE_INTERVAL = 10.0, 30.0  # s
-# Of a processor: comparisons are more frequent below the first share, and rarer above the second.
-MIN_COMPARE_DUTY_CYCLE, MAX_COMPARE_DUTY_CYCLE = 0.001, 0.01
+MIN_COMPARE_INTERVAL: Final = 10.0  # s
+COMPARE_INTERVAL: Final = 30.0  # s
+# Shares of a processor. Comparisons become more frequent if they take less than the first, and rarer if they
+# take more than the second.
+MIN_COMPARE_DUTY_CYCLE: Final = 0.001
+MAX_COMPARE_DUTY_CYCLE: Final = 0.01
 SETTLE_TIME: Final = 5.0  # s: a routine comparison leaves younger connections to their events
-MAX_BUSY_TIME: Final = 0.02  # s after which other tasks get turns: a member without pongs counts as dead
+MAX_BUSY_TIME: Final = 0.02  # s after which other tasks may run: a member without pongs counts as dead
 BACKLOG_POLL_INTERVAL: Final = 0.05  # s
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
 RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
 
 
 class Replicator:
-    """Replicates the connections of this network namespace. Other members or certificates need another
-    replicator, which can go on with `journal`."""
+    """Replicates the connections of this network namespace.
+
+    A change of the members or certificates needs a new replicator, which can take over the `journal`.
+    """
 
     def __init__(self, settings: Settings, table: ConnectionTable, journal: Journal | None = None) -> None:
         """Raises KernelError, and OSError, as when the certificate cannot be read."""
@@ -84,22 +99,19 @@ class Replicator:
         self._keeper = Keeper(table, self._journal, self._pending, self.counters, local)
         self._read_at = table.now()  # when the events were read last
         self._journal.note_gap(self._read_at)
-        for ends, at in table.read_noted(REOPENED):
-            self._keeper.reopen([ends], at)
-        reported = list(table.read_noted(ENDED))  # the last of them have reached no replicator
-        since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
-        for ends, at in (*(each for each in reported if each[1] > since), *table.read_noted(RESETS)):
-            self._journal.note([ends], End.after(at, at))
-        self._resets: deque[tuple[float, dict[Ends, int]]] = deque()  # with the time when they came
-        self._compare = asyncio.Event()
+        self._recover_noted_packets()
+        # Batches of resets for unknown connections: when they came, and their sequence numbers.
+        self._resets: deque[tuple[float, dict[Ends, int]]] = deque()
+        self._compare = asyncio.Event()  # set to request a comparison at once
         self._server = ReplicationServer(
             settings, listening, self._keeper, self.counters, self._on_compare, self._on_compared
         )
         self._virtual = {address for address, _, _ in settings.services}
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
         self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
-        self._refused: set[Ends] = set()  # by a member that should keep them
-        self._used = self._copies = 0  # connections that are used here, and copies for others
+        self._refused: set[Ends] = set()  # copies that a member should keep, but has refused
+        self._used = 0  # the number of connections that are used here
+        self._copies = 0  # the number of copies for other nodes
         self._must_copy_all = False
         self._audience: set[Peer] = set()  # the members that the next comparison is for
         self._copying = Condition()
@@ -110,6 +122,18 @@ class Replicator:
         ]
         self._sender = Sender(settings, table, self._journal, self._peers)
         self._tasks: list[asyncio.Task[None]] = []
+
+    def _recover_noted_packets(self) -> None:
+        """Process the SYNs and ends that our nftables rules have noted before this replicator started."""
+        for ends, at in self._table.read_noted(REOPENED):
+            self._keeper.reopen([ends], at)
+        # These ends were reported to the previous replicator, but the last ones have not reached it.
+        reported = list(self._table.read_noted(ENDED))
+        since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
+        missed = [(ends, at) for ends, at in reported if at > since]
+        missed += self._table.read_noted(RESETS)
+        for ends, at in missed:
+            self._journal.note([ends], End.after(at, at))
 
     async def start(self) -> None:
         """Listen for other members. Raises OSError."""
@@ -140,7 +164,7 @@ class Replicator:
         await cancel_and_wait(self._tasks)
 
     def set_pools(self, digest: bytes) -> None:
-        """Compare the members' pools with another digest than that of the settings."""
+        """Set the digest of this node's pools, with which the members' digests are compared."""
         self._server.set_pools(digest)
         for peer in self._peers:
             peer.set_pools(digest)
@@ -149,7 +173,8 @@ class Replicator:
         """Take settings that need no restart, after the kernel has their rules."""
         virtual = {address for address, _, _ in settings.services}
         has_new_address = not virtual <= self._virtual
-        self.settings, self._virtual = settings, virtual
+        self.settings = settings
+        self._virtual = virtual
         self._keeper.set_local_addresses(frozenset(settings.local_addresses))
         self._server.set_services(settings)
         self._sender.set_services(settings)
@@ -169,22 +194,32 @@ class Replicator:
 
     @property
     def waits_for_members(self) -> bool:
-        """A node that is cut off takes its real servers for dead, and deletes their connections. These go on
-        elsewhere, so their packets must get no reset before a member could be asked."""
+        """Whether this node is cut off from all members, and has recently lost open entries.
+
+        A node that is cut off takes its real servers for dead, and deletes their connections. These
+        connections go on elsewhere, so their packets must get no reset before a member could be asked.
+        """
         return (
             self._sender.buddy is None
-            and self._answered_at() < self._lost_at > self._table.now() - FORGET_TIME
+            and self._lost_at > self._answered_at()
+            and self._lost_at > self._table.now() - FORGET_TIME
         )
 
     def _answered_at(self) -> float:
+        """Return the time of the latest ping that any member has answered."""
         return max((peer.confirmed_at for peer in self._peers), default=-math.inf)
 
     def status(self) -> Status:
-        needed = math.inf if self._refused else max(self._copied_at, self._table.now() - SILENCE_LIMIT)
+        buddy = self._sender.buddy
+        # The buddy has all copies if it has answered a recent ping that followed the last of them.
+        if self._refused:
+            must_confirm = math.inf
+        else:
+            must_confirm = max(self._copied_at, self._table.now() - SILENCE_LIMIT)
         return Status(
             is_complete=all(peer.has_answered for peer in self._peers),
-            buddy="" if self._sender.buddy is None else self._sender.buddy.address,
-            is_copied=self._sender.buddy is not None and self._sender.buddy.confirmed_at >= needed,
+            buddy="" if buddy is None else buddy.address,
+            is_copied=buddy is not None and buddy.confirmed_at >= must_confirm,
             connections=self._used,
             copies_held=self._copies,
             peers={peer.address: peer.status() for peer in self._peers},
@@ -211,66 +246,93 @@ class Replicator:
                 self.start_over()
 
     async def _read_events(self) -> bool:
-        """Take what the kernel has reported, and return whether it has lost events.
+        """Process the kernel's events, and return whether the kernel has lost some.
 
-        Events have no time. A begin gets the latest possible one and an end an early one, so that an end
-        concerns the connections of earlier batches, and never the next use of their ports."""
+        Events carry no time. An opening gets the latest possible time, and an end gets an early one. So an
+        end applies to the connections of earlier batches, and never to the next use of their ports.
+        """
         events, has_overflowed = await self._table.read_events(self._virtual)
-        before, now = self._read_at, self._table.now()
+        previous_read = self._read_at
+        now = self._table.now()
         self._read_at = now
-        if reopened := self._table.read_reopened():
-            self._pending.share(reopened)  # members may have what these entries were before
+
+        reopened = self._table.read_reopened()
+        if reopened:
+            self._pending.share(reopened)  # members may have the earlier connections of these entries
             self._keeper.reopen(reopened, now)
-        if opened := self._pending.update(events.opened, now):
+
+        opened = self._pending.update(events.opened, now)
+        if opened:
             self._journal.note_stamp(opened, now)
-            ended = self._journal.look_up(opened)  # their starts in the kernel may precede these times
-            self._keeper.stamp((ends for ends in ended if ended[ends].latest > before - LINGER_TIME), now)
+            # Where the ports were in use a moment ago, the kernel's start time may precede the end of that
+            # earlier use. Such an entry gets an explicit stamp.
+            ended = self._journal.look_up(opened)
+            just_ended = (ends for ends, end in ended.items() if end.latest > previous_read - LINGER_TIME)
+            self._keeper.stamp(just_ended, now)
+
         if any(events):
-            self._report_ends(events, End(before + BATCH_TIME / 2, now + BATCH_TIME / 2), opened, reopened)
+            end = End(earliest=previous_read + BATCH_TIME / 2, latest=now + BATCH_TIME / 2)
+            self._report_ends(events, end, opened, reopened)
         return has_overflowed
 
     def _report_ends(self, events: Events, end: End, opened: set[Ends], reopened: list[Ends]) -> None:
-        reports = [
-            Report(self._pending.drop(events.closed), end, is_certain=True, is_own=True),
-            Report(self._pending.drop(events.abandoned), end, is_own=True),
-        ]
-        # A member has these although they have begun in this batch. If one is open, the end came first.
+        """Tell the members which connections have ended or were lost in a batch of events."""
+        closed = self._pending.drop(events.closed)
+        abandoned = self._pending.drop(events.abandoned)
+        reports = [Report(closed, end, is_certain=True, is_own=True), Report(abandoned, end, is_own=True)]
+
+        # Some 5-tuples that a member has may have both begun and ended in this batch. If the entry is still
+        # open, the end came first. Otherwise the connection was brief, and needs an End that covers it.
         begun = opened.union(reopened) if reopened else opened
-        if both := begun.intersection(chain(*(report.ends for report in reports))):
-            alive = extract_server_ends(self._keeper.find_open(both))
+        begun_and_ended = begun.intersection(chain(closed, abandoned))
+        if begun_and_ended:
+            alive = extract_server_ends(self._keeper.find_open(begun_and_ended))
             self._keeper.missing += alive
-            brief = (both & opened).difference(alive)
+            brief = (begun_and_ended & opened).difference(alive)
             reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
-        for timeout, ends in events.expired:
-            reports.append(Report(ends, End(end.earliest - timeout, end.latest - timeout), is_own=True))
-        if reports := [report for report in reports if report.ends]:
+
+        for timeout, expired in events.expired:
+            reports.append(Report(expired, End(end.earliest - timeout, end.latest - timeout), is_own=True))
+        reports = [report for report in reports if report.ends]
+        if reports:
             self.counters["ended"] += sum(len(report.ends) for report in reports)
             self._sender.report(reports)
+
         if events.lost:
             self._sender.broadcast(encode_records(Kind.LOST, events.lost))
-        has_lost = any(ends[0] == Protocol.TCP for ends in chain(events.lost, events.deleted))
+        has_lost = any(ends[PROTOCOL_BYTE] == Protocol.TCP for ends in chain(events.lost, events.deleted))
         if has_lost and self._lost_at < self._answered_at():
             self._lost_at = self._table.now()
 
     async def _send_changes(self) -> None:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
-        keeper, now = self._keeper, self._table.now()
+        keeper = self._keeper
+        now = self._table.now()
         self._copy(self._pending.take(now), are_new=True)
-        if retired := keeper.retire_flows():
+
+        retired = keeper.retire_flows()
+        if retired:
             self.counters["ended"] += len(retired.ends)
             self._sender.report([retired])
             self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
+
         if keeper.ended or keeper.newer:
-            ended, newer, keeper.ended, keeper.newer = keeper.ended, keeper.newer, {}, {}
+            ended = keeper.ended
+            newer = keeper.newer
+            keeper.ended = {}
+            keeper.newer = {}
             self._sender.report(group_reports(ended))
             self._sender.show(newer, self._peers)
+
         for report in self._journal.take(now):
             self._sender.report_late(report)
             keeper.forget(report)
             if self._table.now() > now + MAX_BUSY_TIME:
                 await asyncio.sleep(0)
+
         if keeper.missing:
-            missing, keeper.missing = keeper.missing, []
+            missing = keeper.missing
+            keeper.missing = []
             self._copy_again(missing)
         self._journal.expire(now, is_member_away=not all(peer.is_connected for peer in self._peers))
 
@@ -280,10 +342,17 @@ class Replicator:
             self._sender.copy(stamped, self._peers, are_new=are_new)
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
-        """For a member without stamps, a connection with a packet in the last second counts as new."""
-        held, recently = self._keeper.find_open(ends), self._table.now() - 1 - CLOCK_ERROR
-        idle = dict(self._keeper.select_current(held))
-        busy = {record: idle.pop(record) for record in list(idle) if held[record].last_packet >= recently}
+        """Copy those of the connections that are still open. For a member whose release has no stamps, a
+        connection with a packet in the last second counts as new."""
+        held = self._keeper.find_open(ends)
+        recently = self._table.now() - TIMEOUT_RESOLUTION - CLOCK_ERROR
+        busy = {}
+        idle = {}
+        for record, stamp in self._keeper.select_current(held).items():
+            if held[record].last_packet >= recently:
+                busy[record] = stamp
+            else:
+                idle[record] = stamp
         self._copy(busy, are_new=True)
         self._copy(idle)
 
@@ -294,19 +363,23 @@ class Replicator:
         alive = {peer.address: peer for peer in self._peers if peer.is_connected}
         buddy = buddy_of(self.settings.own, alive)
         self._sender.buddy = None if buddy is None else alive[buddy]
-        self._copied_at, self._must_copy_all = math.inf, True
+        self._copied_at = math.inf
+        self._must_copy_all = True
         self._compare.set()
         if changed.is_connected:
             self._audience.add(changed)
             self._sender.catch_up(changed)
 
     def _on_compare(self, member: str) -> None:
-        self._audience.update([peer for peer in self._peers if peer.address == member] or self._peers)
+        """Schedule the comparison that a member has asked for. For an unknown address, all members get it."""
+        asking = [peer for peer in self._peers if peer.address == member]
+        self._audience.update(asking or self._peers)
         self._compare.set()
 
     def _on_compared(self, member: str) -> None:
         for peer in self._peers:
-            peer.has_compared |= peer.address == member
+            if peer.address == member:
+                peer.has_compared = True
 
     async def _compare_repeatedly(self) -> None:
         """Send all connections when something may have been missed, and as a routine: the larger the table,
@@ -318,9 +391,15 @@ class Replicator:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(interval, self._table.timeouts.copy / 3)):
                     await self._compare.wait()
-            newest = math.inf if self._compare.is_set() else self._table.now() - SETTLE_TIME
-            copies_too, self._must_copy_all = self._must_copy_all, False
-            audience, self._audience = self._audience if self._compare.is_set() else set(self._peers), set()
+            if self._compare.is_set():  # requested
+                newest = math.inf
+                audience = self._audience
+            else:  # routine
+                newest = self._table.now() - SETTLE_TIME
+                audience = set(self._peers)
+            copies_too = self._must_copy_all
+            self._must_copy_all = False
+            self._audience = set()
             self._compare.clear()
             started = time.thread_time()
             try:
@@ -340,7 +419,7 @@ class Replicator:
             await self._wait_for_backlog()
 
     async def _wait_for_backlog(self) -> None:
-        """Tables must not pile up at a member that is slow."""
+        """Wait until the members have processed the table, so that tables do not pile up at a slow member."""
         sent_at = self._table.now()
         for peer in self._peers:
             peer.ping()
@@ -350,9 +429,15 @@ class Replicator:
             await asyncio.sleep(BACKLOG_POLL_INTERVAL)
 
     async def _send_table(self, audience: set[Peer], newest: float, *, copies_too: bool) -> None:
-        """Send the entries with stamps up to `newest`, and count all. Without `copies_too` copies are only
-        compared, since they would renew each other for ever."""
-        buddy, count, copy_count = self._sender.buddy, 0, 0
+        """Send the entries with stamps up to `newest` to the members in `audience`, and count all entries.
+
+        Without `copies_too`, this node's copies are sent only for comparison, because copies would otherwise
+        renew each other for ever.
+        """
+        buddy = self._sender.buddy
+        count = 0
+        copy_count = 0
+        # Connections with a stamp up to this time have lasted long enough to be copied.
         lasted = self._table.now() - self.settings.copy_after - 1
         present = [peer for peer in self._peers if peer in audience and peer.is_connected and peer.has_stamps]
         async for held in self._table.read_all():
@@ -360,22 +445,26 @@ class Replicator:
             count += len(ours)
             copy_count += sum(held[record].is_copy for record in ours)
             due = {record: held[record] for record in ours if held[record].stamp <= min(newest, lasted)}
-            if newest > lasted:  # a short one may have ended since it was read, and nobody would be told
+            if newest > lasted:
+                # Read young entries again: one may have ended since the dump, and nobody would be told.
                 young = [record for record in ours if lasted < held[record].stamp <= newest]
                 due |= self._keeper.find_open(extract_ends(young))
             self._keeper.expiries.watch(due)
-            kept = dict(self._keeper.select_current(due))
+            to_copy = dict(self._keeper.select_current(due))
             if not copies_too:
-                self._sender.show(
-                    {record: kept.pop(record) for record in list(kept) if due[record].is_copy}, audience
-                )
-            self.counters["copied"] += len(kept)
-            self._sender.copy(kept, audience, are_new=False)
+                to_compare = {}
+                for record in list(to_copy):
+                    if due[record].is_copy:
+                        to_compare[record] = to_copy.pop(record)
+                self._sender.show(to_compare, audience)
+            self.counters["copied"] += len(to_copy)
+            self._sender.copy(to_copy, audience, are_new=False)
             for peer in self._peers:
                 await peer.drain()
         for peer in present:
             peer.send([encode(Kind.COMPARED)])
-        self._used, self._copies = count - copy_count, copy_count
+        self._used = count - copy_count
+        self._copies = copy_count
         if copies_too and buddy is not None and not self._must_copy_all:
             self._copied_at = self._table.now()
 
@@ -383,10 +472,11 @@ class Replicator:
         """Send refused copies again, unless they have ended. The cause may last, so that is done slowly."""
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
-            if some := set(islice(self._refused, MAX_RECORDS)):
-                self._refused -= some
+            batch = set(islice(self._refused, MAX_RECORDS))
+            if batch:
+                self._refused -= batch
                 with log.guard("copying connections"):
-                    self._copy_again(some)
+                    self._copy_again(batch)
                 self._copied_at = max(self._copied_at, self._table.now())
 
     # ------------------------------------------------------------ unknown packets
@@ -398,9 +488,14 @@ class Replicator:
         self._sender.broadcast(encode_records(Kind.FIND, packets))
 
     def _ask_for_resets(self) -> None:
-        resets, now = self._table.read_resets(), self._table.now()
+        """Ask all members for the connections of unknown resets, and keep the resets for RESET_TIME."""
+        resets = self._table.read_resets()
+        now = self._table.now()
         self._resets.append((now, resets))
-        while self._resets[0][0] < now - RESET_TIME:
+        while self._resets:
+            came_at, _ = self._resets[0]
+            if came_at >= now - RESET_TIME:
+                break
             self._resets.popleft()
         self._sender.broadcast(encode_records(Kind.FIND, resets))
 
@@ -412,27 +507,36 @@ class Replicator:
         elif kind is Kind.OURS:
             self._keeper.add(size, decode_stamped(size, body, stamps, peer.offset))
         elif kind is Kind.REFUSED:
-            if body and keeps_copies(body[0], is_buddy=peer is self._sender.buddy):
+            if body and keeps_copies(body[PROTOCOL_BYTE], is_buddy=peer is self._sender.buddy):
                 self._refused.update(decode_ends(size, body))
         else:
             self._on_found(peer, size, decode_stamped(size, body, stamps, peer.offset))
 
-    def _on_found(self, peer: Peer, size: int, found: Stamped) -> None:
-        if created := self._keeper.add(size, found, is_needed=True)[0]:
+    def _on_found(self, peer: Peer, size: int, fetched: Stamped) -> None:
+        """Insert the connections that a member has found for our unknown packets."""
+        created, _ = self._keeper.add(size, fetched, is_needed=True)
+        if created:
             self.counters["found"] += created
-            self._journal.note_fetch(extract_server_ends(found), self._table.now())
+            self._journal.note_fetch(extract_server_ends(fetched), self._table.now())
             if peer is not self._sender.buddy:
-                self._copy({record: stamp for record, stamp in found.items() if is_open(record)})
-            self._repeat_resets(found)
-        elif self._resets and self._resets[-1][0] >= self._table.now() - RESET_TIME:
-            # A copy may have come first. An entry in use has refused the reset, and would again.
-            held = self._keeper.find_open(extract_ends(found))
-            self._repeat_resets([record for record in held if held[record].is_copy])
+                self._copy({record: stamp for record, stamp in fetched.items() if is_open(record)})
+            self._repeat_resets(fetched)
+        elif self._resets:
+            last_reset_at, _ = self._resets[-1]
+            if last_reset_at >= self._table.now() - RESET_TIME:
+                # A copy may have come first. An entry in use has refused the reset, and would again.
+                held = self._keeper.find_open(extract_ends(fetched))
+                self._repeat_resets([record for record in held if held[record].is_copy])
 
     def _repeat_resets(self, records: Collection[Record]) -> None:
-        found = {*extract_ends(records), *extract_server_ends(records)}
-        recent = (resets for at, resets in self._resets if at >= self._table.now() - RESET_TIME)
+        """Send the recent resets of these connections again, now that conntrack has their entries."""
+        known_ends = {*extract_ends(records), *extract_server_ends(records)}
+        to_repeat = []
+        for came_at, sequences in self._resets:
+            if came_at >= self._table.now() - RESET_TIME:
+                for ends in sequences.keys() & known_ends:
+                    to_repeat.append((ends, sequences.pop(ends)))
         try:
-            send_resets([(ends, resets.pop(ends)) for resets in recent for ends in resets.keys() & found])
+            send_resets(to_repeat)
         except OSError as error:
             log.frequent_event(f"Session replication: cannot pass on a reset: {error.strerror}")

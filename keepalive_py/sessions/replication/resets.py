@@ -1,4 +1,7 @@
-"""Resets of unknown connections. Nobody repeats a reset, so this node does when it has the connection."""
+"""Send a TCP reset again that arrived before this node had its connection.
+
+TCP does not retransmit a reset, so the replicator does, once it has fetched the connection from a member.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from keepalive_py.wire.tcp import RST
 
 
 def send_resets(resets: Iterable[tuple[Ends, int]]) -> None:
-    """Send a reset with each of these ends and sequence numbers. Raises OSError."""
+    """Send a reset for each pair of a packed 5-tuple and a sequence number. Raises OSError."""
     for ends, sequence in resets:
         _, source, source_port, target, target_port = ENDS_RECORDS[SIZES[len(ends)]].unpack(ends)
         sender = Endpoint(ip_address(source), source_port)

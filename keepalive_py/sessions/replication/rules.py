@@ -1,22 +1,33 @@
-"""The rules of nf_tables for session replication, in a table of their own.
+"""The nftables rules of session replication, in a table of their own. The worker installs `table()`.
 
-- The kernel reports connections of the services when they are established, and no others: half-open
-  connections (SYN floods) cause no work. The chain is one of NAT, which sees the first packet only.
-- It reports the packet by which a server ends a connection, and a client's RST: many in one message, and long
-  before the connection leaves the table. That is reported only for others, such as UDP. Both packets are
-  taken where they have the server's ends. The RST is also noted in a set, for a replicator that starts later:
-  an entry that sees one direction doubts it, and stays established. While no replicator runs, so is the
-  server's packet, since its entry expires within seconds. Otherwise another set has it, for a replicator
-  that has just died.
-- A SYN can open a connection again in an entry that has missed its end. That is reported like a new one.
-  The SYN is reported and noted too, and dropped if the entry has another node's local address: no node would
-  see the whole handshake and copy the connection. We delete that entry, and the next SYN makes a new one.
-- A packet that belongs to no known connection is dropped for WAIT_TIME and reported, so that we can fetch the
-  connection from another node. If nobody knows it, later packets pass, and the sender gets a RST as usual.
-  They are known by their sequence number, since the next connection with the same ports needs asking, too.
-  While the replicator's heartbeat is missing, nobody can ask, so they are dropped for up to AWAY_TIME.
+The rules tell the replicator about connections. They *report* a packet by sending it to an nflog group, and
+*note* it by adding its 5-tuple to a set with a timeout, which a later replicator can read. The *server's
+ends* are the 5-tuple of the server's packets.
+
+- Chain `established`: conntrack sends an event when a connection to a service is established, and none for
+  other connections. So half-open connections (SYN floods) cause no work. It is a NAT chain, which sees only
+  the first packet.
+- Chains `from_server` and `from_client`: the server's FIN or RST and the client's RST are reported. These
+  reports come many in one message, and long before the entry leaves conntrack. The event of the entry's
+  removal is used only for other connections, such as UDP. Both packets are taken at a hook where they have
+  the server's ends.
+- Chains `note_*`: the client's RST is also noted, for a replicator that starts later, because an entry that
+  sees only one direction distrusts the RST and stays established. While no replicator runs, the server's
+  packet is noted in the same set, because its entry expires within seconds. Otherwise it is noted in another
+  set, in case the replicator has just died.
+- Chain `reopened`: a SYN can start a new connection in an entry that has missed its end. Conntrack reports
+  that like a new connection. The SYN is reported and noted too. It is dropped if the entry has another node's
+  local address, because no node would see the whole handshake and copy the connection. The replicator deletes
+  that entry, and the next SYN makes a new one.
+- Chains `prerouting` and `unknown*`: a packet of an unknown connection is reported, and dropped for
+  WAIT_TIME, so that the replicator can fetch the connection from another node. If no node knows it, later
+  packets pass, and the sender gets a RST as usual. Those packets are recognised by their sequence number,
+  because the next connection with the same ports must be asked for again. While the replicator's heartbeat is
+  missing, nobody can ask, so they are dropped for up to AWAY_TIME.
 
 Otherwise only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
+
+A rule is a string of encoded expressions, so `+` joins its matches and actions.
 """
 
 from __future__ import annotations
@@ -48,7 +59,10 @@ AWAY_TIME: Final = 600  # s after which it is not waited for any longer
 RESET_TIME: Final = 120  # s for which an end or a SYN is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
-DESTROY, ASSURED, PROTOINFO = 1 << 2, 1 << 4, 1 << 5  # enum ip_conntrack_events
+# Bits for enum ip_conntrack_events.
+DESTROY: Final = 1 << 2
+ASSURED: Final = 1 << 4
+PROTOINFO: Final = 1 << 5
 HOOKS: Final = {
     "established": Hooks.ESTABLISHED,
     "from_server": Hooks.SERVER_ENDS,
@@ -65,10 +79,15 @@ LIMIT: Final = rule.within_rate(MAX_REPORTS)
 
 
 def table(settings: Settings) -> Objects:
+    """Return the chains and sets of the table."""
     built = Objects()
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
-    is_invalid, ask = rule.has_bits(rule.STATE, rule.STATE_INVALID), LIMIT + rule.log_to(UNKNOWN_GROUP)
-    is_proxied, no_events = rule.has_number(rule.CONNECTION_MARK, PROXIED), rule.set_number(rule.EVENTS, 0)
+    is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
+    is_proxied = rule.has_number(rule.CONNECTION_MARK, PROXIED)
+    ask = LIMIT + rule.log_to(UNKNOWN_GROUP)
+    no_events = rule.set_number(rule.EVENTS, 0)
+    # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
+    cookie_rules = [TCP + is_proxied + ask, is_proxied + ACCEPT] if settings.proxied else []
     rules = {
         "established": _virtual(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
         "from_server": [
@@ -87,15 +106,14 @@ def table(settings: Settings) -> Objects:
             rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
             LIMIT + rule.log_to(SYN_GROUP),
             *(_add_notes(built, family, name) for family, name in REOPENED.items()),
-            *_drop_guests(settings),
+            *_drop_foreign(settings),
         ],
         "prerouting": [
             rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
             _flags(SYN, SYN | ACK) + ACCEPT,
             _flags(RST, RST) + ACCEPT,
             _add_heartbeat(built, settings.mark),
-            # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
-            *((TCP + is_proxied + ask, is_proxied + ACCEPT) if settings.proxied else ()),
+            *cookie_rules,
             TCP + rule.jump("unknown"),
         ],
         "ask": [ask, rule.DROP],
@@ -118,60 +136,88 @@ def table(settings: Settings) -> Objects:
             rules["unknown"].append(is_ours + rule.jump(f"unknown{DIGIT[family]}"))
             rules["unknown_reset"].append(is_ours + LIMIT + rule.log_to(UNKNOWN_RESET_GROUP))
         rules[f"unknown{DIGIT[family]}"] = _add_waiting(built, family)
-    built.chains = {name: Chain(tuple(each), HOOKS.get(name)) for name, each in rules.items()}
+    built.chains = {name: Chain(tuple(chain_rules), HOOKS.get(name)) for name, chain_rules in rules.items()}
     return built
 
 
 def _flags(value: int, among: int) -> bytes:
+    """Return a match for TCP packets whose flags, masked with `among`, equal `value`."""
     return TCP + rule.tcp_flags(value, among)
 
 
 def _virtual(match: bytes, action: bytes) -> list[bytes]:
-    """Connections to the same address that are not translated are ignored later."""
-    return [
-        rule.only(each) + match + rule.load(rule.VIRTUAL[each]) + rule.is_in(f"virtual{DIGIT[each]}") + action
-        for each in Family
-    ]
+    """Return a rule for each family, for the connections to our virtual addresses.
+
+    It also matches connections to such an address that are not translated. They are ignored later.
+    """
+    rules = []
+    for family in Family:
+        is_virtual = rule.load(rule.VIRTUAL[family]) + rule.is_in(f"virtual{DIGIT[family]}")
+        rules.append(rule.only(family) + match + is_virtual + action)
+    return rules
 
 
 def _known(match: bytes, action: bytes) -> list[bytes]:
+    """Like `_virtual`, but only for connections that have been established."""
     return _virtual(match + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED), action)
 
 
-def _drop_guests(settings: Settings) -> list[bytes]:
+def _drop_foreign(settings: Settings) -> list[bytes]:
+    """Return the rules that drop packets from the local addresses of other nodes."""
     own = list(map(ip_network, settings.local_addresses))
-    shared = set(map(ip_network, settings.local_ranges)).difference(own) if own else ()
-    return [
-        *(rule.comes_from(each) + ACCEPT for each in own),
-        *(rule.comes_from(each) + rule.DROP for each in sorted(shared, key=str)),
-    ]
+    if not own:
+        return []
+    shared = set(map(ip_network, settings.local_ranges)).difference(own)
+    accept_own = [rule.comes_from(network) + ACCEPT for network in own]
+    drop_others = [rule.comes_from(network) + rule.DROP for network in sorted(shared, key=str)]
+    return accept_own + drop_others
 
 
 def _add_services(built: Objects, family: Family, settings: Settings) -> list[bytes]:
-    """Return the matches for the packets of clients, and for those of real servers."""
-    target, matches = rule.ENDS[family][2:], []
-    services = [service for service in settings.services if len(service[0]) == LENGTH[family]]
+    """Add the sets of a family's services. Return the matches for packets of clients and of real servers."""
+    _, _, destination, destination_port = rule.ENDS[family]
+    services = [
+        (address, protocol, port)
+        for address, protocol, port in settings.services
+        if len(address) == LENGTH[family]
+    ]
     of_tcp = [(address, port) for address, protocol, port in services if protocol == Protocol.TCP]
-    for word, fields, keys in (
-        ("virtual", target[:1], [address for address, _, _ in services]),
-        ("services", target, [address + port.to_bytes(2) + bytes(2) for address, port in of_tcp if port]),
-        ("all_ports", target[:1], [address for address, port in of_tcp if not port]),
-    ):
-        name = word + DIGIT[family]
-        built.sets[name], built.elements[name] = Set(fields), dict.fromkeys(keys, MEMBER)
-        matches.append(rule.only(family, Protocol.TCP) + rule.load(*fields) + rule.is_in(name))
-    local = (each for each in map(ip_network, settings.local_ranges) if str(each.version) == DIGIT[family])
-    return [*matches[1:], *map(rule.goes_to, local)]
+
+    def add_set(prefix: str, keys: list[bytes], *fields: rule.Field) -> bytes:
+        """Add a set, and return the match for the TCP packets whose `fields` are in it."""
+        name = prefix + DIGIT[family]
+        built.sets[name] = Set(fields)
+        built.elements[name] = dict.fromkeys(keys, MEMBER)
+        return rule.only(family, Protocol.TCP) + rule.load(*fields) + rule.is_in(name)
+
+    add_set("virtual", [address for address, _, _ in services], destination)  # for `_virtual`
+    # Each part of a key is padded to four bytes.
+    with_port = [address + port.to_bytes(2) + bytes(2) for address, port in of_tcp if port]
+    without_port = [address for address, port in of_tcp if not port]
+    matches = [
+        add_set("services", with_port, destination, destination_port),
+        add_set("all_ports", without_port, destination),
+    ]
+    for network in map(ip_network, settings.local_ranges):
+        if str(network.version) == DIGIT[family]:
+            matches.append(rule.goes_to(network))
+    return matches
 
 
 def _add_notes(built: Objects, family: Family, name: str, *, is_reply: bool = False) -> bytes:
+    """Add the set `name`, and return the rule that notes the server's ends of a packet in it."""
     ends = rule.ENDS[family]
-    of_server = ends if is_reply else (*ends[2:], *ends[:2])
+    source, source_port, destination, destination_port = ends
+    of_server = ends if is_reply else (destination, destination_port, source, source_port)
     built.sets[name] = Set(ends, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
     return rule.only(family, Protocol.TCP) + rule.load(*of_server) + rule.keep_in(name, RESET_TIME)
 
 
 def _add_heartbeat(built: Objects, mark: int) -> bytes:
+    """Add the sets `running` and `expected`, and return the rule by which each heartbeat refreshes them.
+
+    The replicator is away while `running` has expired and `expected` has not.
+    """
     beat = rule.has_bits(rule.MARK, mark) + rule.on_loopback(rule.INPUT_INTERFACE, PORT)
     for name, seconds in (("running", HEARTBEAT_TIME), ("expected", AWAY_TIME)):
         built.sets[name] = Set((FAMILY,), flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
@@ -180,8 +226,12 @@ def _add_heartbeat(built: Objects, mark: int) -> bytes:
 
 
 def _add_waiting(built: Objects, family: Family) -> list[bytes]:
-    waiting, asked, ends = f"waiting{DIGIT[family]}", ASKED[family], rule.ENDS[family]
-    segment = (*ends[:2], rule.DESTINATION_PORT, rule.SEQUENCE)  # nft(8) lists no key of more parts
+    """Add the sets of a family's unknown packets, and return the rules of the chain that holds them back."""
+    waiting = f"waiting{DIGIT[family]}"
+    asked = ASKED[family]
+    ends = rule.ENDS[family]
+    source, source_port, _, _ = ends
+    segment = (source, source_port, rule.DESTINATION_PORT, rule.SEQUENCE)  # nft(8) lists no key of more parts
     for name, fields in ((waiting, ends), (asked, segment)):
         built.sets[name] = Set(fields, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
     note = (
@@ -191,10 +241,13 @@ def _add_waiting(built: Objects, family: Family) -> list[bytes]:
         + rule.keep_in(waiting, WAIT_TIME)
     )
     is_away = rule.load(FAMILY) + rule.is_in("expected") + rule.load(FAMILY) + rule.is_not_in("running")
+    is_waiting = rule.load(*ends) + rule.is_in(waiting)
+    was_asked = rule.load(*segment) + rule.is_in(asked)
     rules = (
-        rule.load(*ends) + rule.is_in(waiting) + rule.jump("ask"),
-        rule.load(*segment) + rule.is_in(asked) + is_away + rule.jump("ask"),
-        rule.load(*segment) + rule.is_in(asked) + ACCEPT,
-        note + rule.jump("ask"),
+        is_waiting + rule.jump("ask"),
+        was_asked + is_away + rule.jump("ask"),
+        was_asked + ACCEPT,  # no member knows the connection
+        note + rule.jump("ask"),  # the first packet
     )
-    return [*(rule.only(family, Protocol.TCP) + each for each in rules), ACCEPT]
+    is_tcp = rule.only(family, Protocol.TCP)
+    return [*(is_tcp + expressions for expressions in rules), ACCEPT]

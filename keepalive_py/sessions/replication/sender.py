@@ -1,4 +1,7 @@
-"""Tell each member of connections and their ends, in the messages of its release."""
+"""Send connections and reports of their end to each member, in the messages that its release knows.
+
+A *stamp* is the time at which a connection began. Members "without stamps" run a release up to 0.3.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ from collections.abc import Container, Iterable, Sequence
 
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.holdings import Stamped, keeps_copies
+from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, Stamped, keeps_copies
 from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
 from keepalive_py.sessions.replication.messages import (
     END,
@@ -25,7 +28,10 @@ from keepalive_py.sessions.replication.table import ConnectionTable
 
 
 class Sender:
-    """A member that is not connected gets nothing, and catches up later. `buddy` keeps the copies."""
+    """Sends the replicator's messages to the members. `buddy` is the member that keeps this node's copies.
+
+    A member that is not connected gets nothing, and catches up later.
+    """
 
     def __init__(
         self, settings: Settings, table: ConnectionTable, journal: Journal, peers: Sequence[Peer]
@@ -40,25 +46,30 @@ class Sender:
         self._settings = settings
 
     def broadcast(self, messages: Iterable[bytes]) -> None:
-        if listed := list(messages):
+        listed = list(messages)
+        if listed:
             for peer in self._peers:
                 peer.send(listed)
 
     def copy(self, stamped: Stamped, audience: Container[Peer], *, are_new: bool) -> None:
-        """Send connections to the members that keep them, and show them to the others of `audience`.
-        Members without stamps let those that `are_new` replace any other."""
+        """Send connections to the members that keep copies, and for comparison to the others of `audience`.
+
+        On members without stamps, connections that `are_new` replace any entry with the same ports.
+        """
         for size, records in group_records(stamped):
-            body, stamps = b"".join(records), list(map(stamped.__getitem__, records))
+            body = b"".join(records)
+            protocol = body[PROTOCOL_BYTE]
+            stamps = list(map(stamped.__getitem__, records))
             offsets = encode_offsets(self._table, self._settings, size, body)
             for peer in self._select(has_stamps=True):
-                if keeps_copies(body[0], is_buddy=peer is self.buddy):
+                if keeps_copies(protocol, is_buddy=peer is self.buddy):
                     peer.send([*offsets, encode_stamps(stamps, peer.offset), encode(Kind.COPY, size, body)])
                 elif peer in audience:
                     peer.send([encode_stamps(stamps, peer.offset), encode(Kind.HELD, size, body)])
             for peer in self._select(has_stamps=False):
-                keeps = keeps_copies(body[0], is_buddy=peer is self.buddy)
+                keeps = keeps_copies(protocol, is_buddy=peer is self.buddy)
                 kind = Kind.OPENED if are_new and keeps and peer.has_welcomed else Kind.COPY
-                if are_new and kind is Kind.COPY:
+                if are_new and kind is Kind.COPY:  # only OPENED replaces entries, so end them explicitly
                     peer.send(encode_records(Kind.ENDED, extract_ends(records)))
                 if keeps:
                     peer.send([*offsets, encode(kind, size, body)])
@@ -66,13 +77,14 @@ class Sender:
     def show(self, stamped: Stamped, audience: Container[Peer]) -> None:
         """Have these members compare the connections with their own."""
         for size, records in group_records(stamped):
-            message, stamps = encode(Kind.HELD, size, b"".join(records)), [stamped[each] for each in records]
+            message = encode(Kind.HELD, size, b"".join(records))
+            stamps = [stamped[record] for record in records]
             for peer in self._select(has_stamps=True):
                 if peer in audience:
                     peer.send([encode_stamps(stamps, peer.offset), message])
 
     def report(self, reports: Sequence[Report]) -> None:
-        """Tell all members of ends, this node too: any of them may have an entry."""
+        """Report ended connections to all members and to this node's journal: any node may have an entry."""
         for report in reports:
             self._journal.add(report)
         self._send_ends(reports, self._select(has_stamps=True))
@@ -88,12 +100,13 @@ class Sender:
             peer.send(queued)
 
     def report_late(self, report: Report) -> None:
-        """Tell the members without stamps of a report that has lingered."""
-        for peer in self._select(has_stamps=False) if report.is_own else ():
-            self._report_without_stamps(peer, report)
+        """Send a report of this node to the members without stamps, once it has waited for LINGER_TIME."""
+        if report.is_own:
+            for peer in self._select(has_stamps=False):
+                self._report_without_stamps(peer, report)
 
     def catch_up(self, peer: Peer) -> None:
-        """See to it that a member learns what has ended while it was not connected."""
+        """Make sure that a member learns which connections have ended while it was not connected."""
         if peer.has_stamps:
             # Copies of these may still be on their way from a third member, and miss the comparison.
             self._send_ends(self._journal.recent(), [peer])
@@ -103,7 +116,9 @@ class Sender:
             self._report_without_stamps(peer, report)
 
     def _report_without_stamps(self, peer: Peer, report: Report) -> None:
-        ends, age = set(report.ends), self._table.now() - report.end.latest
+        """Send a report without the 5-tuples that a later connection has reused."""
+        ends = set(report.ends)
+        age = self._table.now() - report.end.latest
         ends -= self._journal.select_reused(ends, report.end)
         peer.send(
             earlier_releases.encode_report(
@@ -112,4 +127,5 @@ class Sender:
         )
 
     def _select(self, *, has_stamps: bool) -> list[Peer]:
+        """Return the connected members whose release has stamps, or those whose release has none."""
         return [peer for peer in self._peers if peer.is_connected and peer.has_stamps == has_stamps]

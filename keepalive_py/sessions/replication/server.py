@@ -1,4 +1,7 @@
-"""The requests of other members: they copy their connections to this node, and ask for ours."""
+"""The listening side of session replication: other members copy their connections here, and ask for ours.
+
+`messages.Kind` describes the requests. `size` is always the bytes of an address.
+"""
 
 from __future__ import annotations
 
@@ -41,8 +44,11 @@ IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does 
 
 
 class ReplicationServer:
-    """Counts in `counters` what it received and answered. `on_compare` has to show a member all
-    connections, and `on_compared` learns that one has shown all of its own."""
+    """Accepts the connections of members, and answers their requests.
+
+    It counts in `counters` what it received and answered. It calls `on_compare` when a member asks for all
+    connections of this node, and `on_compared` when a member has sent all of its own.
+    """
 
     def __init__(
         self,
@@ -55,7 +61,8 @@ class ReplicationServer:
     ) -> None:
         self._settings = settings
         self._pools = settings.pools
-        # For each connection: the member, and the last digest of its pools.
+        # The member's address and last digest of its pools, by the Condition in which a connection reports
+        # that the pools differ.
         self._greetings: dict[Condition, tuple[str, bytes]] = {}
         self._tls = tls
         self._on_compare = on_compare
@@ -82,7 +89,7 @@ class ReplicationServer:
         """Answer another member until it disconnects or is silent."""
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
-        pools = Condition()
+        pools_differ = Condition()
         self._writers.append(writer)
         clock = asyncio.get_running_loop().time
         answered_at = clock()
@@ -90,7 +97,7 @@ class ReplicationServer:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
                 async for kind, size, body, stamps in read_messages(reader):
                     timeout.reschedule(clock() + IDLE_TIMEOUT)
-                    if kind == Kind.HELLO and not self._check_hello(member, size, body, pools):
+                    if kind == Kind.HELLO and not self._check_hello(member, size, body, pools_differ):
                         return
                     if kind == Kind.HELLO and member not in self._settings.members:
                         writer.write(encode(Kind.COMPARED))
@@ -115,8 +122,8 @@ class ReplicationServer:
                 f"Session replication: malformed message from {member} ({error}), disconnected", peer=member
             )
         finally:
-            pools.forget()
-            self._greetings.pop(pools, None)
+            pools_differ.forget()
+            self._greetings.pop(pools_differ, None)
             self._writers.remove(writer)
             writer.transport.abort()
             await cancel_and_wait(answers)
@@ -162,9 +169,9 @@ class ReplicationServer:
         if kind == Kind.PING:
             return [encode(Kind.CLOCK, 0, body + TIME.pack(now)), encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
-            found = self._keeper.find(size, body)
-            self._counters["answered"] += len(found)
-            return encode_connections(self._keeper.table, self._settings, Kind.FOUND, found)
+            connections = self._keeper.find(size, body)
+            self._counters["answered"] += len(connections)
+            return encode_connections(self._keeper.table, self._settings, Kind.FOUND, connections)
         if kind in (Kind.COPY, Kind.OPENED):
             if kind == Kind.OPENED:  # from an earlier release, which has held them back
                 stamps = TIME.pack(now - self._settings.copy_after)
@@ -191,13 +198,13 @@ class ReplicationServer:
         try:
             async with self._listing:
                 async for held in table.read_all():
-                    flows = ((record, decode_flow(record)) for record in held)
-                    records = {
-                        record: held[record].stamp
-                        for record, flow in flows
-                        if len(flow.local) == size
-                        and (flow.local in addresses or flow.protocol == Protocol.UDP)
-                    }
+                    records = {}
+                    for record, entry in held.items():
+                        flow = decode_flow(record)
+                        if len(flow.local) != size:
+                            continue
+                        if flow.local in addresses or flow.protocol == Protocol.UDP:
+                            records[record] = entry.stamp
                     writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
                     await writer.drain()
             writer.write(encode(Kind.OURS_COMPLETE))

@@ -1,4 +1,9 @@
-"""The kernel's connection tracking table, for session replication: events, copies and unknown packets."""
+"""Session replication's access to conntrack: read events and entries, and create or delete copies.
+
+It uses ctnetlink, and the nflog groups to which `rules` report packets. A *record* is a connection as packed
+bytes, *ends* are a packed 5-tuple, and `size` is the bytes of an address. A *stamp* is the time at which a
+connection began. A copy has its stamp and its time of expiry in its conntrack labels.
+"""
 
 from __future__ import annotations
 
@@ -44,6 +49,9 @@ from keepalive_py.sessions.replication.holdings import (
     CLOSING_STATES,
     ESTABLISHED,
     OPEN_STATES,
+    PROTOCOL_BYTE,
+    STATE_BYTE,
+    TIMEOUT_RESOLUTION,
     UNKNOWN,
     Entries,
     Entry,
@@ -55,22 +63,28 @@ from keepalive_py.sessions.replication.pending import Events
 from keepalive_py.system.atomic_write import read_setting
 from keepalive_py.system.conditions import Condition
 
-UPDATE_GROUP, DESTROY_GROUP = 1 << 1, 1 << 2  # NFNLGRP_CONNTRACK_UPDATE and _DESTROY as a mask
+UPDATE_GROUP: Final = 1 << 1  # NFNLGRP_CONNTRACK_UPDATE as a mask
+DESTROY_GROUP: Final = 1 << 2  # NFNLGRP_CONNTRACK_DESTROY as a mask
 EVENT_QUEUE_BYTES: Final = 64 << 20  # about a second of 50,000 new connections
 # The kernel doubles the size of a queue, and counts more than 512 bytes for each event.
 MAX_QUEUED_EVENTS: Final = 2 * EVENT_QUEUE_BYTES // 512
-EVENT_BATCH_SIZE, LOG_BATCH_SIZE = 1000, 50  # datagrams that take about 3 ms
+# Numbers of datagrams that take about 3 ms.
+EVENT_BATCH_SIZE: Final = 1000
+LOG_BATCH_SIZE: Final = 50
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
 MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
 REFUSAL_TIME: Final = 10.0  # s; a member offers a refused copy again much sooner
 EXPIRY_ERROR: Final = 2  # s: both the time that is left and the label are rounded
 LOG_THRESHOLD: Final = 100  # packets in one datagram
-UNKNOWN_DELAY, ENDED_DELAY = 1, 10  # hundredths of a second until fewer are sent
+# Hundredths of a second after which the kernel sends a datagram with fewer packets.
+UNKNOWN_DELAY: Final = 1
+ENDED_DELAY: Final = 10
+ALL_STATES: Final = range(256)
 
 
 class ConnectionTable:
-    """The table of this network namespace. 1,000 connections take some 10 ms."""
+    """The conntrack table of this network namespace. 1,000 connections take some 10 ms."""
 
     def __init__(self) -> None:
         """Subscribe to the events. Raises OSError."""
@@ -91,11 +105,12 @@ class ConnectionTable:
 
     def close(self) -> None:
         logs = (self.packets, self.resets, self._ended, self._reset, self._syns)
-        for each in (self._socket, self._events, *logs):
-            each.close()
+        for channel in (self._socket, self._events, *logs):
+            channel.close()
 
     def now(self) -> float:
-        """Return the time of stamps. Its clock lasts as long as the table, and cannot be set."""
+        """Return the time on the clock of the stamps. That clock lasts as long as the table, and cannot be
+        set."""
         return time.monotonic()
 
     def end_reports(self) -> None:
@@ -113,10 +128,10 @@ class ConnectionTable:
         lost: list[Ends] = []
         deleted: list[Ends] = []
         expired: list[tuple[int, list[Ends]]] = []
-        by_state = {0: abandoned, ESTABLISHED: lost, DELETED: deleted}  # of an entry that is gone
+        by_state = {0: abandoned, ESTABLISHED: lost, DELETED: deleted}  # by the state of a removed entry
         queues = (self._ended, self._reset, self._events)
-        overflows = sum(each.overflows for each in queues)
-        # These are read first, so the event of their begin is in the queue already.
+        overflows = sum(queue.overflows for queue in queues)
+        # The closing packets are read first, so that the events of their connections' opening are queued.
         async for datagrams in _read_queue(self._ended, LOG_BATCH_SIZE):
             closed += nflog.decode_ends(datagrams)
         async for datagrams in _read_queue(self._reset, LOG_BATCH_SIZE):
@@ -127,14 +142,15 @@ class ConnectionTable:
                     opened += select_destinations(records, virtual)
                 elif is_end:
                     ends = extract_server_ends(select_destinations(records, virtual))
-                    if records[0][0] == Protocol.UDP:  # it also expires on a node from which it has moved
+                    if records[0][PROTOCOL_BYTE] == Protocol.UDP:
                         abandoned += ends
-                        lost += () if state == DELETED else ends
+                        if state != DELETED:  # an entry also expires on a node from which its flow has moved
+                            lost += ends
                     elif state in by_state:
                         by_state[state] += ends
                     else:
                         expired.append((self.timeouts.tcp.get(state, 0), ends))
-        has_overflowed = sum(each.overflows for each in queues) > overflows
+        has_overflowed = sum(queue.overflows for queue in queues) > overflows
         return Events(opened, closed, abandoned, lost, deleted, expired), has_overflowed
 
     def read_packets(self) -> set[Ends]:
@@ -154,18 +170,25 @@ class ConnectionTable:
         while no replicator ran. Raises KernelError, OSError."""
         with contextlib.closing(NamedTable(rules.NAME)) as kernel:
             for family, name in sets.items():
-                size, oldest = LENGTH[family], self.now() - rules.RESET_TIME
-                key, layout = struct.Struct(f"!{size}sH2x{size}sH2x"), ENDS_RECORDS[size]
-                for each, left in kernel.expirations(name):
-                    yield layout.pack(Protocol.TCP, *key.unpack(each)), oldest + left / 1000
+                size = LENGTH[family]
+                oldest = self.now() - rules.RESET_TIME  # when an element that expires now was added
+                key_layout = struct.Struct(f"!{size}sH2x{size}sH2x")  # two addresses with padded ports
+                for key, milliseconds_left in kernel.expirations(name):
+                    ends = ENDS_RECORDS[size].pack(Protocol.TCP, *key_layout.unpack(key))
+                    yield ends, oldest + milliseconds_left / 1000
 
     async def read_all(self) -> AsyncIterator[Entries]:
         """Yield the established connections in batches. Other tasks run in between. Raises KernelError."""
         self.timeouts = _read_timeouts()
-        entries, asked_at = map(bytes, sessions.entries()), self.now()
-        while len(batch := list(islice(entries, ENTRY_BATCH_SIZE))) == ENTRY_BATCH_SIZE:
+        entries = map(bytes, sessions.entries())
+        asked_at = self.now()
+        while True:
+            batch = list(islice(entries, ENTRY_BATCH_SIZE))
+            if len(batch) < ENTRY_BATCH_SIZE:
+                break
             read_at = self.now()
-            if held := self._describe(decode_entries(batch, OPEN_STATES), asked_at):
+            held = self._describe(decode_entries(batch, OPEN_STATES), asked_at)
+            if held:
                 yield held
             asked_at = read_at  # the kernel has filled the next datagram already
             await asyncio.sleep(0)
@@ -176,29 +199,44 @@ class ConnectionTable:
         ends are malformed."""
         answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
         entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
-        return self._describe(decode_entries(entries, range(256), attempts_too=attempts_too), self.now())
+        return self._describe(decode_entries(entries, ALL_STATES, attempts_too=attempts_too), self.now())
 
     def _describe(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
-        """A packet sets the timeout anew, so a copy is an entry that still expires when its label says. The
-        copies of earlier releases have no label, and their connections no start. `now` must not be later
-        than the reading, or a last packet would seem to follow its end."""
-        held, timeouts, epoch = {}, self.timeouts, self.now() - time.time()
-        earliest, latest = now - EXPIRY_ERROR, self.now() + EXPIRY_ERROR
-        for record, left, client_flags, server_flags, start, expiry, label, is_session in rows:
-            state, stamp, is_tcp = record[-1], label or UNKNOWN, record[0] == socket.IPPROTO_TCP
+        """Turn the kernel's rows into entries: recognise copies, and estimate the times of the others.
+
+        Each packet restarts the timeout, so a copy is an entry that still expires when its label says. The
+        copies of earlier releases have no label, and their connections no start time. `now` must not be later
+        than the reading, or a connection's last packet would seem to follow its end.
+        """
+        held = {}
+        timeouts = self.timeouts
+        epoch = self.now() - time.time()  # converts the time of day to the clock of the stamps
+        earliest = now - EXPIRY_ERROR
+        latest = self.now() + EXPIRY_ERROR
+        for record, left, client_flags, server_flags, start_ns, label_expiry, label_stamp, is_session in rows:
+            state = record[STATE_BYTE]
+            is_tcp = record[PROTOCOL_BYTE] == socket.IPPROTO_TCP
+            stamp = label_stamp or UNKNOWN
             has_ended = state in CLOSED_STATES or (state != ESTABLISHED and bool(server_flags & CLOSE_INIT))
+
+            expires_as_labelled = label_expiry != 0 and earliest < label_expiry - left < latest
             is_unused = is_session and state == ESTABLISHED and not (client_flags | server_flags) & ACK_SEEN
-            if (expiry and earliest < expiry - left < latest) or (is_unused and left <= timeouts.copy):
-                held[record] = Entry(stamp, True, UNKNOWN, has_ended)
+            is_copy = expires_as_labelled or (is_unused and left <= timeouts.copy)
+            if is_copy:
+                held[record] = Entry(stamp, is_copy, UNKNOWN, has_ended)
                 continue
+
             last_packet = now - timeouts.idle_time(record, left) if is_tcp else math.inf
             # A start in the future means that the time of day was set back.
-            if began_here := start > 0 and not label and epoch + start / 1e9 < latest:
-                stamp = epoch + start / 1e9
-            elif stamp == UNKNOWN and is_tcp:  # any time in its life is later than the last use of its ports
-                stamp = last_packet - 1
+            began_here = start_ns > 0 and not label_stamp and epoch + start_ns / 1e9 < latest
+            if began_here:
+                stamp = epoch + start_ns / 1e9
+            elif stamp == UNKNOWN and is_tcp:
+                # Any time in the connection's life will do: it is later than the previous use of its ports.
+                stamp = last_packet - TIMEOUT_RESOLUTION
             expires_at = math.inf if is_tcp or not left else now + left  # a flowtable hides the timeout
-            held[record] = Entry(stamp, False, last_packet, has_ended, not is_session, expires_at, began_here)
+            is_attempt = not is_session
+            held[record] = Entry(stamp, is_copy, last_packet, has_ended, is_attempt, expires_at, began_here)
         return held
 
     def create(
@@ -206,43 +244,52 @@ class ConnectionTable:
     ) -> tuple[list[Record], list[Record]]:
         """Create copies. Return the connections whose ends are taken, and others that the kernel has
         refused. Raises ValueError, KeyError if the records are malformed."""
-        length, timeout = RECORDS[size].size, self.timeouts.copy
+        length = RECORDS[size].size
+        timeout = self.timeouts.copy
         create = partial(changes.create, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
         answers = self._request(create, records, length, stamps)
-        errors = {i: outcome(message).errno for i, message in answers}
+        errors = {index: outcome(message).errno for index, message in answers}
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
         for number in set(errors.values()) - {errno.EEXIST}:
             remedy = "raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else "see the log"
-            what, reason = "cannot keep copies", os.strerror(number)
-            problem = Problem("copies_missing", what, "Session replication", reason, remedy)
+            reason = os.strerror(number)
+            problem = Problem("copies_missing", "cannot keep copies", "Session replication", reason, remedy)
             self._refusals.report(problem, lasts=REFUSAL_TIME)
-        failed = {records[i * length : (i + 1) * length]: errors[i] == errno.EEXIST for i in errors}
-        return [each for each in failed if failed[each]], [each for each in failed if not failed[each]]
+        failed = {records[index * length : (index + 1) * length]: errors[index] for index in errors}
+        taken = [record for record, number in failed.items() if number == errno.EEXIST]
+        refused = [record for record, number in failed.items() if number != errno.EEXIST]
+        return taken, refused
 
     def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
         """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
         ends = extract_ends(records)
         answers = self._request(partial(changes.find, size=size), b"".join(ends), ENDS_RECORDS[size].size)
-        return b"".join(
-            ends[index] + offsets
-            for index, answer in answers
-            if answer.type != NLMSG_ERROR
-            and (offsets := conntrack_offsets.decode(bytes(answer.payload[NETFILTER.size :])))
-        )
+        items = []
+        for index, answer in answers:
+            if answer.type == NLMSG_ERROR:
+                continue
+            offsets = conntrack_offsets.decode(bytes(answer.payload[NETFILTER.size :]))
+            if offsets:
+                items.append(ends[index] + offsets)
+        return b"".join(items)
 
     def expect_offsets(self, size: int, body: bytes) -> None:
         """Keep a result of `read_offsets` for `create`. Raises struct.error, KeyError if it is malformed."""
         if len(self._offsets) > MAX_EXPECTED:
             self._offsets.clear()
         length = ENDS_RECORDS[size].size
-        for each in split(body, length + conntrack_offsets.OFFSETS.size):
-            self._offsets[each[:length]] = each[length:]
+        for item in split(body, length + conntrack_offsets.OFFSETS.size):
+            self._offsets[item[:length]] = item[length:]
 
     def _assign_offsets(self, size: int, records: Sequence[Record], refused: Container[int]) -> None:
-        """An entry that was there before may be another connection, and keeps its offsets."""
+        """Set the expected offsets in the entries that were just created. An entry that was there before may
+        be another connection, and keeps its offsets."""
         for index, ends in enumerate(extract_ends(records)):
-            if index not in refused and (offsets := self._offsets.pop(ends, None)):
+            if index in refused:
+                continue
+            offsets = self._offsets.pop(ends, None)
+            if offsets:
                 self._socket.send(conntrack_offsets.assign(ends, offsets, size, self._socket.reserve(1)))
         self._socket.drain()
 
@@ -254,8 +301,10 @@ class ConnectionTable:
             pass  # an entry that has ended meanwhile, or has no room for labels
 
     def restamp(self, stamped: Stamped) -> None:
+        """Write these stamps into the labels of the entries."""
         for size, records in group_records(stamped):
-            restamp, stamps = partial(changes.restamp, size=size), [stamped[each] for each in records]
+            restamp = partial(changes.restamp, size=size)
+            stamps = [stamped[record] for record in records]
             for _ in self._request(restamp, b"".join(records), RECORDS[size].size, stamps):
                 pass  # as in `prolong`
 
@@ -270,16 +319,17 @@ class ConnectionTable:
     ) -> Iterator[tuple[int, Message]]:
         """Send a request for each record of this length, and yield each answer with the index of its record.
         Changes that succeed have none."""
-        size = MAX_REQUESTS * length
-        for start in range(0, len(records), size):
-            part = records[start : start + size]
-            count = len(part) // length
-            first = self._socket.reserve(count)
-            labels = {"stamps": stamps[start // length :][:count]} if stamps else {}
-            self._socket.send(encode(part, sequence=first, **labels))
+        batch_bytes = MAX_REQUESTS * length
+        for start in range(0, len(records), batch_bytes):
+            batch = records[start : start + batch_bytes]
+            first_index = start // length
+            count = len(batch) // length
+            first_sequence = self._socket.reserve(count)
+            labels = {"stamps": stamps[first_index : first_index + count]} if stamps else {}
+            self._socket.send(encode(batch, sequence=first_sequence, **labels))
             for message in self._socket.notifications():
-                if message is not None and first <= message.sequence < first + count:
-                    yield start // length + message.sequence - first, message
+                if message is not None and first_sequence <= message.sequence < first_sequence + count:
+                    yield first_index + message.sequence - first_sequence, message
 
 
 def _read_timeouts() -> Timeouts:

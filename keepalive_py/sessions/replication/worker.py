@@ -1,4 +1,8 @@
-"""The process that replicates sessions: it can fill a processor core, which the health checks need."""
+"""The worker process of session replication.
+
+Replication can fill a processor core, which the health checks need, so it has a process of its own. The
+daemon (`component`) sends it `Settings` and finally `Stop`, and the worker sends back its `Status`.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +50,13 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
         assert settings is not None
         return settings
 
-    while isinstance(message := await messages.get(), Settings):
-        goes_on = settings is not None and not settings.needs_restart(message)
+    while True:
+        message = await messages.get()
+        if not isinstance(message, Settings):
+            break
+        can_continue = settings is not None and not settings.needs_restart(message)
         settings = message
-        if goes_on:  # a restart would leave the connections of all services without copies for a while
+        if can_continue:  # a restart would leave the connections of all services without copies for a while
             changed.set()
             continue
         work = partial(replicate, channel, latest, journal, condition.clear, changed)
@@ -79,13 +86,13 @@ async def replicate(
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
             kernel.keep(rules.table(settings))  # which loads conntrack, too
             switches = stack.enter_context(contextlib.closing(sysctls.SysctlKeeper()))
-            switches.switch_on(BE_LIBERAL, *filter(sysctls.read, (TIMESTAMPS, TRACKING)))
+            available = filter(sysctls.read, (TIMESTAMPS, TRACKING))
+            switches.switch_on(BE_LIBERAL, *available)
             for error in switches.errors.values():
                 raise error
             switches.watch()
-            replicator = Replicator(
-                settings, stack.enter_context(contextlib.closing(ConnectionTable())), journal
-            )
+            table = stack.enter_context(contextlib.closing(ConnectionTable()))
+            replicator = Replicator(settings, table, journal)
             heartbeat = stack.enter_context(contextlib.closing(Heartbeat(settings.mark, PORT)))
             try:
                 await replicator.start()
@@ -93,11 +100,14 @@ async def replicate(
                 could_ask = False
                 while True:
                     changed.clear()
-                    if (wanted := latest()) != replace(replicator.settings, pools=wanted.pools):
+                    wanted = latest()
+                    if wanted != replace(replicator.settings, pools=wanted.pools):  # the pools need no rules
                         kernel.keep(rules.table(wanted))
                         replicator.set_services(wanted)
-                    if can_ask := not replicator.waits_for_members:
-                        if not could_ask:  # their packets may have come meanwhile
+                    # Without the heartbeat, the rules go on dropping the packets of unknown connections.
+                    can_ask = not replicator.waits_for_members
+                    if can_ask:
+                        if not could_ask:  # packets may be noted as asked for, although nobody could ask
                             kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
                         heartbeat.send()
                     could_ask = can_ask
