@@ -1,3 +1,18 @@
-"""Coordination of several nodes by etcd: overrides for all of them, their state, and a lock for maintenance.
+"""Coordinate several nodes through etcd: shared overrides, a shared configuration file, registered real
+servers, the state of each node, and a maintenance lock.
 
-A node follows the keys of its cluster. It keeps the last known state when etcd cannot be reached."""
+Each node watches the keys of its cluster, and keeps the last known state while etcd cannot be reached.
+
+| module | purpose |
+|---|---|
+| `component`, `membership` | the daemon's component, and the object that wires all parts together |
+| `gateway`, `etcd` | the client of etcd |
+| `follower`, `position`, `keys` | read and watch the keys, and parse their values |
+| `ledger` | writes the keys that must survive a restore of etcd from an old backup |
+| `overrides`, `maintenance` | the overrides for all nodes, and the maintenance lock |
+| `presence`, `nodes`, `roster` | this node's state, that of the live nodes, and the list of all nodes |
+| `registrations`, `registrant` | real servers that register themselves |
+| `publisher`, `versions` | publish and store versions of the shared configuration file |
+| `rollout`, `trials`, `switch`, `local_version` | apply these versions on this node |
+| `decisions/` | the rules, as pure functions |
+"""

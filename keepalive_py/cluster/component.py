@@ -18,7 +18,10 @@ __all__ = ["ClusterComponent"]
 
 
 class ClusterComponent(Component):
-    """`membership` is None without a `cluster` block."""
+    """The daemon's component that joins and leaves the cluster.
+
+    `membership` is None without a `cluster` block.
+    """
 
     name: ClassVar[str] = "cluster"
 
@@ -64,13 +67,16 @@ class ClusterComponent(Component):
         return (*self.membership.problems(), *self.membership.unreadable_keys())
 
     async def wait_turn(self, check: Callable[[], Awaitable[str]]) -> str:
-        """Wait until this node may be upgraded. Anything can change meanwhile, so return what `check` objects
-        then, or ""."""
+        """Wait until this node may be upgraded, and return why the upgrade is refused, or "".
+
+        Anything can change during the wait, so `check` is asked for that reason afterwards.
+        """
         if self.membership is None:
             return ""
         membership = self.membership
         await membership.wait_turn()
-        if why := await check():
+        why = await check()
+        if why:
             await membership.give_up_turn()
         return why
 

@@ -1,4 +1,4 @@
-"""The new connections a second of this node, as it tells them to the others."""
+"""Measure this node's new connections per second, for the state that it publishes in etcd."""
 
 from __future__ import annotations
 
@@ -19,7 +19,8 @@ TIMEOUT: Final = 1.0  # seconds; the node has to renew its lease meanwhile
 
 
 class ConnectionRate:
-    """Reads the rate from the dataplane, and keeps it steady: etcd stores each published value."""
+    """The rate to publish. It is read from the dataplane and changes rarely, because etcd stores each
+    value."""
 
     def __init__(self, dataplane: Dataplane) -> None:
         self._dataplane = dataplane

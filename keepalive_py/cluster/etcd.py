@@ -28,13 +28,12 @@ NO_LEASE: Final = "0"
 
 @dataclass(frozen=True, slots=True)
 class Item:
-    """The value of a key, and the revision of its last change. `value` None: the key was deleted, and
-    `previous` is what it was, if etcd still knows."""
+    """The value of a key, and the revision of its last change."""
 
-    value: str | None
+    value: str | None  # None if the key was deleted
     revision: int
     lease: str = NO_LEASE
-    previous: Item | None = None
+    previous: Item | None = None  # of a deleted key: what it was, if etcd still knows
 
 
 ABSENT: Final = Item(None, 0)
@@ -59,7 +58,10 @@ class Snapshot:
 
 
 class EtcdClient:
-    """`prefix` is put before all names that do not begin with a slash. Methods raise EtcdError."""
+    """A client for the keys below a prefix. Methods raise EtcdError.
+
+    `prefix` is put before all names that do not begin with a slash.
+    """
 
     def __init__(self, gateway: Gateway, prefix: str) -> None:
         self.gateway = gateway
@@ -67,9 +69,11 @@ class EtcdClient:
 
     async def read(self, name: str = "") -> Snapshot:
         """Read all keys that begin with `name`, in pages of the same revision."""
-        start, end = self.prefix + name, _end_of(self.prefix + name)
+        start = self.prefix + name
+        end = _end_of(start)
         items: dict[str, Item] = {}
-        revision, time_slice = 0, TimeSlice()
+        revision = 0  # the newest, for the first page
+        time_slice = TimeSlice()
         while True:
             request = {"key": _encode(start), "range_end": end, "limit": PAGE_SIZE, "revision": revision}
             reply = await self.gateway.call("kv/range", request)
@@ -126,12 +130,12 @@ class EtcdClient:
             {"key": self._key(name), "target": "MOD", "mod_revision": revision}
             for name, revision in revisions.items()
         ]
-        operations = [
-            {"request_delete_range": {"key": self._key(write.name)}}
-            if write.value is None
-            else {"request_put": self._put(write.name, write.value, write.lease)}
-            for write in writes
-        ]
+        operations: list[Json] = []
+        for write in writes:
+            if write.value is None:
+                operations.append({"request_delete_range": {"key": self._key(write.name)}})
+            else:
+                operations.append({"request_put": self._put(write.name, write.value, write.lease)})
         reply = await self.gateway.call("kv/txn", {"compare": conditions, "success": operations})
         return bool(reply.get("succeeded"))
 

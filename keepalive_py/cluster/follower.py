@@ -21,9 +21,12 @@ SAVE_INTERVAL: Final = 5.0  # seconds
 
 
 class Follower:
-    """`parts` by the prefix of their keys; the keys of orders go to the `ledger`. `on_read` gets each
-    reading of all keys before it is applied, and `writers` run while etcd is followed. `synced` is set after
-    etcd was read for the first time."""
+    """The task that reads all keys, watches their changes, and reconnects after a failure.
+
+    It hands each key to the one of `parts` that has its prefix, or to the `ledger` if that manages the key.
+    `on_read` gets each full snapshot before it is applied. `writers` are tasks that run only while the
+    connection lasts. `synced` is set after etcd was read for the first time.
+    """
 
     def __init__(
         self,
@@ -46,9 +49,11 @@ class Follower:
         self._connected_at: float | None = None
 
     async def run(self) -> None:
-        pause, loop = 0.0, asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
+        pause = 0.0
         while True:
-            reason, self._connected_at = "", None
+            reason = ""
+            self._connected_at = None
             try:
                 await self._follow()
             except* EtcdError as errors:
@@ -56,9 +61,8 @@ class Follower:
             except* Exception as errors:  # the boundary: a bug must not end the connection for good
                 log.internal_error("the cluster", errors.exceptions[0])
                 reason = "internal error"
-            pause = next_pause(
-                pause, None if self._connected_at is None else loop.time() - self._connected_at
-            )
+            followed_for = None if self._connected_at is None else loop.time() - self._connected_at
+            pause = next_pause(pause, followed_for)
             self._on_lost(reason)
             await asyncio.sleep(pause * random.uniform(0.7, 1.0))  # not all nodes at the same moment
 
@@ -74,7 +78,8 @@ class Follower:
 
     async def _load(self) -> int:
         """Read and apply all keys, and return their revision."""
-        await self._client.get(REPAIR_KEY)  # fails while etcd is lost, and nothing must be frozen then
+        # This request fails while etcd is unreachable, so that no garbage is frozen in vain below.
+        await self._client.get(REPAIR_KEY)
         # The collector would visit the items of 100,000 servers again and again, for 40 ms each time.
         with gc_frozen_after():
             snapshot = await self._client.read()
@@ -93,13 +98,12 @@ class Follower:
                 self.position.advance(reached)
 
     async def _apply(self, groups: Mapping[str, Mapping[str, Item]], *, is_complete: bool) -> None:
-        orders = {
-            prefix + name: item
-            for prefix in (RECORDS, *self._ledger.readers)
-            for name, item in groups.get(prefix, {}).items()
-        }
-        if orders or is_complete:
-            await self._ledger.update(orders, is_complete=is_complete)
+        ledger_items = {}
+        for prefix in (RECORDS, *self._ledger.readers):
+            for name, item in groups.get(prefix, {}).items():
+                ledger_items[prefix + name] = item
+        if ledger_items or is_complete:
+            await self._ledger.update(ledger_items, is_complete=is_complete)
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:
@@ -115,14 +119,15 @@ class Follower:
             await asyncio.sleep(SAVE_INTERVAL)
 
     def _on_connected(self) -> None:
-        self.error, self._is_loss_logged = "", False
+        self.error = ""
+        self._is_loss_logged = False
         self._connected_at = asyncio.get_running_loop().time()
         self.synced.set()
         log.info(f"Cluster: following etcd at {self._client.gateway.endpoint}")
 
     def _on_lost(self, reason: str) -> None:
         if not self.error:
-            self.position.advance(self.position.revision)
+            self.position.advance(self.position.revision)  # notes that etcd was followed until now
         self.error = reason
         if not self._is_loss_logged:
             self._is_loss_logged = True

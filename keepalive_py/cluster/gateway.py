@@ -47,7 +47,7 @@ REFUSALS: Final = {
 }
 UNREACHABLE: Final = (
     "etcd is not reachable",
-    "run `etcdctl endpoint health --cluster`, and check the way from this node",
+    "run `etcdctl endpoint health --cluster`, and check the network path from this node",
 )
 
 Json = dict[str, Any]
@@ -67,7 +67,8 @@ class _TokenRefused(EtcdError):
 
 
 class Gateway:
-    """Sends each request to the member that answered last, and to the others if that fails."""
+    """An HTTP client of etcd. It sends each request to the member that answered last, and to the others if
+    that fails."""
 
     def __init__(self, block: Cluster) -> None:
         self.endpoint = block.endpoints[0]
@@ -76,7 +77,7 @@ class Gateway:
         self._session: ClientSession | None = None
         self._certificates: list[bytes] = []  # the content of the files that the session has read
         self._token = ""
-        self._remarks = {""}  # about the password file, which were logged
+        self._logged_notes = {""}  # about the password file; the empty note is never logged
         self._renewal = Condition()
 
     def add_endpoints(self, urls: Iterable[str]) -> None:
@@ -86,8 +87,10 @@ class Gateway:
         """Connect anew if the files have changed. Files that cannot be used replace nothing."""
         if self._session is None:
             return
-        what, remedy = "keeping the previous certificates", "correct the files"
-        await self._renewal.keep(self._renew, Problem("certificate_not_renewed", what, "cluster", "", remedy))
+        problem = Problem(
+            "certificate_not_renewed", "keeping the previous certificates", "cluster", "", "correct the files"
+        )
+        await self._renewal.keep(self._renew, problem)
 
     async def _renew(self) -> None:
         """Raises OSError."""
@@ -95,7 +98,8 @@ class Gateway:
             return
         await self._read(_tls_context)
         log.info("Cluster: the certificates have changed, connecting anew")
-        session, self._session = self._session, None
+        session = self._session
+        self._session = None
         await session.close()
 
     async def _read(self, read: Callable[[Cluster], T]) -> T:
@@ -166,11 +170,13 @@ class Gateway:
     async def _authenticate(self, session: ClientSession, endpoint: str) -> None:
         path = self._block.password_file
         file = await disk.run(path, lambda: read_secret(path, must_be_private=False))
-        for remark in sorted({file.exposure, file.blanks} - self._remarks):
-            self._remarks.add(remark)
-            log.event(f"Cluster: {remark}")
-        # A user that was added with `$(cat FILE)` has the CR or the byte order mark in its password.
-        passwords = dict.fromkeys((file.secret.text, file.content.decode(errors="replace").rstrip("\n")))
+        for note in sorted({file.exposure, file.blanks} - self._logged_notes):
+            self._logged_notes.add(note)
+            log.event(f"Cluster: {note}")
+        # Also try the raw text: a user that was added with `$(cat FILE)` has the CR or the byte order mark in
+        # its password.
+        raw_text = file.content.decode(errors="replace").rstrip("\n")
+        passwords = dict.fromkeys((file.secret.text, raw_text))
         for password in passwords:
             try:
                 return await self._log_in(session, endpoint, password)
@@ -235,8 +241,9 @@ def refusal(endpoint: str, status: int, reply: Json) -> EtcdError:
     reason = str(error.get("message", error) if isinstance(error, dict) else error)
     if NO_SPACE in reason:
         return EtcdFull(f"{endpoint}: {reason}")
-    is_token_refused = status == UNAUTHORIZED or OLD_TOKEN in reason
-    return (_TokenRefused if is_token_refused else EtcdError)(f"{endpoint}: {reason}")
+    if status == UNAUTHORIZED or OLD_TOKEN in reason:
+        return _TokenRefused(f"{endpoint}: {reason}")
+    return EtcdError(f"{endpoint}: {reason}")
 
 
 def explain(error: str) -> tuple[str, str]:

@@ -1,4 +1,7 @@
-"""The values in etcd as stored data. One that this node cannot read stays there, and changes nothing here."""
+"""Parse the JSON values of etcd keys, and report the bad ones as problems.
+
+A value that this node cannot read stays in etcd, and changes nothing on this node.
+"""
 
 from __future__ import annotations
 
@@ -26,9 +29,11 @@ FIELD_TYPES: Final[dict[Any, type]] = {"str": str, "int": int, "bool": bool}
 
 
 class Keys(Generic[T]):
-    """Reads the keys of one kind. `unreadable` has the errors of those that are damaged or newer, by name.
+    """The parser for one kind of key, such as `overrides/`.
 
-    `lint` names the fields of a readable value that may not have the effect that was meant."""
+    `unreadable` has the errors of the values that are damaged or from a newer release, by the name of their
+    key. `lint` yields warnings about the fields of a readable value that may not have the intended effect.
+    """
 
     def __init__(
         self,
@@ -64,7 +69,8 @@ class Keys(Generic[T]):
 
     def _parse_and_lint(self, name: str, value: Json) -> T:
         parsed = self._parse(name, value)
-        if warnings := "; ".join(self._lint(name, value)):
+        warnings = "; ".join(self._lint(name, value))
+        if warnings:
             self._warnings[name] = warnings
         return parsed
 
@@ -76,14 +82,13 @@ class Keys(Generic[T]):
                 "etcd_key_doubtful", what, where, printable(warnings), "correct the key with etcdctl"
             )
         for name, error in islice(self.unreadable.items(), MAX_PROBLEMS):
+            remedy = "upgrade this node" if error.kind == NEWER else "correct or delete the key with etcdctl"
             yield Problem(
                 "stored_data_unreadable",
                 "this node cannot read the value in etcd",
                 where=printable(f"{prefix}{self._kind.name}{name}"),
                 evidence=printable(str(error)),
-                remedy="upgrade this node"
-                if error.kind == NEWER
-                else "correct or delete the key with etcdctl",
+                remedy=remedy,
             )
 
 
@@ -96,8 +101,10 @@ def find_mistakes(value: Json, checks: Iterable[Field]) -> Iterator[str]:
                 by_name[name].checked(content)
             except ApiError as error:
                 yield error.message
-        elif (meant := nearest(name.lower(), by_name)) and meant not in value:
-            yield f"`{name}` is not a known field: did you mean `{meant}`?"
+        else:
+            meant = nearest(name.lower(), by_name)
+            if meant and meant not in value:
+                yield f"`{name}` is not a known field: did you mean `{meant}`?"
 
 
 def parse_record(kind: type[T], value: Json) -> T:

@@ -1,6 +1,14 @@
-"""The orders of the cluster as this node knows them, and the one writer of their keys.
+"""Read and write the etcd keys that must survive a restore of etcd from an old backup.
 
-`decisions.orders` has the rules. The record of the key NAME is `orders/NAME`.
+These keys are the overrides, the maintenance lock, and the newest version of the shared file. An *order* is
+one timestamped write or deletion of such a key. The key NAME has only the plain value, and the *record*
+`orders/NAME` beside it has the order with its timestamp.
+
+Each node saves the newest order that it knows for each key. If etcd shows an older one, the node keeps
+applying the newer order and writes it back. `decisions.orders` has the rules.
+
+The record of a deletion is removed after a retention time. The *horizon* is the time up to which that has
+happened.
 """
 
 from __future__ import annotations
@@ -9,7 +17,7 @@ import asyncio
 import contextlib
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.decisions.orders import Action, Decision, Order, Stored, decide, successor
 from keepalive_py.cluster.etcd import ABSENT, NO_LEASE, EtcdClient, EtcdError, EtcdFull, Item, Write
@@ -43,31 +51,31 @@ class Part(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A new value for a key, None to delete it. `at` is the time of the command, 0 if it only follows from
-    the present value. `also` is written in the same transaction."""
+    """A new value for a key."""
 
-    value: str | None
-    at: float = 0.0
+    value: str | None  # None deletes the key
+    at: float = 0.0  # the time of the operator's command; 0 if the change only follows from the present value
     by: str = ""
-    also: Sequence[Write] = ()
+    also: Sequence[Write] = ()  # is written in the same transaction
 
 
 class Ledger:
-    """`readers` by the prefix of their keys. Methods that ask etcd raise EtcdError."""
+    """The newest order of each key, and the only writer of these keys. Methods that ask etcd raise
+    EtcdError."""
 
     def __init__(self, client: EtcdClient, state: StateDirectory, cluster: str, node: str) -> None:
         self.keys = Keys(RECORD, lambda _, value: parse_order(value))
-        self.readers: dict[str, Part] = {}
-        self.known: dict[str, Order] = {}
+        self.readers: dict[str, Part] = {}  # they apply the values, by the prefix of their keys
+        self.known: dict[str, Order] = {}  # the newest order of each key, as saved on the disk
         self._client = client
         self._state = state
         self._cluster = cluster
         self._node = node
         self._items: dict[str, Item] = {}  # keys and records, as the watch has shown them
-        self._seen_at: dict[str, float] = {}  # when it showed each of them
-        self._applied: dict[str, str | None] = {}
+        self._seen_at: dict[str, float] = {}  # when the watch showed each of them
+        self._applied: dict[str, str | None] = {}  # the values that the readers have
         self._pending: set[str] = set()  # names for which etcd needs a write
-        self._is_due = asyncio.Event()
+        self._is_due = asyncio.Event()  # wakes `run`
         self._settling = asyncio.Lock()
 
     async def load(self) -> None:
@@ -84,12 +92,15 @@ class Ledger:
 
     def remember(self, name: str, value: str) -> None:
         """Add an order that has no record: an earlier release has saved it."""
-        self.known.setdefault(name, successor(None, value, times_of(value)[0], time.time()))
+        self.known.setdefault(name, successor(None, value, times_of(value).created_at, time.time()))
 
     def remember_end(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
-        """Add the deletion of a key that a backup has from before there were records, if it was created
-        before `seen_at`: this node would know it unless it had ended."""
-        created_at = times_of(items[name].value)[0]
+        """Add the deletion of a key that a restored backup has without a record.
+
+        If the key was created before `seen_at`, when this node last followed etcd, then this node would know
+        the key unless it had been deleted.
+        """
+        created_at = times_of(items[name].value).created_at
         if RECORDS + name not in items and 0 < created_at < seen_at:
             self.known.setdefault(name, Order(created_at, 1, None, time.time()))
 
@@ -116,13 +127,16 @@ class Ledger:
             self._is_due.set()
 
     def _decide(self, name: str, items: Mapping[str, Item]) -> Decision:
-        key, record = items.get(name, ABSENT), items.get(RECORDS + name, ABSENT)
-        order, now = self.keys.read(name, record.value), time.time()
-        if name in self.keys.unreadable:
+        """Compare a key and its record in `items` with the order that this node knows."""
+        key = items.get(name, ABSENT)
+        record = items.get(RECORDS + name, ABSENT)
+        order = self.keys.read(name, record.value)
+        now = time.time()
+        if name in self.keys.unreadable:  # apply the key as it is, and write nothing
             return Decision(Order(0.0, 0, key.value), self.known.get(name), Action.NONE)
         is_rewritten = key.value is not None and key.revision > record.revision
         seen_at = self._seen_at.get(name, 0.0) if items is self._items else 0.0
-        stored = Stored(key.value, order, is_rewritten, times_of(key.value)[0] or seen_at)
+        stored = Stored(key.value, order, is_rewritten, times_of(key.value).created_at or seen_at)
         return decide(self.known.get(name), stored, self._horizon(), now)
 
     def _horizon(self) -> float:
@@ -132,9 +146,13 @@ class Ledger:
     async def _settle(
         self, names: Iterable[str], *, is_complete: bool = False, own: Order | None = None
     ) -> None:
-        """Save what is known, then tell the readers what applies. `own`: this node has written it."""
+        """Decide which order applies for each name, save the known orders, and then tell the readers.
+
+        `own` is an order that this node has just written, and that the watch may not have shown yet.
+        """
         async with self._settling:
-            before, changed = dict(self.known), {}
+            before = dict(self.known)
+            changed = {}
             for name in sorted(set(names) - {HORIZON}):
                 if own is not None and (name not in self.known or own.rank > self.known[name].rank):
                     self.known[name] = own
@@ -146,7 +164,8 @@ class Ledger:
                 if decision.action is not Action.NONE:
                     self._pending.add(name)
                 order = decision.order or Order(0.0, 0, None)
-                if self._applied.pop(name, None) != order.value or is_complete or own is not None:
+                applied_value = self._applied.pop(name, None)
+                if applied_value != order.value or is_complete or own is not None:
                     changed[name] = order
                 if order.value is not None:
                     self._applied[name] = order.value
@@ -158,7 +177,7 @@ class Ledger:
     async def _tell_readers(self, orders: Mapping[str, Order], *, is_complete: bool) -> None:
         for prefix, reader in self.readers.items():
             items = {
-                name.removeprefix(prefix): Item(_shown(order), 0)
+                name.removeprefix(prefix): Item(_value_for_readers(order), 0)
                 for name, order in orders.items()
                 if name.startswith(prefix)
             }
@@ -169,7 +188,7 @@ class Ledger:
     # ------------------------------------------------------------ to etcd
 
     async def run(self) -> None:
-        """Give etcd the records and orders that it lacks, while this node follows it."""
+        """Write the records and orders that etcd lacks, for as long as this node follows it."""
         with WriteFailures() as failures:
             while True:
                 self._is_due.clear()
@@ -189,15 +208,17 @@ class Ledger:
                     await self._settle(self.known)
 
     async def _reconcile(self, name: str) -> None:
-        """If a condition fails, the watch brings the reason, and with it another attempt."""
-        decision, expected = self._decide(name, self._items), _revisions(name, self._items)
+        """Write what etcd lacks for one key. If the transaction fails because the key has changed, the watch
+        brings that change, and with it another attempt."""
+        decision = self._decide(name, self._items)
+        expected = _revisions(name, self._items)
         order = decision.order
         if order is None:
             return
         if decision.action is Action.RECORD:
             await self._client.commit(expected, [_record(name, order)])
         elif decision.action is Action.RESTORE:
-            # Nodes of earlier releases take the third key as a sign that they need not repair.
+            # Nodes of earlier releases take REPAIR_KEY as a sign that they need not repair.
             writes = [*await self._writes(name, order), Write(REPAIR_KEY, f"{self._node} {time.time():.3f}")]
             if await self._client.commit(expected, writes):
                 log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
@@ -215,14 +236,19 @@ class Ledger:
         return {self._client.prefix + name: item.revision}
 
     async def _writes(self, name: str, order: Order) -> list[Write]:
-        lease, expires_at = NO_LEASE, times_of(order.value)[1]
+        """Return the writes of a key and its record. A value that expires gets a lease."""
+        lease = NO_LEASE
+        expires_at = times_of(order.value).expires_at
         if expires_at:
             lease = await self._client.grant_lease(expires_at - time.time() + LEASE_SLACK)
         return [Write(name, order.value, lease), _record(name, order)]
 
     async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
-        """Replace the value of a key by what `choose` makes of the present one, and apply it on this node.
-        Returns False if it chose nothing. After a lost reply, the record tells whether it was done."""
+        """Replace the value of a key by compare-and-swap, and apply the new value on this node.
+
+        `choose` gets the present value and returns the change, or None for no change; the result is False
+        then. After a lost reply, the record tells whether the write was done.
+        """
         order: Order | None = None
         failure = EtcdError(f"{name} changes all the time: try again")
         for _ in range(MAX_ATTEMPTS):
@@ -234,7 +260,7 @@ class Ledger:
                 raise EtcdError(f"{error}; it is unknown whether it has the change") from None
             present = self._decide(name, items).order
             if order is not None and present is not None and present.rank == order.rank:
-                break
+                break  # the previous attempt has succeeded
             change = choose(present.value if present else None)
             if change is None:
                 return False
@@ -246,7 +272,7 @@ class Ledger:
             except EtcdFull:
                 if order.value is not None:
                     raise
-                await self._client.delete(name)  # which a full etcd still does; the record follows later
+                await self._client.delete(name)  # a full etcd still deletes; the record follows later
                 self._is_due.set()
                 break
             except EtcdError as error:
@@ -265,8 +291,11 @@ def _record(name: str, order: Order) -> Write:
     return Write(RECORDS + name, RECORD.encode(asdict(order)))
 
 
-def _shown(order: Order) -> str | None:
-    return RECORD.encode({DELETED_BY: order.by}) if order.value is None and order.by else order.value
+def _value_for_readers(order: Order) -> str | None:
+    """Return the value of an order. A deletion by an operator becomes a value that names the operator."""
+    if order.value is None and order.by:
+        return RECORD.encode({DELETED_BY: order.by})
+    return order.value
 
 
 def parse_order(value: Json) -> Order:
@@ -276,16 +305,25 @@ def parse_order(value: Json) -> Order:
     )
 
 
-def times_of(value: str | None) -> tuple[float, float]:
-    """Return `created_at` and `expires_at` of a value; 0 for what it does not tell."""
+class Times(NamedTuple):
+    """The Unix times in a key's value. A time that the value does not have is 0."""
+
+    created_at: float = 0.0
+    expires_at: float = 0.0
+
+
+def times_of(value: str | None) -> Times:
     with contextlib.suppress(Unreadable):
         if value:
             return RECORD.decode(value, _times)
-    return 0.0, 0.0
+    return Times()
 
 
-def _times(value: Json) -> tuple[float, float]:
-    return _time(value, "created_at"), 0.0 if COVERED in value else _time(value, "expires_at")
+def _times(value: Json) -> Times:
+    created_at = _time(value, "created_at")
+    if COVERED in value:  # the covered overrides may outlast this one, so the key must not expire
+        return Times(created_at)
+    return Times(created_at, _time(value, "expires_at"))
 
 
 def _time(value: Json, field: str) -> float:

@@ -1,4 +1,8 @@
-"""What this node remembers of the shared file: the version that it runs, a trial, and their texts."""
+"""What this node saves about the shared configuration file: the running version, a trial, and their texts.
+
+A *trial* is the time in which the node runs a new version and watches whether its services still work.
+`trials` and `rollout` change this state. It is in the state directory, so it survives a crash.
+"""
 
 from __future__ import annotations
 
@@ -23,30 +27,27 @@ EDITS: Final = "unpublished"  # directory
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """A version that is being tried. `before`: the services that had their quorum. `previous` is the digest
-    of the text to go back to, `generation` the configuration if there is none. `is_edit`: an operator has
-    written the version into the file of this node."""
+    """A version that is being tried."""
 
     version: Version
-    before: tuple[str, ...]
-    previous: str
-    generation: int
+    before: tuple[str, ...]  # the services that had their quorum before the trial
+    previous: str  # the digest of the text to roll back to
+    generation: int  # the saved configuration to roll back to if there is no such text
     attempts: int = 1
-    is_edit: bool = False
+    is_edit: bool = False  # an operator has written the version into the file of this node
 
 
 class LocalVersion:
-    """`failed` is the last version that failed here, with the reason as its `failure`. `edit` is the path of
-    an unpublished edit that a version has replaced. `offered` is the digest of the last publication."""
+    """This node's state of the rollout, and a store of the texts that the state refers to."""
 
     def __init__(self, state: StateDirectory, cluster: str) -> None:
         self.running: Version | None = None
         self.trial: Trial | None = None
-        self.failed: Version | None = None
-        self.edit = ""
-        self.offered = ""
+        self.failed: Version | None = None  # the last version that failed here; `failure` has the reason
+        self.edit = ""  # the path of a copy of an unpublished edit that a version has replaced
+        self.offered = ""  # the digest of the text that this node published last
         self.newest: Version | None = None  # of the cluster; this node may have the only copy of its texts
-        self.is_closed = False  # its membership has ended
+        self.is_closed = False  # this node has left the cluster
         self._state = state
         self._cluster = cluster
         self._unsaved: dict[str, bytes] = {}  # texts that are not on the disk
@@ -60,8 +61,10 @@ class LocalVersion:
     def _parse(self, saved: Json) -> tuple[Version | None, Trial | None, Version | None, str, str] | None:
         if typed(saved["cluster"], str) != self._cluster:
             return None
-        number, trial = typed(saved["version"], int), None
-        if value := saved.get("trial"):
+        number = typed(saved["version"], int)
+        trial = None
+        value = saved.get("trial")
+        if value:
             trial = Trial(
                 parse_version("", value["version"]),
                 tuple(map(str, value["before"])),
@@ -77,7 +80,8 @@ class LocalVersion:
     async def save(self, *contents: bytes | None) -> None:
         """Save the state, after these texts. Texts that it does not name any more are removed."""
         async with self._saving:
-            running, trial = self.running, self.trial
+            running = self.running
+            trial = self.trial
             value = {
                 "cluster": self._cluster,
                 "version": running.number if running else 0,
@@ -87,7 +91,9 @@ class LocalVersion:
                 "edit": self.edit,
                 "offered": self.offered,
             }
-            needed = {self.offered, *((trial.previous, trial.version.digest) if trial else ())}
+            needed = {self.offered}
+            if trial:
+                needed |= {trial.previous, trial.version.digest}
             for version in filter(None, (running, self.newest)):
                 needed |= {version.digest, version.good_digest}
             await asyncio.to_thread(self._write, value, contents, needed)
@@ -102,6 +108,7 @@ class LocalVersion:
                 self._state.remove(f"{TEXTS}/{digest}")
 
     async def text(self, digest: str) -> bytes | None:
+        """Return the saved text with this digest, or None if it is missing or damaged."""
         if not digest.isalnum():
             return None
         if digest in self._unsaved:

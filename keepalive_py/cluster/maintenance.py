@@ -1,4 +1,7 @@
-"""Take one node out of service at a time: a key that names the node."""
+"""The maintenance lock, which lets only one node at a time go out of service.
+
+The lock is an etcd key whose value, an `Outage`, names the node that is drained, stopped or upgraded.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,8 @@ class Outage:
 
     def __str__(self) -> str:
         since = time.strftime("%Y-%m-%d %H:%M", time.localtime(self.created_at))
-        return f"{self.node} is {self.action} by {self.by} since {since}" + (
-            f": {self.reason}" if self.reason else ""
-        )
+        text = f"{self.node} is {self.action} by {self.by} since {since}"
+        return f"{text}: {self.reason}" if self.reason else text
 
 
 def _parse_outage(name: str, value: Json) -> Outage:
@@ -55,11 +57,15 @@ def _parse_outage(name: str, value: Json) -> Outage:
 
 
 class MaintenanceLock:
-    """Keeps the key in agreement with this node. `drain` returns the drain of all its addresses, if any."""
+    """Takes and releases the lock, and keeps its key in step with the state of this node.
+
+    `drain` returns the drain of all addresses of this node, if there is one. There is only one key, so its
+    name below the prefix is "".
+    """
 
     def __init__(self, node: str, drain: Callable[[], Drain | None] = lambda: None) -> None:
         self.keys = Keys(VALUE, _parse_outage)
-        self.changed = asyncio.Event()  # the key or the drain
+        self.changed = asyncio.Event()  # the key or the drain has changed
         self._node = node
         self._drain = drain
         self._outage: Outage | None = None
@@ -82,8 +88,9 @@ class MaintenanceLock:
         return _active(self.keys.read("", None if item is None else item.value))
 
     def check_free(self, outage: Outage | None) -> None:
-        """Raise ApiError if `outage` is one of another node, or may be."""
-        if error := self.keys.unreadable.get(""):
+        """Raise ApiError if another node has the lock, or if the key is unreadable."""
+        error = self.keys.unreadable.get("")
+        if error:
             raise unavailable(
                 f"the maintenance lock is {error}", "force it if no other node is out of service"
             )
@@ -130,7 +137,7 @@ class MaintenanceLock:
             await ledger.change(MAINTENANCE, choose)
 
     async def run(self, ledger: Ledger) -> None:
-        """Catch up on what etcd has missed, while this node follows it."""
+        """Correct the key whenever it disagrees with this node's state, for as long as etcd is followed."""
         with WriteFailures() as failures:
             while True:
                 self.changed.clear()
@@ -148,7 +155,9 @@ class MaintenanceLock:
             await ledger.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
 
     def _correction(self, present: Outage | None) -> Change | None:
-        own, holder = self._own_outage(), present.node if present else None
+        """Return the change that takes or releases the lock as this node's state requires, if any."""
+        own = self._own_outage()
+        holder = present.node if present else None
         if self.keys.unreadable:
             return None
         if own is not None and must_take(holder, is_out=True):

@@ -1,4 +1,8 @@
-"""The membership of this node in one cluster: from a `cluster` block until it changes."""
+"""This node's membership in one cluster. It lasts until the `cluster` block changes.
+
+`Membership` creates and wires all parts of the package, runs their tasks, and answers the control API's
+requests about the cluster.
+"""
 
 from __future__ import annotations
 
@@ -55,7 +59,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class NodeParts:
-    """What the cluster changes on this node, and what it tells the others."""
+    """The parts of the daemon that the cluster changes, or about which it tells the other nodes."""
 
     overrides: OverrideTable
     description: NodeDescription
@@ -68,7 +72,7 @@ class NodeParts:
 
 
 class Membership:
-    """Requests raise ApiError."""
+    """The connection to one cluster, with all parts that use it. Requests raise ApiError."""
 
     def __init__(self, block: Cluster, parts: NodeParts, gateway: Gateway | None = None) -> None:
         self.block = block
@@ -76,13 +80,15 @@ class Membership:
         self._description = parts.description
         self._configuration = parts.configuration
         self._gateway = gateway or Gateway(block)
-        self._client = client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
+        client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
+        ledger = Ledger(client, parts.state, block.name, self.node)
+        self._client = client
+        self._ledger = ledger
         self._versions = Versions(EtcdClient(self._gateway, f"{VERSIONS_PREFIX}{block.name}/"))
-        self._ledger = ledger = Ledger(client, parts.state, block.name, self.node)
         self._overrides = ClusterOverrides(parts.overrides)
         self._lock = MaintenanceLock(self.node, parts.drain)
         limit = Limit(block.max_lease_removals, block.lease_removal_window)
-        self._upgrade_waits = ""  # the reason
+        self._upgrade_waits = ""  # why an upgrade waits
         self._registrations = Registrations(parts.state, parts.configuration.offer_pools, parts.health, limit)
         self._nodes = Nodes()
         self._roster = Roster(client, self._nodes.by_name.keys)
@@ -114,6 +120,7 @@ class Membership:
         """Return when the state of the cluster is applied, or after the timeout."""
         for part in (self._position, self._ledger, self._registrations, self._rollout.local):
             await part.load()
+        # Apply the saved values first, in case etcd does not answer.
         for name in (MAINTENANCE, CONFIGURATION):
             await self._ledger.readers[name].update({"": self._ledger.item(name)}, is_complete=False)
         self._tasks = [start_loop(self._follower.run, "cluster")]
@@ -152,6 +159,7 @@ class Membership:
         await self._position.save()
 
     async def _on_read(self, snapshot: Snapshot) -> None:
+        """Prepare for a snapshot of all keys, which may come from a restored backup."""
         is_older = self._position.is_outdated(snapshot)
         if is_older:
             log.event(
@@ -176,7 +184,8 @@ class Membership:
 
     def problems(self) -> Iterator[Problem]:
         where = f"cluster {self.block.name}"
-        if error := self._follower.error:
+        error = self._follower.error
+        if error:
             cause, remedy = explain(error)
             what = f"{cause}: this node keeps the last known state"
             yield Problem("etcd_unreachable", what, where, error, remedy)
@@ -184,7 +193,8 @@ class Membership:
             what = "etcd is full: it takes no override, version or registration"
             yield Problem("etcd_full", what, where, "database space exceeded", FULL_REMEDY)
         if self._upgrade_waits:
-            what, remedy = "an upgrade waits for another node", "it goes on when that node is back in service"
+            what = "an upgrade waits for another node"
+            remedy = "the upgrade continues when that node is back in service"
             yield Problem("upgrade_waiting", what, where, self._upgrade_waits, remedy)
         yield from self._rollout.problems()
         yield from self._registrations.problems()
@@ -200,7 +210,9 @@ class Membership:
         return self._follower.error
 
     def status(self) -> Mapping[str, Any]:
-        nodes, outage, newest = self._nodes.by_name, self._lock.outage, self._rollout.newest
+        nodes = self._nodes.by_name
+        outage = self._lock.outage
+        newest = self._rollout.newest
         return {
             "name": self.block.name,
             "node": self.node,
@@ -251,7 +263,8 @@ class Membership:
             for name, node in self._nodes.by_name.items()
             if name != self.node
         ]
-        if obstacle := departure_obstacle(addresses, peers, self.block.min_announcing_nodes):
+        obstacle = departure_obstacle(addresses, peers, self.block.min_announcing_nodes)
+        if obstacle:
             raise ApiError(409, TOO_FEW_NODES, obstacle, "or force it")
 
     async def begin_outage(self, action: str, by: str, reason: str, seconds: float, *, force: bool) -> None:
@@ -301,7 +314,7 @@ class Membership:
         return await self._configuration.preview_text(self.block.config_file, await self.content(number))
 
     async def forget_node(self, name: str) -> None:
-        """Stop missing a node that has left the cluster for good, and release its maintenance lock."""
+        """Forget a node that has left the cluster for good, and release its maintenance lock."""
         if name not in self._nodes.by_name:  # first, so that the command can be repeated after an error
             await _answered(self._lock.release_for(name, self._ledger))
         await _answered(self._roster.forget(name))

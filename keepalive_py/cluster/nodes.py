@@ -1,4 +1,8 @@
-"""The nodes of the cluster, as each of them describes itself, and the servers on which they disagree."""
+"""The state that each node publishes about itself in etcd.
+
+`NodeDescription` builds this node's state, and `Nodes` keeps the states of all live nodes. `disagreements`
+finds the real servers that only some nodes see down.
+"""
 
 from __future__ import annotations
 
@@ -30,8 +34,11 @@ Json = dict[str, Any]
 
 
 class NodeDescription:
-    """Describes this node. `addresses` are its virtual addresses, `replication_address` that at which it
-    takes copies of sessions, or "". `problems` has the worst first."""
+    """Builds the JSON state of this node.
+
+    `addresses` returns its virtual addresses, and `problems` its problems, the worst first.
+    `replication_address` returns the address at which it accepts copies of sessions, or "".
+    """
 
     def __init__(
         self,
@@ -49,11 +56,14 @@ class NodeDescription:
         self._replication_address = replication_address
         self._configuration = configuration
         self.completed_drains: Callable[[], list[str]] = list  # of servers that have no connections here
-        self._pool = ("", "")  # digest of the configuration, and of its servers
+        self._servers_digest = ""
+        self._digest_is_for = ""  # the digest of the configuration for which `_servers_digest` was computed
 
     async def describe(self) -> Json:
         configuration = self._configuration.reload_state()
-        total, down, time_slice = 0, [], TimeSlice()
+        total = 0
+        down = []
+        time_slice = TimeSlice()
         for service in list(self._services()):
             if not service.suspended:
                 staying = [server for server in service.servers if not server.rs.is_leaving]
@@ -89,18 +99,20 @@ class NodeDescription:
 
     async def _pool_digest(self, configuration: str) -> str:
         """Return a hash of the names of all servers. Nodes with the same one can be compared."""
-        if self._pool[0] != configuration:
-            digest, time_slice = blake2b(digest_size=8), TimeSlice()
+        if self._digest_is_for != configuration:
+            digest = blake2b(digest_size=8)
+            time_slice = TimeSlice()
             for service in list(self._services()):
                 names = [str(server.rs.endpoint) for server in service.servers]
                 digest.update(encode_text(f"{vs_name(service.vs)} {' '.join(sorted(names))}\n"))
                 await time_slice.checkpoint()
-            self._pool = configuration, digest.hexdigest()
-        return self._pool[1]
+            self._digest_is_for = configuration
+            self._servers_digest = digest.hexdigest()
+        return self._servers_digest
 
 
 def _summary_of(problems: Sequence[Problem]) -> Json | None:
-    """Return the worst problem. Its evidence has counts and times, each of which would cost a write."""
+    """Return the worst problem. Its evidence is left out: each new count or time would cost a write."""
     if not problems:
         return None
     worst = problems[0]
@@ -144,18 +156,19 @@ class Nodes:
 
 
 def progress_of(node: Json) -> Progress:
+    """Return the versions of the shared file that a node runs and has failed on."""
     running = Identity(typed(node.get("version_running") or 0, int), float(node.get("version_created_at", 0)))
     number, created_at = node.get("version_failed") or (0, 0)
-    return Progress(
-        running, Identity(typed(number, int), float(created_at)), "version_created_at" not in node
-    )
+    failed = Identity(typed(number, int), float(created_at))
+    return Progress(running, failed, is_former="version_created_at" not in node)
 
 
 def parse_node(_name: str, value: Json) -> Json:
-    lists = ("addresses", "standby", "unconfirmed", "down", "drained", "version_remarks")
-    names = [name for field in lists for name in typed(value.get(field, []), list)]
-    for text in (*names, value.get("pool", "")):
-        typed(text, str)
+    """Return a node's state after checking the types of the fields that this node uses."""
+    for field in ("addresses", "standby", "unconfirmed", "down", "drained", "version_remarks"):
+        for name in typed(value.get(field, []), list):
+            typed(name, str)
+    typed(value.get("pool", ""), str)
     typed(value.get("problem") or {}, dict)
     progress_of(value)
     return value

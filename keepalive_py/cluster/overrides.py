@@ -81,6 +81,7 @@ class ClusterOverrides:
         self._changed = asyncio.Event()
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Apply changed keys to this node's overrides. An unreadable key leaves its overrides as they are."""
         present = self._table.overrides
         values: dict[Key, Value] = {}
         if is_complete:
@@ -94,13 +95,15 @@ class ClusterOverrides:
                 values.pop(key_of(name), None)
             else:
                 values[key_of(name)] = value
+        # The table takes one author for each change.
         for author in dict.fromkeys(value.deleted_by for value in values.values()):
             wanted = {
                 key: _merge(value.active(), present.all_of(key))
                 for key, value in values.items()
                 if value.deleted_by == author
             }
-            if changed := {key: new for key, new in wanted.items() if set(new) != set(present.all_of(key))}:
+            changed = {key: new for key, new in wanted.items() if set(new) != set(present.all_of(key))}
+            if changed:
                 await self._table.change(changed, author)
 
     def _note_expiry(self, name: str, value: Value) -> None:
@@ -128,9 +131,13 @@ class ClusterOverrides:
                     await self._changed.wait()
 
     def remember(self, ledger: Ledger, restored: Mapping[str, Item], seen_at: float) -> None:
-        """Tell the ledger what this node knew at `seen_at` without a record. `restored` are all keys."""
+        """After a restore of etcd, tell the ledger of the overrides and deletions that have no record.
+
+        `restored` are all keys of etcd, and `seen_at` is when this node last followed it.
+        """
         for key in self._table.overrides.by_key:
-            if shared := [override for override in self._table.overrides.all_of(key) if override.cluster]:
+            shared = [override for override in self._table.overrides.all_of(key) if override.cluster]
+            if shared:
                 ledger.remember(OVERRIDES + name_of(key), format_value(shared))
         for name in restored:
             if name.startswith(OVERRIDES):
@@ -151,11 +158,12 @@ def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Over
     """Return the cluster's overrides of a target, and the local ones that no new one of them replaces."""
     new = [override for override in shared if override not in present]
     local = [override for override in present if not override.cluster]
-    return [*shared, *(old for old in local if not any(override.replaces(old) for override in new))]
+    kept = [old for old in local if not any(override.replaces(old) for override in new)]
+    return [*shared, *kept]
 
 
 def _read(name: str, text: str | None) -> Value:
-    """Return what a key has. A command replaces a value that is unreadable."""
+    """Return the overrides in a key. An unreadable value counts as empty, so a command replaces it."""
     with contextlib.suppress(Unreadable):
         if text:
             return VALUE.decode(text, partial(parse_value, name))
@@ -163,11 +171,13 @@ def _read(name: str, text: str | None) -> Value:
 
 
 def _with(new: Override, text: str | None) -> Change:
+    """Return the change that adds an override to the value `text`."""
     present = _read(name_of(new.key), text).active()
     return Change(format_value(with_override(present, new)), new.created_at)
 
 
 def _without_reason(name: str, reason: str, by: str, text: str | None) -> Change:
+    """Return the change that removes the overrides with this reason from the value `text`."""
     kept = [override for override in _read(name, text).active() if override.reason != reason]
     return Change(format_value(kept, by) if kept else None, round(time.time(), 3), by)
 
@@ -215,8 +225,10 @@ def parse_value(name: str, value: Json) -> Value:
 def _covered_in(name: str, value: Json) -> list[Json]:
     """Return the valid entries of `covered`. Another program may use that field for something else."""
     entries = value.get(COVERED)
+    if not isinstance(entries, list):
+        return []
     valid = []
-    for entry in entries if isinstance(entries, list) else ():
+    for entry in entries:
         with contextlib.suppress(ValueError, TypeError):
             parse_override(name, typed(entry, dict))
             valid.append(entry)
@@ -230,7 +242,8 @@ def parse_override(name: str, value: Json) -> Override:
         raise ValueError("its name has a control character")
     action = value.get("action")
     weight = value.get("weight") if action == "weight" else 0
-    if mistake := next(find_mistakes({"action": action, "weight": weight}, FIELDS), ""):
+    mistake = next(find_mistakes({"action": action, "weight": weight}, FIELDS), "")
+    if mistake:
         raise ValueError(mistake)
     override = from_json({**value, "weight": weight, "service": service, "server": server, "cluster": True})
     if override is None:
@@ -266,4 +279,5 @@ def _is_canonical(key: Key) -> bool:
             return False
     except ValueError:
         return False
-    return server in (str(address), str(Endpoint(address, port))) and bool(spelled or not service)
+    is_service_canonical = bool(spelled) or not service
+    return server in (str(address), str(Endpoint(address, port))) and is_service_canonical

@@ -17,7 +17,10 @@ REPAIR_KEY: Final = "repaired"  # written by a node that has put back what a res
 
 
 class Position:
-    """Saved in the state directory. `seen_at`: when etcd was last followed, in Unix time."""
+    """The last revision of etcd that this node has seen. It is saved in the state directory.
+
+    `seen_at` is when etcd was last followed, in Unix time.
+    """
 
     def __init__(self, state: StateDirectory, cluster: str) -> None:
         self.revision = 0
@@ -25,7 +28,7 @@ class Position:
         self._state = state
         self._cluster = cluster
         self._cluster_id = ""
-        self._repair: str | None = None
+        self._repair: str | None = None  # the last seen value of REPAIR_KEY
 
     async def load(self) -> None:
         saved = await asyncio.to_thread(self._state.load, FILE, self._parse)
@@ -55,17 +58,18 @@ class Position:
     def is_outdated(self, snapshot: Snapshot) -> bool:
         """Return whether etcd knows less than this node: it was restored or set up anew, and no node has
         repaired it since."""
-        if not self.revision or (
-            snapshot.cluster_id == self._cluster_id and snapshot.revision >= self.revision
-        ):
+        is_current = snapshot.cluster_id == self._cluster_id and snapshot.revision >= self.revision
+        if not self.revision or is_current:
             return False
         repair = snapshot.items.get(REPAIR_KEY)
         return repair is None or repair.value == self._repair
 
     def follow(self, snapshot: Snapshot) -> None:
         repair = snapshot.items.get(REPAIR_KEY)
-        self._cluster_id, self._repair = snapshot.cluster_id, repair.value if repair is not None else None
+        self._cluster_id = snapshot.cluster_id
+        self._repair = repair.value if repair is not None else None
         self.advance(snapshot.revision)
 
     def advance(self, revision: int) -> None:
-        self.revision, self.seen_at = revision, time.time()
+        self.revision = revision
+        self.seen_at = time.time()

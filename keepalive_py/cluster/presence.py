@@ -1,4 +1,4 @@
-"""Show this node to the others: a key with a lease, which expires when the node is gone."""
+"""Publish this node's state in an etcd key with a lease, so that the key expires when the node is gone."""
 
 from __future__ import annotations
 
@@ -23,8 +23,10 @@ MIN_INTERVAL: Final = 0.5  # seconds between two versions of the key
 
 
 class Presence:
-    """`describe` returns the state of this node, which is published when it changes; `seen` returns what the
-    watch has shown of it. `is_full`: etcd has refused it for lack of space."""
+    """The task that writes this node's key and renews its lease.
+
+    `describe` returns the state of this node, and `seen` returns the state that the watch has shown for it.
+    """
 
     def __init__(
         self,
@@ -40,16 +42,20 @@ class Presence:
         self._written_at = 0.0
         self._changed = asyncio.Event()
         self._lease = ""
-        self._credit = MAX_CREDIT
-        self.is_full = False
+        self._credit = MAX_CREDIT  # how many writes that are not urgent may follow; see `decisions.pacing`
+        self.is_full = False  # etcd has refused the last write for lack of space
 
     def on_change(self) -> None:
         self._changed.set()
 
     async def run(self) -> None:
-        """Publish and renew. Raises EtcdError when etcd cannot be reached, or another member answers: the
-        one before may have been cut off, and a watch on it would stay silent."""
-        loop, endpoint = asyncio.get_running_loop(), self._client.gateway.endpoint
+        """Publish changes and renew the lease.
+
+        Raises EtcdError when etcd cannot be reached. It also does when another member of etcd answers: the
+        previous member may have been cut off, and a watch on it would stay silent.
+        """
+        loop = asyncio.get_running_loop()
+        endpoint = self._client.gateway.endpoint
         published: Mapping[str, Any] = {}
         renewed_at = loop.time() - RENEW_INTERVAL
         while self._client.gateway.endpoint == endpoint:
@@ -57,15 +63,14 @@ class Presence:
             is_due = loop.time() >= renewed_at + RENEW_INTERVAL - TIMER_SLACK
             if is_due:
                 if not self._lease:
-                    await self._client.get(NODES + self.node)  # a full etcd gives none; is the member there?
+                    # A full etcd grants no lease. Read a key instead, to learn whether the member is there.
+                    await self._client.get(NODES + self.node)
                 elif not await self._client.renew_lease(self._lease):
-                    self._lease, published = "", {}
-                # A request that timed out can still arrive after a later one.
-                if (
-                    self._seen
-                    and loop.time() - self._written_at > RENEW_INTERVAL
-                    and self._seen() != published
-                ):
+                    self._lease = ""
+                    published = {}
+                # Write again if etcd shows another state: a request that timed out can arrive late.
+                is_write_old = loop.time() - self._written_at > RENEW_INTERVAL
+                if self._seen and is_write_old and self._seen() != published:
                     published = {}
                 self._credit = next_credit(self._credit, loop.time() - renewed_at)
                 renewed_at = loop.time()
@@ -94,7 +99,8 @@ class Presence:
                 )
             self.is_full = True
             return published
-        self.is_full, self._written_at = False, asyncio.get_running_loop().time()
+        self.is_full = False
+        self._written_at = asyncio.get_running_loop().time()
         return state
 
     async def withdraw(self) -> None:

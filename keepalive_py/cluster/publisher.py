@@ -1,4 +1,9 @@
-"""The versions that operators ask for: the file of this node, an older version, or an undo."""
+"""Publish a version of the shared configuration file: this node's file, an older version, or an undo.
+
+This serves `keepalive-ctl cluster config put` and `undo`. The new version goes into the key CONFIGURATION,
+from which `rollout` takes it on each node. A *draft* is a version that has no number yet. A *rollback*
+repeats an accepted text, and gets no trial.
+"""
 
 from __future__ import annotations
 
@@ -27,9 +32,10 @@ SEE_HISTORY: Final = "see `keepalive-ctl cluster config history`"
 
 
 class Publisher:
-    """Writes new versions to etcd.
+    """Writes new versions to etcd. Methods raise ApiError, EtcdError, OSError.
 
-    `numbers` returns those of the versions that nodes run. Methods raise ApiError, EtcdError, OSError."""
+    `numbers` returns the numbers of the versions that the nodes run.
+    """
 
     def __init__(
         self,
@@ -57,10 +63,10 @@ class Publisher:
     async def publish(self, request: Mapping[str, Any], by: str) -> Version:
         """Publish the file of this node, or an older version, for all nodes."""
         self._require_file()
-        number = request["version"]
+        number = request["version"]  # of an older version; none for the file
         is_forced = bool(request.get("force"))
         async with self._publishing:
-            # Before the file is read: a version that arrives meanwhile is not its base.
+            # Note the base before the file is read: a version that arrives meanwhile is not the file's base.
             base = self._trials.base
             replaced_edit = self._local.edit
             content = await self._requested_content(number)
@@ -70,22 +76,26 @@ class Publisher:
                 self._refuse_replaced_edit(draft, base)
             if not number:
                 await self._refuse_invalid_file()
-            same = await self._with_text_of(draft) if number or request.get("accept") else []
-            if request.get("accept"):
-                draft = replace(draft, accepted=next((each.effects for each in same if each.effects), ""))
-            is_insisting = is_forced and any(each.is_complete for each in same)
+            same_text = []
+            if number or request.get("accept"):
+                same_text = await self._with_text_of(draft)
+            if request.get("accept"):  # accept the effects for which this text has failed before
+                effects = next((earlier.effects for earlier in same_text if earlier.effects), "")
+                draft = replace(draft, accepted=effects)
+            is_forced_rollback = is_forced and any(earlier.is_complete for earlier in same_text)
 
             def follow(newest: Version | None) -> Version:
                 if is_checked and newest is not None and not turns.is_based_on(newest, base):
                     raise _outdated(newest, base)
                 version = turns.following(newest, self._numbers(), draft)
-                if not number or not (is_insisting or _has_just_run(draft, newest)):
+                is_rollback = number and (is_forced_rollback or _has_just_run(draft, newest))
+                if not is_rollback:
                     return version
                 replaced = newest.number if newest is not None and newest.is_complete else 0
                 return replace(turns.as_way_back(version), replaces=replaced)
 
             version = await self._write(draft, content, follow)
-            if replaced_edit and self._local.edit == replaced_edit:  # a later one is another operator's
+            if replaced_edit and self._local.edit == replaced_edit:  # a later edit is another operator's
                 self._local.edit = ""
                 await self._local.save()
             return version
@@ -131,14 +141,18 @@ class Publisher:
     async def _write(
         self, draft: Version, content: bytes, follow: Callable[[Version | None], Version]
     ) -> Version:
-        """Publish what `follow` makes of the newest version, unless the nodes are taking the same already."""
+        """Publish the version that `follow` derives from the newest one, and return it.
+
+        If the nodes are already taking the same text, return that version instead.
+        """
         packed = await pack(content)
         version = draft
 
         def choose(value: str | None) -> Change | None:
             nonlocal version
             newest = self._keys.read("", value)
-            if error := self._keys.unreadable.get(""):
+            error = self._keys.unreadable.get("")
+            if error:
                 raise ApiError(
                     409, "unreadable", f"the newest version is {error}", "see `keepalive-ctl status`"
                 )
@@ -212,8 +226,8 @@ def _is_under_way(version: Version) -> bool:
 
 
 def _has_just_run(draft: Version, newest: Version | None) -> bool:
-    """Return whether it has the text of the accepted version, or of the one before it. An older text may have
-    become harmful."""
+    """Return whether the draft has the text of the last good version, or of the good one before it. An older
+    text may have become harmful."""
     recent = (turns.last_good(newest), turns.before_rollout(newest)) if newest else ()
     return any(version is not None and version.digest == draft.digest for version in recent)
 

@@ -1,4 +1,7 @@
-"""The other side of `registrations`: keep the key of one real server in etcd."""
+"""Register one real server in etcd and keep its lease alive, for `keepalive-ctl register`.
+
+`registrations` is the side of the nodes, which read these keys.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,11 @@ RETRY_INTERVAL: Final = 1.0  # seconds
 
 
 class Registrant:
-    """Several may have the same key: the last one to start has it, and another takes over when it ends."""
+    """The registration of one real server.
+
+    Several processes may register the same key. The last one to start owns it, and another takes over when
+    that one ends.
+    """
 
     def __init__(self, client: EtcdClient, block: Cluster, name: str, weight: int, seconds: float) -> None:
         self._client = client
@@ -36,7 +43,8 @@ class Registrant:
 
     async def run(self, stopped: asyncio.Event, warn: Callable[[str], None]) -> None:
         """Keep the key until `stopped` is set, then deregister."""
-        pause = interval = self._seconds / RENEWALS_PER_LEASE
+        interval = self._seconds / RENEWALS_PER_LEASE
+        pause = interval
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause):
@@ -48,7 +56,10 @@ class Registrant:
                 pause = interval
             except EtcdError as error:  # the nodes keep the last known state
                 warn(f"{error}; retrying")
-                pause = min(pause * 2, interval) if pause < interval else min(RETRY_INTERVAL, interval)
+                if pause < interval:
+                    pause = min(pause * 2, interval)
+                else:  # the first failure, or the pauses have grown to the full interval
+                    pause = min(RETRY_INTERVAL, interval)
         try:
             await self._deregister()
         except EtcdError as error:
@@ -70,7 +81,8 @@ class Registrant:
             await self._create()
 
     async def _deregister(self) -> None:
-        """Say that the end of the key is meant, unless another command has it."""
+        """Mark the key as deregistered and delete it, unless another process owns it. The mark tells the
+        nodes that the deletion is intended."""
         item = await self._client.get(self._name)
         if item.value is not None and item.lease != self._lease:
             return
@@ -80,12 +92,15 @@ class Registrant:
             await self._client.replace(self._name, item.revision, value, lease)
             await self._client.revoke_lease(lease)
         except EtcdFull:
-            await self._client.delete(self._name)  # while its lease is alive, which tells the same
+            # A deletion while the lease is alive also counts as intended.
+            await self._client.delete(self._name)
 
     async def _find_members(self) -> None:
         """Use all members of etcd: the failure of the given ones must not end the lease."""
         members = (await self._client.gateway.call("cluster/member/list", {})).get("members", ())
-        urls = (url for member in members for url in member.get("clientURLs", ()))
+        urls = []
+        for member in members:
+            urls += member.get("clientURLs", ())
         self._client.gateway.add_endpoints(usable_endpoints(self._block, urls))
 
 
@@ -93,12 +108,12 @@ def usable_endpoints(block: Cluster, urls: Iterable[str]) -> list[str]:
     """Return the URLs that are as safe as the given ones, and that mean the same host here as there."""
     is_local = all(map(is_loopback, block.endpoints))
     is_plain = all(url.startswith("http:") for url in block.endpoints)
-    return [
-        url.rstrip("/")
-        for url in urls
-        if (is_local or not is_loopback(url))
-        and (
-            url.startswith("https:")
-            or (is_plain and url.startswith("http:") and (not block.user or is_loopback(url)))
-        )
-    ]
+    usable = []
+    for url in urls:
+        if not is_local and is_loopback(url):
+            continue
+        # A password must not leave the host without TLS.
+        may_be_plain = is_plain and url.startswith("http:") and (not block.user or is_loopback(url))
+        if url.startswith("https:") or may_be_plain:
+            usable.append(url.rstrip("/"))
+    return usable

@@ -5,7 +5,7 @@ such as `weight`. The state directory gets a file for each pool, which a virtual
 with all fields, which templates see as `registered.POOL`. The order of the servers is the same on all nodes.
 
 A server is deregistered if its key says `"deregistered": true`, or is deleted without its lease. If the key
-ends with its lease, `decisions.lapses` decides.
+expires with its lease (a *lapse*), `pools.lapses` decides whether the server is removed or kept.
 
 Key and value become a part of a configuration, which can run scripts as root. So each text has to be one word
 without any character that has a meaning there.
@@ -63,8 +63,11 @@ HealthOf = Callable[[Collection[Endpoint]], Mapping[Endpoint, Health]]
 
 
 class Registrations:
-    """`offer` applies pools, and returns those that the configuration refuses, with the reason. The others go
-    to the state directory, so that a restart finds them without etcd."""
+    """The registered real servers, as this node follows them in etcd.
+
+    `offer` applies pools to the configuration, and returns the refused pools with the reason. The accepted
+    pools are saved in the state directory, so that a restart finds them without etcd.
+    """
 
     def __init__(
         self,
@@ -116,21 +119,24 @@ class Registrations:
             )
         for pool, lapses in self.lapses.items():
             if lapses.kept:
-                names = [name.partition("/")[2] for name in list(lapses.kept)[:MAX_NAMED]]
+                names = [endpoint_of(name) for name in list(lapses.kept)[:MAX_NAMED]]
                 yield Problem(
                     "registration_lost",
                     f"{len(lapses.kept)} real server(s) have no lease, and stay while their checks pass",
                     where=f"pool {pool}",
                     evidence=", ".join(names) + (" and more" if len(lapses.kept) > MAX_NAMED else ""),
-                    remedy="check `keepalive-ctl register` on them, and their way to etcd; to remove one, "
-                    "run that command with --remove",
+                    remedy="check `keepalive-ctl register` on them, and their connection to etcd; to remove "
+                    "one, run that command with --remove",
                 )
 
     # ------------------------------------------------------------ keys
 
     def on_read(self, followed: int) -> None:
         """Note the revision up to which this node had followed etcd before it read all keys; 0: unknown."""
-        self._replay_from = (self._replay_from or followed + 1) if followed else 0
+        if not followed:
+            self._replay_from = 0
+        elif not self._replay_from:  # otherwise an earlier gap is not replayed yet
+            self._replay_from = followed + 1
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
         time_slice = TimeSlice()
@@ -151,12 +157,13 @@ class Registrations:
 
     def _apply(self, name: str, item: Item) -> None:
         text = self.keys.read(name, item.value)
-        if text == "" or is_deregistration(item):
+        if text == "" or is_deregistration(item):  # "": the value says that it is deregistered
             self._remove(name)
         elif item.value is not None:
             self._forget_lapse(name)
             if text is not None and text != self.servers.get(name):
-                self.servers[name], self._is_changed = text, True
+                self.servers[name] = text
+                self._is_changed = True
         elif name in self.servers:
             self._ended[name] = None
             if item.previous is not None:
@@ -165,14 +172,16 @@ class Registrations:
 
     def _remove(self, name: str) -> None:
         self._forget_lapse(name)
-        self._is_changed |= self.servers.pop(name, None) is not None
+        if self.servers.pop(name, None) is not None:
+            self._is_changed = True
         self._wake.set()
 
     def _forget_lapse(self, name: str) -> None:
         self._missing.discard(name)
         self._ended.pop(name, None)
         self._leases.pop(name, None)
-        if (pool := pool_of(name)) in self.lapses:
+        pool = pool_of(name)
+        if pool in self.lapses:
             self.lapses[pool] = self.lapses[pool].without(name)
 
     async def follow(self, client: EtcdClient) -> None:
@@ -185,7 +194,7 @@ class Registrations:
                 await self._has_leases.wait()
 
     async def _ask_leases(self, client: EtcdClient) -> None:
-        """A key that was deleted while its lease is alive was deleted on purpose."""
+        """Remove the servers whose key was deleted while its lease is alive: that was done on purpose."""
         for name, lease in list(self._leases.items()):
             is_alive = await client.has_lease(lease)
             # If the key is there, too, etcd was restored meanwhile.
@@ -196,6 +205,11 @@ class Registrations:
                     self._remove(name)
 
     async def _end_missing(self, client: EtcdClient) -> None:
+        """Handle the servers whose keys vanished while this node did not follow etcd.
+
+        Replay the missed changes to find the deregistered servers. The others count as expired unless they
+        return within MISSING_TIME.
+        """
         changes: dict[str, Item] = {}
         if self._missing and self._replay_from:
             with contextlib.suppress(TimeoutError, EtcdError):  # they may have been compacted
@@ -204,7 +218,8 @@ class Registrations:
                         changes.update(batch)
         self._replay_from = 0
         for key, item in changes.items():
-            if (name := key.removeprefix(SERVERS)) in self._missing and is_deregistration(item):
+            name = key.removeprefix(SERVERS)
+            if name in self._missing and is_deregistration(item):
                 self._remove(name)
         await asyncio.sleep(MISSING_TIME)
         self._ended.update(dict.fromkeys(sorted(self._missing)))
@@ -228,12 +243,17 @@ class Registrations:
             self._wake.clear()
 
     def _settle(self) -> None:
-        names = [*(name for lapses in self.lapses.values() for name in lapses.kept), *self._ended]
+        """Decide for each server without a lease whether it is removed, or kept while its checks pass."""
+        names: list[str] = []
+        for lapses in self.lapses.values():
+            names += lapses.kept
+        names += self._ended
         self._ended = {}
         if not names:
             return
-        endpoints = {name: parse_server(name.partition("/")[2]) for name in names}
-        health, sizes = self._health(set(endpoints.values())), Counter(map(pool_of, self.servers))
+        endpoints = {name: parse_server(endpoint_of(name)) for name in names}
+        health = self._health(set(endpoints.values()))
+        sizes = Counter(map(pool_of, self.servers))
         pools: dict[str, dict[str, Health]] = {}
         for name, endpoint in endpoints.items():
             pools.setdefault(pool_of(name), {})[name] = health[endpoint]
@@ -244,7 +264,8 @@ class Registrations:
                 del self.servers[name]
                 self._missing.discard(name)
                 self._is_changed = True
-            if count := len(self.lapses[pool].kept.keys() - before.kept.keys()):
+            count = len(self.lapses[pool].kept.keys() - before.kept.keys())
+            if count:
                 log.condition(
                     "registration_lost",
                     f"Cluster: {count} real server(s) of pool {pool} have lost their lease, more than "
@@ -253,7 +274,8 @@ class Registrations:
 
     async def _save(self) -> None:
         """Save the count of removals first: a crash must not allow more of them."""
-        lapses, servers = dict(self.lapses), dict(self.servers) if self._is_changed else None
+        lapses = dict(self.lapses)
+        servers = dict(self.servers) if self._is_changed else None
         self._is_changed = False
         if lapses != self._saved_lapses:
             await asyncio.to_thread(write_lapses, self._state, lapses)
@@ -262,7 +284,8 @@ class Registrations:
             await self._apply_pools(await asyncio.to_thread(texts_of, servers, self._accepted.files))
 
     async def _apply_pools(self, wanted: PoolTexts) -> None:
-        refused, before = await self._offer(wanted), self._accepted
+        refused = await self._offer(wanted)
+        before = self._accepted
         for pool, why in refused.items() - self._refused.items():
             log.condition(
                 "pool_refused",
@@ -283,6 +306,11 @@ def pool_of(name: str) -> str:
     return name.partition("/")[0]
 
 
+def endpoint_of(name: str) -> str:
+    """Return ADDRESS:PORT of a server's name."""
+    return name.partition("/")[2]
+
+
 def is_deregistration(item: Item) -> bool:
     """Return whether a change is a deletion that does not come from the end of a lease."""
     before = item.previous
@@ -296,11 +324,12 @@ def is_deregistration(item: Item) -> bool:
 
 def servers_of(pools: PoolTexts) -> dict[str, str]:
     """Return the JSON texts of the servers, by POOL/ADDRESS:PORT."""
-    return {
-        f"{pool}/{Endpoint(parse_address(server['address']), server['port'])}": json.dumps(server)
-        for pool, text in pools.values.items()
-        for server in json.loads(text)
-    }
+    servers = {}
+    for pool, text in pools.values.items():
+        for server in json.loads(text):
+            endpoint = Endpoint(parse_address(server["address"]), server["port"])
+            servers[f"{pool}/{endpoint}"] = json.dumps(server)
+    return servers
 
 
 def format_server(name: str, fields: Json) -> str:
@@ -320,7 +349,8 @@ def format_server(name: str, fields: Json) -> str:
 
 
 def _weight_of(fields: Json) -> int:
-    """A whole number also counts as a text or a float. An invalid weight must not keep a server out."""
+    """Return the weight, which may also be written as a text or a float. An invalid weight gives the default,
+    because it must not keep a server out."""
     text = str(fields.get("weight")).removesuffix(".0")
     try:
         return cast(int, WEIGHT.from_text(text))
@@ -349,12 +379,12 @@ def texts_of(servers: Mapping[str, str], known: Iterable[str] = ()) -> PoolTexts
     for name in sorted(servers):
         pools.setdefault(pool_of(name), []).append(servers[name])
     files = {pool: format_pool(map(json.loads, texts)) for pool, texts in pools.items()}
-    values = {
-        pool: f"[{', '.join(texts)}]" for pool, texts in pools.items()
-    }  # faster than to encode them again
+    # Joining the JSON texts is faster than encoding the servers again.
+    values = {pool: f"[{', '.join(texts)}]" for pool, texts in pools.items()}
     return PoolTexts({**dict.fromkeys(known, EMPTY_POOL), **files}, values)
 
 
 def merged(new: Mapping[str, T], old: Mapping[str, T], refused: Collection[str]) -> dict[str, T]:
+    """Return the `new` value of each pool, but the `old` one for the refused pools."""
     kept = {pool: text for pool, text in old.items() if pool in refused}
     return kept | {pool: text for pool, text in new.items() if pool not in refused}

@@ -1,4 +1,9 @@
-"""Bring new versions of the shared configuration file to the nodes. `decisions.turns` has the rules."""
+"""Roll a new version of the shared configuration file out to the nodes, one node after another.
+
+Every node runs this loop. It watches the newest version and the other nodes' progress, and `decisions.turns`
+says what to do next: try the version (`trials`), mark it as failed or complete in etcd, or publish a
+*rollback* to the last good version. A version is *complete* when all nodes have taken it.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +36,7 @@ __all__ = ["CONFIGURATION", "FILE", "Rollout"]
 
 
 class Rollout:
-    """Takes the versions on this node. `publisher` makes those that operators ask for."""
+    """This node's part in the rollout. `publisher` creates the versions that operators ask for."""
 
     def __init__(
         self,
@@ -68,13 +73,16 @@ class Rollout:
         )
         self._is_history_checked = False
         self._obstacle = ""  # why the last step failed
-        self._compared = ("", "")  # the digests of version and configuration for which the next line holds
+        # The cached result of `_differs`, and the digests of the version and configuration that it is for.
         self._is_different = False
+        self._compared = ("", "")
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
+        """Apply a change of the key CONFIGURATION, whose name below that prefix is empty."""
         if "" in items or is_complete:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
-            self.local.newest, self._is_history_checked = self.newest, False
+            self.local.newest = self.newest
+            self._is_history_checked = False
             if self.newest is not None and self.newest.is_way_back and self._is_trying_another(self.newest):
                 self._trials.stop()
             self.changed.set()
@@ -83,7 +91,8 @@ class Rollout:
         return self.local.trial is not None and self.local.trial.version.identity != version.identity
 
     def _progress(self) -> Progress:
-        running, failed = self.local.running, self.local.failed
+        running = self.local.running
+        failed = self.local.failed
         return Progress(
             running.identity if running else Identity(), failed.identity if failed else Identity()
         )
@@ -112,8 +121,8 @@ class Rollout:
         if running is None:
             return None
         configuration = self._switch.configuration
-        subject = (running.digest, configuration.reload_state().digest)
-        if subject != self._compared:
+        digests = (running.digest, configuration.reload_state().digest)
+        if digests != self._compared:
             content = await self.local.text(running.digest)
             if content is None:
                 return None
@@ -121,11 +130,12 @@ class Rollout:
                 self._is_different = not await configuration.runs_text(self._block.config_file, content)
             except OSError:
                 return None
-            self._compared = subject
+            self._compared = digests
         return self._is_different
 
     def problems(self) -> Iterator[Problem]:
-        path, failed = self._block.config_file, self.local.failed
+        path = self._block.config_file
+        failed = self.local.failed
         wanted = turns.target(self.newest) if self.newest else None
         if failed is not None and wanted is not None and failed.identity.matches(wanted.identity):
             what = f"version {failed.number} of the cluster failed on this node, which runs another one"
@@ -145,7 +155,9 @@ class Rollout:
 
     async def run(self) -> None:
         """Take each version when it is the turn of this node."""
-        local, is_resumed, pause = self.local, False, 0.0
+        local = self.local
+        is_resumed = False
+        pause = 0.0
         if local.failed is not None and local.failed.is_complete and local.trial is None:
             local.failed = None  # the others run it, so the cause was here, and a restart may have removed it
         while self._block.config_file:
@@ -157,17 +169,20 @@ class Rollout:
                     is_resumed = True
                 if self.newest is not None:
                     await self._step(self.newest)
-                self._obstacle, pause = "", 0.0
+                self._obstacle = ""
+                pause = 0.0
             except (EtcdError, OSError, ApiError) as error:
                 self._obstacle = str(error)
                 log.frequent_condition(
                     "version_waits", f"Cluster: the newest version has to wait: {error}; retrying"
                 )
-                await asyncio.sleep(pause := next_pause(pause))
+                pause = next_pause(pause)
+                await asyncio.sleep(pause)
             else:
                 await self.changed.wait()
 
     async def _step(self, newest: Version) -> None:
+        """Do this node's next step in the rollout of the newest version, if it has one."""
         nodes = self._nodes.progress()
         if self._node not in nodes:
             return
@@ -175,14 +190,16 @@ class Rollout:
             await self._check_history(newest)
         await self._trials.drop_unless(turns.target(newest))
         await self._note_completion(newest)
-        if good := turns.unnamed_good(newest, self.local.running):
+        good = turns.unnamed_good(newest, self.local.running)
+        if good:
             await self._go_back(newest, good)
             return
         step = turns.next_step(self._node, newest, {**nodes, self._node: self._progress()})
-        wanted, failed = turns.target(newest), self.local.failed
+        wanted = turns.target(newest)
+        failed = self.local.failed
         if step is Step.TAKE and wanted is not None:
             content = await self._content(wanted)
-            if self.newest is not newest:
+            if self.newest is not newest:  # it has changed during the request
                 return
             await self._trials.run(wanted, content, self._standing(wanted, newest))
             self.on_running()
@@ -195,7 +212,10 @@ class Rollout:
             await self._go_back(newest, wanted)
 
     def _standing(self, wanted: Version, newest: Version) -> Standing:
-        """A node that joins tries even an accepted version: nothing has shown that its host can serve."""
+        """Return whether a version is new, accepted or a rollback for this node. Only a new one gets a trial.
+
+        A node that joins tries even an accepted version, because nothing has shown that its host can serve.
+        """
         running = self.local.running
         if running is None:
             return Standing.NEW
@@ -204,13 +224,16 @@ class Rollout:
         return Standing.ACCEPTED if wanted.is_complete else Standing.NEW
 
     async def _note_completion(self, newest: Version) -> None:
-        running, good = self.local.running, turns.last_good(newest)
+        """Save that the running version is complete, once the newest version shows that."""
+        running = self.local.running
+        good = turns.last_good(newest)
         if running and good and not running.is_complete and running.identity == good.identity:
             self.local.running = replace(running, is_complete=True)
             await self.local.save()
 
     async def _check_history(self, newest: Version) -> None:
-        """Give etcd the files that it has lost, and fetch the running one if an earlier release took it."""
+        """Fetch the running version's text if an earlier release did not save it, and restore the texts that
+        etcd has lost."""
         running = self.local.running
         if running is not None and not running.digest:
             content = await self._versions.content(running.number)
@@ -220,10 +243,12 @@ class Rollout:
                 await self.local.save(content)
         good = turns.before_rollout(newest)
         if good is not None and running is not None and running.identity == good.identity:
-            good = replace(running, is_complete=True)  # which has its author, too
+            good = replace(running, is_complete=True)  # the same version, but with its author
         for version in (newest, good):
-            content = await self.local.text(version.digest) if version else None
-            if version and content is not None and await self._versions.content(version.number) != content:
+            if version is None:
+                continue
+            content = await self.local.text(version.digest)
+            if content is not None and await self._versions.content(version.number) != content:
                 condition = await self._ledger.condition(
                     CONFIGURATION, lambda text: self.keys.read("", text) == newest
                 )
@@ -239,6 +264,7 @@ class Rollout:
         return content
 
     async def _mark(self, version: Version, marked: Version) -> None:
+        """Replace the newest version by the same one that is marked as failed or complete."""
         await self._replace(version, Change(encode_version(marked), also=self._versions.writes(marked)))
 
     async def _replace(self, version: Version, change: Change) -> None:
@@ -260,4 +286,6 @@ class Rollout:
         await self._replace(failed, Change(encode_version(version), also=writes))
 
     def _numbers(self) -> list[int]:
-        return [each.running.number for each in (*self._nodes.progress().values(), self._progress())]
+        """Return the numbers of the versions that the nodes run."""
+        all_progress = (*self._nodes.progress().values(), self._progress())
+        return [progress.running.number for progress in all_progress]

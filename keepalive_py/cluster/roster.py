@@ -16,8 +16,11 @@ ROSTER: Final = "roster/"  # prefix of the keys; only their names count
 
 
 class Roster:
-    """Keeps a key without a lease for each node that was ever present, so that a dead one is missed. Each
-    node enters the others too, because earlier releases do not enter themselves."""
+    """The list of all nodes that were ever present, so that a dead node is shown as missing.
+
+    Each node has a key without a lease. A node also adds the keys of the others, because earlier releases do
+    not add their own.
+    """
 
     def __init__(self, client: EtcdClient, present: Callable[[], Collection[str]]) -> None:
         self.changed = asyncio.Event()
@@ -39,11 +42,11 @@ class Roster:
         return sorted(self._names.difference(self._present()))
 
     async def run(self) -> None:
-        """Enter new nodes. Raises EtcdError."""
+        """Add a key for each new node. Raises EtcdError."""
         while True:
             self.changed.clear()
             for name in sorted(set(self._present()) - self._names):
-                with contextlib.suppress(EtcdFull):  # which is a problem already
+                with contextlib.suppress(EtcdFull):  # a full etcd is reported elsewhere
                     await self._client.replace(ROSTER + name, 0, "{}")
             await self.changed.wait()
 

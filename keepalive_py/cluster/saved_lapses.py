@@ -1,4 +1,8 @@
-"""The servers that have lost their lease, in the state directory."""
+"""Save, in the state directory, which registered servers have lost their lease.
+
+For each pool the file lists the servers that are kept nevertheless, and when others were removed.
+`pools.lapses` has the rules.
+"""
 
 from __future__ import annotations
 
@@ -19,15 +23,14 @@ def read_lapses(state: StateDirectory) -> dict[str, Lapses]:
 
 
 def write_lapses(state: StateDirectory, pools: Mapping[str, Lapses]) -> bool:
-    value = {pool: {"kept": list(each.kept), "removed": each.removed} for pool, each in pools.items()}
+    value = {pool: {"kept": list(lapses.kept), "removed": lapses.removed} for pool, lapses in pools.items()}
     return state.save(LAPSES, {"pools": value})
 
 
 def _parse_lapses(saved: Json) -> dict[str, Lapses]:
-    return {
-        pool: Lapses(
-            {typed(name, str): None for name in value["kept"]},
-            {name: float(at) for name, at in value["removed"].items()},
-        )
-        for pool, value in saved["pools"].items()
-    }
+    pools = {}
+    for pool, value in saved["pools"].items():
+        kept = {typed(name, str): None for name in value["kept"]}
+        removed = {name: float(at) for name, at in value["removed"].items()}
+        pools[pool] = Lapses(kept, removed)
+    return pools

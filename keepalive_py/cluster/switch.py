@@ -19,8 +19,12 @@ NEW_FILE_MODE: Final = 0o644
 
 
 class FileSwitch:
-    """It outlasts a change of the `cluster` block, which a version itself can make. So it keeps the `reload`
-    of the last version, and whether that has written its text: `is_installed`."""
+    """The rollout's access to the file and to the daemon's reloads.
+
+    A version can change the `cluster` block, which replaces the membership, but this object stays. So it
+    keeps the `reload` of the last version, and `is_installed`: whether that reload has written its text to
+    the file.
+    """
 
     def __init__(self, configuration: Configurations) -> None:
         self.configuration = configuration
@@ -57,10 +61,12 @@ class FileSwitch:
 def replace_content(path: str, content: bytes) -> None:
     """Write the file unless it is the same already. It keeps its mode and owner, and a link to it stays.
     Raises OSError."""
-    mode, owner = NEW_FILE_MODE, None
+    mode = NEW_FILE_MODE
+    owner = None
     with contextlib.suppress(FileNotFoundError):
         status = os.stat(path)
-        mode, owner = stat.S_IMODE(status.st_mode), (status.st_uid, status.st_gid)
+        mode = stat.S_IMODE(status.st_mode)
+        owner = (status.st_uid, status.st_gid)
         if content_of(path) == content:
             return
     write_atomic(os.path.realpath(path), content, mode=mode, owner=owner, durable=True)

@@ -1,7 +1,7 @@
-"""Take a version of the shared file on this node. Each step is saved first, so that a crash loses none.
+"""Apply a version of the shared file on this node. Each step is saved first, so that a crash loses none.
 
-The daemon's life cycle tries the text, and goes back if it fails. This module keeps the file and the record
-of the version in step with that:
+In a *trial*, the daemon reloads the new text, watches its services for `settle_time`, and rolls back if they
+fail. This module, called by `rollout`, keeps the file and the saved state (`local_version`) in step with it:
 
 | stage | what is saved | next |
 |---|---|---|
@@ -42,8 +42,11 @@ class Stage(enum.Enum):
 
 
 class Trials:
-    """Runs the trials of this node. The result is `running` or `failed` of `local`, and `remarks` are for the
-    operator who has published the running version. Methods raise OSError."""
+    """Runs the trials of this node. Methods raise OSError.
+
+    The result goes into `local.running` or `local.failed`. `remarks` are notes for the operator who has
+    published the running version.
+    """
 
     def __init__(self, block: Cluster, node: str, switch: FileSwitch, local: LocalVersion) -> None:
         self.remarks: list[str] = []
@@ -52,11 +55,12 @@ class Trials:
         self._settle_time = block.settle_time
         self._switch = switch
         self._local = local
-        self._copies: list[str] = []  # remarks on what the submitted version has replaced
+        self._copies: list[str] = []  # notes that say where the texts are saved that the version has replaced
 
     @property
     def stage(self) -> Stage:
-        trial, failed = self._local.trial, self._local.failed
+        trial = self._local.trial
+        failed = self._local.failed
         if trial is None:
             return Stage.NONE
         if failed is not None and failed.identity == trial.version.identity:
@@ -65,7 +69,7 @@ class Trials:
 
     @property
     def base(self) -> Version | None:
-        """The version that an operator edits in the file."""
+        """The version on which an operator's edit of the file is based."""
         trial = self._local.trial
         if trial is not None and self.stage is Stage.SUBMITTED and self._switch.is_installed:
             return trial.version
@@ -95,14 +99,16 @@ class Trials:
             await self._end(trial)
 
     def stop(self) -> None:
-        """End the trials of this node, so that the way back waits for none."""
+        """End the trials of this node, so that a rollback need not wait for them."""
         self._switch.configuration.stop_trials(GOING_BACK)
 
     async def run(self, version: Version, content: bytes, standing: Standing = Standing.NEW) -> None:
-        local, interrupted = self._local, self._local.trial
+        """Reload with this version and wait for the result. Only a version that is NEW gets a trial."""
+        local = self._local
+        interrupted = local.trial
         log.info(f"Cluster: applying version {version.number} of {self._path}")
         version = replace(version, digest=digest_of(content))
-        trial = Trial(version, (), "", self._switch.generation())
+        trial = Trial(version, before=(), previous="", generation=self._switch.generation())
         if interrupted is not None and interrupted.version.identity == version.identity:
             trial = replace(trial, before=interrupted.before, attempts=interrupted.attempts + 1)
         install = partial(self._install, trial, content)
@@ -118,10 +124,14 @@ class Trials:
         await self._conclude()
 
     async def _install(self, trial: Trial, content: bytes) -> bool:
-        """Save the way back and any edit, and write the version into the file."""
-        local, version = self._local, trial.version
+        """Save the text for a rollback and any unpublished edit, and write the version into the file.
+
+        The reload calls this when its turn has come. Returns whether the reload should go on.
+        """
+        local = self._local
+        version = trial.version
         if local.is_closed:
-            return False  # an earlier reload has changed the `cluster` block, and the new membership takes it
+            return False  # an earlier reload has changed the `cluster` block; the new membership takes over
         present = await asyncio.to_thread(self._switch.read, self._path)
         previous = await self._running_text(present, content)
         is_edit = present == content and previous != content and version.node == self._node
@@ -144,7 +154,9 @@ class Trials:
             return present
         running = self._local.running
         text = await self._local.text(running.digest) if running else None
-        return present if text is None and present != new else text
+        if text is None and present != new:
+            return present
+        return text
 
     async def _save_quorum(self, services: Sequence[str]) -> None:
         if self._local.trial is not None:
@@ -152,10 +164,12 @@ class Trials:
             await self._local.save()
 
     async def _conclude(self) -> None:
-        """Wait for the life cycle, and save its verdict."""
-        local, reload = self._local, self._switch.reload
+        """Wait for the reload and its trial, and save the result."""
+        local = self._local
+        reload = self._switch.reload
         assert reload is not None
-        result, trial = await reload.result(), local.trial
+        result = await reload.result()
+        trial = local.trial
         assert trial is not None
         if result.failure:
             await self._record_failure(trial, result)  # first, or the next start would try it again
@@ -167,7 +181,8 @@ class Trials:
         elif self._switch.is_installed:
             title = "accepted" if reload.request.trial_seconds is None else "not verified"
             self.remarks = [*self._copies, *(f"{title}: {line}" for line in result.unverified)]
-            local.running, local.failed = trial.version, None
+            local.running = trial.version
+            local.failed = None
         local.trial = None
         await local.save()
 
@@ -190,6 +205,7 @@ class Trials:
         await self._local.save()
 
     async def _restore_file(self, trial: Trial) -> None:
+        """Put the text from before the trial back into the file, and reload it if necessary."""
         previous = await self._local.text(trial.previous)
         configuration = self._switch.configuration
         if previous is not None:
@@ -198,7 +214,7 @@ class Trials:
             )
             await configuration.submit(ReloadRequest(shared=shared)).result()
         elif trial.is_edit and trial.generation and await self._runs(trial.version):
-            # A daemon of an earlier release has ended in the first trial, and has left no verdict.
+            # A daemon of an earlier release has ended in the first trial, and has saved no result.
             await configuration.submit(ReloadRequest(generation=trial.generation)).result()
 
     async def _put_back(self, trial: Trial, previous: bytes) -> bool:
@@ -211,9 +227,9 @@ class Trials:
             await self._copy_version(trial.version, present)
         if not await self._switch.exchange(self._path, present, previous):
             return False
-        return await self._runs(trial.version) or await self._switch.configuration.runs_text(
-            self._path, previous
-        )
+        if await self._runs(trial.version):
+            return True
+        return await self._switch.configuration.runs_text(self._path, previous)
 
     async def _runs(self, version: Version) -> bool:
         text = await self._local.text(version.digest)
@@ -221,7 +237,7 @@ class Trials:
 
     async def _keep_recalled_version(self, version: Version, present: bytes | None) -> list[str]:
         """Save the operator's text if it has failed, here or on a later node, and `version` replaces it.
-        Return a remark that says where it is."""
+        Return a note that says where the copy is."""
         if present is None or digest_of(present) == version.digest:
             return []
         for own in (self._local.failed, self._local.running):
@@ -233,9 +249,9 @@ class Trials:
 
     async def _copy_version(self, version: Version, content: bytes) -> str:
         copy = await asyncio.to_thread(self._local.keep_copy, self._path, content)
-        remark = f"the text of version {version.number} is saved in {copy}"
-        log.info(f"Cluster: {remark}")
-        return remark
+        note = f"the text of version {version.number} is saved in {copy}"
+        log.info(f"Cluster: {note}")
+        return note
 
     async def _keep_edit(self, version: Version, content: bytes | None) -> None:
         """Save a copy of the file's content, unless it is that of a version."""
@@ -249,6 +265,6 @@ class Trials:
                 "edit_replaced",
                 f"Cluster: {self._path} was not published, and is replaced; a copy is in {copy}",
             )
-            if local.running is not None:  # a node that joins has no edit, but any file
+            if local.running is not None:  # the file of a node that joins is not an edit
                 local.edit = copy
                 await local.save()

@@ -19,7 +19,9 @@ __all__ = ["Version", "Versions", "digest_of", "pack", "parse_version"]
 
 MAX_VERSIONS: Final = 50  # older ones are deleted
 MAX_SIZE: Final = 1_400_000  # bytes of a compressed text in base64; etcd's --max-request-bytes is 1.5 MiB
-TEXT, DESCRIPTION = "text/", "version/"  # prefixes of the keys, before the number
+# Prefixes of the keys, before the number.
+TEXT: Final = "text/"
+DESCRIPTION: Final = "version/"
 VALUE: Final = Format(DESCRIPTION, 1)  # its version is also that of the text
 
 
@@ -38,7 +40,10 @@ async def pack(content: bytes) -> str:
 
 
 class Versions:
-    """`client` has a prefix of its own, which no node watches. Methods raise EtcdError."""
+    """The history of versions in etcd: a description and a compressed text for each number.
+
+    `client` has a prefix of its own, which no node watches. Methods raise EtcdError.
+    """
 
     def __init__(self, client: EtcdClient) -> None:
         self.keys = Keys(VALUE, parse_version)
@@ -47,7 +52,8 @@ class Versions:
     def writes(self, version: Version, packed: str | None = None) -> list[Write]:
         """Return what saves the description of a version, and its content from `pack`. With the content, a
         version that is too old is deleted."""
-        prefix, number = self._client.prefix, version.number
+        prefix = self._client.prefix
+        number = version.number
         writes = [Write(f"{prefix}{DESCRIPTION}{number:08}", VALUE.encode(version.as_json()))]
         if packed is not None:
             writes.append(Write(f"{prefix}{TEXT}{number:08}", packed))

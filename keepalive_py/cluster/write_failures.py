@@ -1,4 +1,4 @@
-"""The condition of a task that writes to etcd for as long as this node follows it."""
+"""Report failed writes to etcd as a problem, and pause before the next attempt."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from keepalive_py.system.conditions import Condition
 
 
 class WriteFailures(Condition):
-    """It ends with the task: the loss of the connection is a problem of its own."""
+    """A context manager for a task that writes to etcd while this node follows it.
+
+    The problem is dropped when the task ends, because the loss of the connection is reported separately.
+    """
 
     def __enter__(self) -> WriteFailures:
         return self
@@ -18,7 +21,8 @@ class WriteFailures(Condition):
 
     async def wait_after(self, subject: str, error: EtcdError) -> None:
         """Report the error, and wait until the next attempt is due."""
-        what, remedy = f"cannot write {subject}", "check the health of etcd, and the permissions of the user"
+        what = f"cannot write {subject}"
+        remedy = "check the health of etcd, and the permissions of the user"
         problem = Problem("etcd_write_failed", what, "cluster", str(error), remedy)
         self.report(problem, f"Cluster: {what}: {error}; retrying")
         await self.back_off()

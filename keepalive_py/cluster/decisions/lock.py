@@ -10,7 +10,8 @@ def may_acquire(node: str, holder: str | None) -> bool:
 
 
 def must_take(holder: str | None, *, is_out: bool) -> bool:
-    """A node can be out of service without the lock: it was forced out, or another one was after it."""
+    """Return whether a node that is out of service has to take the free lock. It can be out without the lock
+    if it was forced out, or if another node was forced out after it."""
     return is_out and holder is None
 
 

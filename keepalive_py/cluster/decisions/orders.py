@@ -1,12 +1,15 @@
-"""Which of two orders for one key is the newer one, and what etcd needs to have it. Pure.
+"""Decide which of two writes of a key is newer, and what etcd needs in order to have it. Pure.
 
-An order is the value of a key (an override, the maintenance lock, the newest version), or its deletion. The
-revisions of etcd go back when it is restored, so each order has a stamp, which a record beside the key holds.
-Nodes remember the newest order of each key. Whichever node knows a newer one than etcd writes it back, so the
-result does not depend on which node connects first.
+An *order* is a timestamped write or deletion of a key: an override, the maintenance lock, or the newest
+version. The revisions of etcd go back when it is restored from a backup, so they cannot order the writes.
+Instead a second key, the *record*, holds the order with its own timestamp.
 
-Only a command takes its stamp from the clock. What follows from an order, such as the end of its lease, is
-one step behind that order: on a restored etcd it must not overtake a later command.
+Nodes remember the newest order of each key (see `ledger`). Any node that knows a newer order than etcd writes
+it back, so the result does not depend on which node connects first.
+
+Only an operator's command takes its timestamp from the clock. A change that follows from an order, such as
+the end of its lease, keeps that order's time and counts `step` up. So on a restored etcd it cannot overtake a
+later command.
 """
 
 from __future__ import annotations
@@ -23,29 +26,28 @@ RETENTION: Final = 30 * 86400.0  # seconds for which a deletion is remembered
 
 @dataclass(frozen=True, slots=True)
 class Order:
-    """`value` None: the key is deleted, `by` this operator. `time` and `step` are the stamp; `noted_at` is
-    when the record was made. Times are Unix times."""
+    """A timestamped write or deletion of a key. Times are Unix times."""
 
-    time: float
-    step: int
-    value: str | None
-    noted_at: float = 0.0
-    by: str = ""
+    time: float  # of the command
+    step: int  # orders the changes that have the same `time`
+    value: str | None  # None deletes the key
+    noted_at: float = 0.0  # when the record was made
+    by: str = ""  # the operator who has deleted the key
 
     @property
     def rank(self) -> tuple[float, int, str]:
+        """A sort key that is higher for the newer order."""
         return self.time, self.step, self.value or ""
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A key and its record in etcd. Other programs write only the key: `is_rewritten` says that it is newer
-    than its record. `created_at` is when it was written, 0: unknown."""
+    """A key and its record, as etcd has them."""
 
     value: str | None = None
     record: Order | None = None
-    is_rewritten: bool = False
-    created_at: float = 0.0
+    is_rewritten: bool = False  # the key is newer than its record: other programs write only the key
+    created_at: float = 0.0  # when the key was written; 0 if unknown
 
 
 class Action(enum.Enum):
@@ -57,11 +59,11 @@ class Action(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """`order` applies now. The node remembers `known`, which lacks a change that has no record yet."""
+    """The result of `decide` for one key."""
 
-    order: Order | None
-    known: Order | None
-    action: Action
+    order: Order | None  # applies now
+    known: Order | None  # for the node to remember; it lacks a change that has no record yet
+    action: Action  # what etcd needs
 
 
 def successor(before: Order | None, value: str | None, at: float, now: float, by: str = "") -> Order:
@@ -72,7 +74,10 @@ def successor(before: Order | None, value: str | None, at: float, now: float, by
 
 
 def decide(known: Order | None, stored: Stored, horizon: float, now: float) -> Decision:
-    """`horizon` is the time up to which records of deletions were removed from etcd."""
+    """Compare the order that this node knows with etcd's key and record.
+
+    `horizon` is the time up to which records of deletions were removed from etcd.
+    """
     record = stored.record
     if record is None and known is not None and known.noted_at <= min(horizon, now - RETENTION):
         known = None  # it was deleted long ago, while this node was away
@@ -92,6 +97,7 @@ def decide(known: Order | None, stored: Stored, horizon: float, now: float) -> D
 
 
 def _in_etcd(stored: Stored, now: float) -> Order | None:
+    """Return the order that etcd shows: the record, or a new order if the key has changed since."""
     record = stored.record
     if stored.value == (record.value if record else None) and not stored.is_rewritten:
         return record
@@ -101,4 +107,8 @@ def _in_etcd(stored: Stored, now: float) -> Order | None:
 
 def _newer(one: Order | None, other: Order | None) -> Order | None:
     """Return the first one unless the other is newer."""
-    return other if one is None or (other is not None and other.rank > one.rank) else one
+    if one is None:
+        return other
+    if other is not None and other.rank > one.rank:
+        return other
+    return one

@@ -1,4 +1,8 @@
-"""When a node writes its state again, and when it connects again. Pure."""
+"""Limit how often a node writes its state to etcd, and how often it reconnects. Pure.
+
+A change from which other nodes decide is written at once. A change that is only displayed costs one *credit*
+of a token bucket.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +39,18 @@ def is_rate_worth_a_write(published: int | None, rate: int | None, age: float) -
 
 
 def next_credit(credit: float, seconds: float) -> float:
+    """Return the credit after so many further seconds."""
     return min(credit + seconds / CREDIT_INTERVAL, MAX_CREDIT)
 
 
 def next_pause(pause: float, followed_for: float | None) -> float:
-    """`followed_for`: the seconds for which the last attempt followed etcd; None if it read nothing."""
+    """Return the pause before the next attempt to connect.
+
+    `followed_for` is the seconds for which the last attempt followed etcd, or None if it read nothing.
+    """
+    doubled = max(pause * 2, MIN_PAUSE)
     if followed_for is None:
-        return min(max(pause * 2, MIN_PAUSE), MAX_PAUSE)
-    return MIN_PAUSE if followed_for >= STABLE_TIME else min(max(pause * 2, MIN_PAUSE), MAX_PAUSE_AFTER_READ)
+        return min(doubled, MAX_PAUSE)
+    if followed_for >= STABLE_TIME:
+        return MIN_PAUSE
+    return min(doubled, MAX_PAUSE_AFTER_READ)

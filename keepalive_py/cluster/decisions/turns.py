@@ -1,11 +1,12 @@
-"""Which version of the shared file a node runs, and when it is its turn. Pure.
+"""The rules of a rollout: which version of the shared file a node should run, and when. Pure.
 
-No node leads. Each one sees the newest version and what the others run, and takes it when its turn has come:
-first the node where it was published, then the others by name. A version that fails on a node is marked, and
-no other node takes it. If some have taken it already, the previous version is published again.
+There is no leader. Each node sees the newest version and what the others run, and takes the version in its
+turn: first the node where it was published, then the others by name. A version that fails on a node is
+marked, and no other node takes it. If some have taken it already, the previous version is published again.
 
-A *way back* is a version that repeats an accepted one. It gets no trial, and names itself as the last good
-version, so that no failure leads to the version that it has undone.
+A version is *complete*, or *good*, once all nodes have taken it. A *rollback* is a version that repeats the
+text of a good one. It gets no trial, and names itself as the last good version, so that no failure leads back
+to the version that it has undone.
 """
 
 from __future__ import annotations
@@ -41,8 +42,11 @@ NODE_SEPARATOR: Final = ": "
 
 
 class Identity(NamedTuple):
-    """A restored etcd can give a number twice, so the time of the publication belongs to it. Earlier releases
-    do not tell that time: it is 0 then."""
+    """What identifies a version: its number and the time of its publication.
+
+    A restored etcd can give out a number twice, so the number alone is not enough. Earlier releases do not
+    tell the time; it is 0 then, and matches any time.
+    """
 
     number: int = 0
     created_at: float = 0.0
@@ -54,28 +58,26 @@ class Identity(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """`node` is where it was published. `failure` says on which node it failed and why: no other node takes
-    it then. `is_complete`: all nodes took it. `previous`: the version to publish again after a failure, 0:
-    none. `digest` is the hash of the file; the fields `good…` name the last complete version before this one.
-    `effects` have failed its trial, and `accepted` do not fail it; both are from `encode_effects`. Earlier
-    releases leave out the last fields."""
+    """A version of the shared file, as etcd stores it. Earlier releases leave out the last fields."""
 
     number: int
     by: str = ""
     reason: str = ""
     created_at: float = 0.0
-    node: str = ""
-    at_once: bool = False
-    failure: str = ""
-    previous: int = 0
-    is_complete: bool = False
-    digest: str = ""
+    node: str = ""  # where it was published
+    at_once: bool = False  # the nodes do not take turns
+    failure: str = ""  # on which node it failed, and why; no other node takes it then
+    previous: int = 0  # the version to publish again after a failure; 0 for none
+    is_complete: bool = False  # all nodes have taken it
+    digest: str = ""  # the hash of the file
+    # The last complete version before this one.
     good: int = 0
     good_created_at: float = 0.0
     good_digest: str = ""
+    # From `encode_effects`: the effects that have failed its trial, and those that must not fail it.
     effects: str = ""
     accepted: str = ""
-    replaces: int = 0  # of a way back by `put`: the version to which an undo returns
+    replaces: int = 0  # of a rollback by `config put`: the version to which an undo returns
 
     @property
     def is_way_back(self) -> bool:
@@ -99,11 +101,11 @@ class Version:
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """The version that a node runs, and the last one that failed on it. A node `is_former` if it has an
-    earlier release, which takes only the newest version, and only if its number is higher."""
+    """How far a node is in the rollout."""
 
     running: Identity = Identity()
-    failed: Identity = Identity()
+    failed: Identity = Identity()  # the last version that failed on the node
+    # The node has an earlier release, which takes only the newest version, and only if its number is higher.
     is_former: bool = False
 
 
@@ -121,19 +123,21 @@ def digest_of(content: bytes) -> str:
 
 
 def encode_effects(effects: Iterable[tuple[str, str]]) -> str:
-    """Return a line with the kind and the place of each."""
-    return "\n".join(f"{kind} {place}" for kind, place in effects)
+    """Return a line with the kind and the location of each effect of a trial."""
+    return "\n".join(f"{kind} {location}" for kind, location in effects)
 
 
 def decode_effects(text: str) -> tuple[tuple[str, str], ...]:
     parts = (line.partition(" ") for line in text.splitlines())
-    return tuple((kind, place) for kind, _, place in parts)
+    return tuple((kind, location) for kind, _, location in parts)
 
 
 def last_good(newest: Version) -> Version | None:
+    """Return the last version that all nodes have taken, as far as `newest` describes it."""
     if newest.is_complete:
         return newest
-    if number := newest.good or newest.previous:
+    number = newest.good or newest.previous
+    if number:
         return Version(number, created_at=newest.good_created_at, is_complete=True, digest=newest.good_digest)
     return None
 
@@ -144,22 +148,28 @@ def before_rollout(newest: Version) -> Version | None:
 
 
 def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | None:
-    """Return the version to which an undo returns. It passes over versions that have only repeated a text. An
-    undo returns to itself, so that a second operator neither restores the outage nor goes further back."""
-    version, found = newest, None
+    """Return the version to which an undo returns.
+
+    Versions that have only repeated the newest text are skipped. The undo of an undo returns to the same
+    text, so that a second operator neither restores the outage nor goes further back.
+    """
+    version = newest
+    skipped = None
     while True:
         earlier = before_rollout(version)
         if version.replaces and version.is_complete:
             earlier = history.get(version.replaces, earlier)
         if earlier is None:
-            return found
+            return skipped
         is_repeated = bool(newest.digest) and earlier.digest == newest.digest
         if not is_repeated or earlier.number >= version.number or earlier.number not in history:
             return earlier
-        version, found = history[earlier.number], earlier
+        version = history[earlier.number]
+        skipped = earlier
 
 
 def as_way_back(version: Version) -> Version:
+    """Return the version as a rollback, which names itself as the last good version."""
     return replace(
         version,
         previous=0,
@@ -175,8 +185,11 @@ def target(newest: Version) -> Version | None:
 
 
 def unnamed_good(newest: Version, running: Version | None) -> Version | None:
-    """Return `running` if the nodes have to go back to it, and the failed version does not say so: it was
-    published on a restored etcd, by a node that did not know `running`."""
+    """Return `running` if the nodes have to roll back to it although the failed version does not name it.
+
+    That happens if the failed version was published on a restored etcd, by a node that did not know
+    `running`.
+    """
     if running is None or not running.is_complete or not newest.failure or newest.is_complete:
         return None
     return running if newest.digest and newest.good_created_at < running.created_at else None
@@ -210,26 +223,37 @@ def must_go_back(newest: Version) -> bool:
 
 
 def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step:
-    """`nodes` are those that are present and share the file."""
+    """Return what `node` has to do next. `nodes` are those that are present and share the file."""
     wanted = target(newest)
     if node not in nodes or wanted is None:
         return Step.WAIT
+
     if must_go_back(newest):
-        others = (name for name in nodes if not nodes[name].is_former)
-        publisher = newest.failed_on if newest.failed_on in nodes else min(others, default=node)
+        # The node on which the version has failed publishes the rollback, or else the first by name.
+        if newest.failed_on in nodes:
+            publisher = newest.failed_on
+        else:
+            publisher = min((name for name in nodes if not nodes[name].is_former), default=node)
         return Step.GO_BACK if node == publisher else Step.WAIT
+
     if nodes[node].failed.matches(wanted.identity):
         return Step.WAIT if wanted.is_complete else Step.REPORT
-    order = sorted(nodes, key=lambda name: (name != wanted.node, name))
+
+    order = sorted(nodes, key=lambda name: (name != wanted.node, name))  # the publishing node first
     waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
     if node in waiting:
-        # Without the first node it is unknown whether the version works: it may be away because of it.
-        is_turn = waiting[0] == node and (wanted.is_complete or wanted.is_way_back or order[0] == wanted.node)
+        # Without the publishing node it is unknown whether a new version works: it may have killed that node.
+        may_proceed = wanted.is_complete or wanted.is_way_back or order[0] == wanted.node
+        is_turn = waiting[0] == node and may_proceed
         return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
-    return Step.COMPLETE if not waiting and not wanted.is_complete and order[-1] == node else Step.WAIT
+
+    if not waiting and not wanted.is_complete and order[-1] == node:
+        return Step.COMPLETE
+    return Step.WAIT
 
 
 def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
+    """Return whether a node still has to take the wanted version."""
     if progress.is_former:
         return progress.running.number < wanted.number and not newest.failure
     if not progress.running.created_at and progress.running.number > wanted.number and not newest.failure:
