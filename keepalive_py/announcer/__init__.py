@@ -9,7 +9,7 @@
 | `vip_addresses` | puts that on interfaces; `adoption` says which addresses of the host it may move |
 | `uplink_monitor` | reads links and neighbours (`neighbour_listener`); `uplink` derives the status |
 | `routing_monitor` | reads sessions and exports of the routing daemon; `export_monitor` finds mismatches |
-| `lowering` | judges whether the route of a draining address is lowered |
+| `lowering` | checks that the route of a draining address has a lower preference |
 | `routing/` | a client for each routing daemon, and a feed if it does not read interfaces |
 | `reporter` | events and problems |
 | `render` | prints the configuration of a routing daemon from `templates/` |

@@ -1,11 +1,11 @@
 """Decide which addresses of the host the announcer may adopt: move and remove them as if it had added them.
 
-Without adoption, a virtual address that the host's own files put on the announcer's interface stays
-exported whatever becomes of its servers. An address with a second job is left alone, because withdrawing it
-would end a BGP session, or start a contest with the feature that adds it again.
+Without adoption, a virtual address that the host's own files put on the announcer's interface stays exported
+even if all its servers fail. An address that also has another use is *reserved*, and left alone: its
+withdrawal would end a BGP session, or another feature would keep adding it again.
 
-An adopted address goes back to the host if its virtual servers stay while the announcer lets go of it, or if
-its second job becomes known later.
+An adopted address goes back to the host if the announcer stops managing it while its virtual servers stay, or
+if another use becomes known later.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ROUTER_ADDRESS: Final = "it is the router's own address, or that of a BGP sessio
 def reserved_addresses(
     config: Config, block: BgpAnnouncer, vips: Mapping[Address, Vip]
 ) -> dict[Address, str]:
-    """Return the addresses to which the configuration gives another job, each with the reason."""
+    """Return the addresses for which the configuration has another use, each with the reason."""
     reserved = {line.address: "`static_ipaddress` has it" for line in config.static_addresses}
     for instance in config.vrrp_instances.values():
         for line in (*instance.virtual_addresses, *instance.excluded_addresses):
@@ -45,8 +45,13 @@ def reserved_addresses(
 
 def served_addresses(config: Config) -> frozenset[Address]:
     """Return the addresses of all virtual servers."""
-    endpoints = (slot.service.key.endpoint for vs in config.virtual_servers for slot in slots(vs, config))
-    return frozenset(endpoint.address for endpoint in endpoints if endpoint is not None)
+    addresses = set()
+    for vs in config.virtual_servers:
+        for slot in slots(vs, config):
+            endpoint = slot.service.key.endpoint
+            if endpoint is not None:
+                addresses.add(endpoint.address)
+    return frozenset(addresses)
 
 
 def router_addresses(addresses: Iterable[Address | None]) -> dict[Address, str]:

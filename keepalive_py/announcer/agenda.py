@@ -1,4 +1,4 @@
-"""Chooses the addresses that an evaluation looks at, so that its cost follows what has changed. Pure."""
+"""Choose the virtual addresses that `vip_states` evaluates, so that the cost follows the changes. Pure."""
 
 from __future__ import annotations
 
@@ -13,8 +13,12 @@ ROUTINE_COUNT: Final = 8  # further addresses that each evaluation looks at in t
 
 
 class Agenda:
-    """An address is *pending* while time alone, or something that is not reported, can change its state. Any
-    other needs a look only when one of its services changes, or something that all addresses depend on."""
+    """The work queue of addresses to evaluate.
+
+    An address is `pending`, and evaluated each time, while its state can change by time alone or by something
+    that sends no event. Any other address is evaluated only when one of its services changes, or an input
+    that all addresses share.
+    """
 
     def __init__(self, vips: Mapping[Address, Vip]) -> None:
         self.pending = set(vips)

@@ -68,7 +68,10 @@ def block_of(config: Config) -> BgpAnnouncer | None:
 
 
 class Announcer(Component):
-    """Idle while the configuration has no `bgp_announcer` block."""
+    """The daemon's component that starts, reconfigures and stops the `AnnouncerTask`.
+
+    It is idle while the configuration has no `bgp_announcer` block.
+    """
 
     name = "announcer"
 
@@ -104,7 +107,8 @@ class Announcer(Component):
         block = block_of(config)
         if self.task is not None and self.task.vips.pool_change_to(config) is None:
             kept = set() if block is None else set(vips_of(config, block))
-            if adopted := self.task.addresses.adopted:
+            adopted = self.task.addresses.adopted
+            if adopted:
                 kept |= adopted & served_addresses(config)  # the host gets them back
             await self.task.withdraw_except(kept)
             self.task.vips.hold()
@@ -122,7 +126,10 @@ class Announcer(Component):
         else:
             what = "it does not run, so the VIPs stay as they are"
             failure = Problem(
-                "announcer_off", what, "bgp_announcer", remedy="mend the cause; it starts by itself"
+                "announcer_off",
+                what,
+                "bgp_announcer",
+                remedy="fix the cause; the announcer then starts by itself",
             )
             await self._condition.keep(lambda: self._run(block, follows_boot=follows_boot), failure)
 
@@ -186,7 +193,9 @@ class Announcer(Component):
     @property
     def stop_obstacle(self) -> str:
         """Why the answers to this node's local addresses would reach no other node after a stop, or "".
-        Only its own routing daemon can be asked, and the others probably have the same file."""
+
+        Only this node's routing daemon can be asked, but the other nodes probably have the same file.
+        """
         if self.task is None or not self.task.routing.exports:
             return ""
         missing = self.task.routing.missing_ranges()
@@ -321,8 +330,12 @@ class AnnouncerTask:
         return on_stop is OnStop.KEEP or (on_stop is OnStop.AS_TABLE and keep_table)
 
     def configure(self, config: Config, block: BgpAnnouncer, *, follows_boot: bool = False) -> None:
-        """An address of the host stays announced until it is evaluated, because it may have clients. One that
-        the host has added at its boot has served nobody yet, so it waits for its checks like the others."""
+        """Take a new configuration.
+
+        An address that the host has announced stays so until it is evaluated, because it may have clients. An
+        address that the host has added at its boot has served nobody yet, so it waits for its checks like the
+        others.
+        """
         self.block = block
         self._rule_requests = rule_requests(config)
         self.uplinks.configure(block)
@@ -340,7 +353,8 @@ class AnnouncerTask:
         """Return what is known of the route to an address that the node does not announce."""
         if not self.addresses.is_withheld(address):
             return Export(ExportState.PENDING, self.addresses.error)
-        if exporting := self.addresses.exporting_interfaces(address):
+        exporting = self.addresses.exporting_interfaces(address)
+        if exporting:
             return Export(ExportState.EXPORTED, f"it is still on {', '.join(exporting)}")
         export = self.routing.export_of(address, self.vips.policies[address].since)
         others = self.addresses.other_interfaces(address)
@@ -362,14 +376,14 @@ class AnnouncerTask:
     def problems(self) -> Iterator[Problem]:
         lost = {name: uplink for name, uplink in self.uplinks.status().items() if uplink["state"] != "up"}
         for name, uplink in lost.items():
-            what, remedy = f"is {uplink['state']}", "check the link, and the session with the switch"
-            sessions = (
-                f"peer {peer.address}" + (f" from {peer.local}" if peer.local else "")
-                for peer in self.block.peers
-                if peer.uplink == name
-            )
-            evidence = "; ".join((uplink["detail"], *sessions))
-            yield Problem("uplink_not_up", what, f"uplink {name}", evidence, remedy)
+            details = [uplink["detail"]]
+            for peer in self.block.peers:
+                if peer.uplink == name:
+                    source = f" from {peer.local}" if peer.local else ""
+                    details.append(f"peer {peer.address}{source}")
+            what = f"is {uplink['state']}"
+            remedy = "check the link, and the session with the switch"
+            yield Problem("uplink_not_up", what, f"uplink {name}", "; ".join(details), remedy)
         yield from self._rule_requests
         yield from self.routing.problems()
         yield from merged(self._unverified_withdrawals())
@@ -379,11 +393,12 @@ class AnnouncerTask:
 
     def _on_kernel_change(self) -> None:
         self._listener.drain()
-        self.addresses.needs_update = self.uplinks.links_changed = True
+        self.addresses.needs_update = True
+        self.uplinks.links_changed = True
         self.wake()
 
     async def release(self, *, keep_table: bool) -> None:
-        """Withdraw what is not to outlast the daemon."""
+        """Withdraw the routes that should not stay announced after the daemon has stopped."""
         if not self.keeps_announcing(keep_table):
             await self.withdraw_except(())
         before = self.vips.announcement
@@ -417,10 +432,9 @@ class AnnouncerTask:
             with log.attempt("the announcer"):  # the addresses stay where they are
                 await self._evaluate()
             delay = self.vips.next_deadline() - self._clock()
+            delay = min(max(delay, MIN_EVALUATION_INTERVAL), MAX_EVALUATION_INTERVAL)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(
-                    self._wake.wait(), min(max(delay, MIN_EVALUATION_INTERVAL), MAX_EVALUATION_INTERVAL)
-                )
+                await asyncio.wait_for(self._wake.wait(), delay)
 
     async def _evaluate(self) -> None:
         with self.reporter.report_errors("count connections"):

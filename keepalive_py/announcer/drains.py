@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.layer import counters_of
@@ -13,13 +13,20 @@ from keepalive_py.plan.table import ServiceKey
 COUNTER_INTERVAL: Final = 2.0  # seconds between updates of IPVS' counters (net/netfilter/ipvs/ip_vs_est.c)
 
 
+class _Count(NamedTuple):
+    """The connections that an address has had so far, and when that number last changed."""
+
+    connections: int
+    changed_at: float
+
+
 class ConnectionMonitor:
     """Notices when draining addresses receive no new connections."""
 
     def __init__(self, dataplane: Dataplane, clock: Callable[[], float]) -> None:
         self._dataplane = dataplane
         self._clock = clock
-        self._last_change: dict[Address, tuple[int, float]] = {}  # connections so far, and time of the last
+        self._last_change: dict[Address, _Count] = {}
 
     async def update(self, services: Mapping[Address, Collection[ServiceKey]]) -> None:
         """Read the counters of the services of each draining address. Raise KeepaliveError, OSError."""
@@ -31,10 +38,10 @@ class ConnectionMonitor:
         counters = await counters_of(self._dataplane, [key for keys in services.values() for key in keys])
         for address, keys in services.items():
             total = sum(counters[key].service.connections for key in keys if key in counters)
-            if address not in self._last_change or total != self._last_change[address][0]:
-                self._last_change[address] = (total, self._clock())
+            if address not in self._last_change or total != self._last_change[address].connections:
+                self._last_change[address] = _Count(total, self._clock())
 
     def is_quiet(self, address: Address, seconds: float) -> bool:
         """Return whether the address had no new connection for so long, given the age of the counters."""
         change = self._last_change.get(address)
-        return change is not None and self._clock() >= change[1] + seconds + COUNTER_INTERVAL
+        return change is not None and self._clock() >= change.changed_at + seconds + COUNTER_INTERVAL

@@ -11,13 +11,15 @@ from keepalive_py.dataclasses import dataclass
 
 
 class MismatchKind(enum.Enum):
-    """The values are kinds of events."""
+    """How the export of a route differs from what is announced. The values are kinds of events."""
 
     NOT_EXPORTED = "not_exported"
     STILL_EXPORTED = "still_exported"
 
 
 class LoweringFault(enum.Enum):
+    """What is wrong with a route that should have a lower preference."""
+
     NOT_LOWERED = "not_lowered"
     OWN_AS_IN_PATH = "own_as_in_path"
     COMMUNITIES_LOST = "communities_lost"
@@ -50,14 +52,18 @@ def export_mismatches(
 ) -> frozenset[ExportMismatch]:
     """Return the routes whose export over an established session differs from `announced`.
 
-    `sessions_of` names those that should get a route. If it names none, all that could carry it should."""
+    `sessions_of` names the sessions that should get a route. If it names none, all sessions of the route's
+    family should.
+    """
     established = [session for session in sessions if session.established and session.name in exports]
     mismatches = set()
     for session in established:
         for route in exports[session.name]:
             if announced.get(route) is False:
                 mismatches.add(ExportMismatch(route, session.name, MismatchKind.STILL_EXPORTED))
-    for route in (route for route, is_wanted in announced.items() if is_wanted):
+    for route, is_wanted in announced.items():
+        if not is_wanted:
+            continue
         names = sessions_of(route)
         for session in established:
             is_expected = session.name in names if names else route.version in session.families
@@ -83,7 +89,8 @@ class ExportMonitor:
         lasting = frozenset(
             mismatch for mismatch, since in self._since.items() if now - since >= self.timeout
         )
-        new, ended = lasting - self.reported, self.reported - mismatches
+        new = lasting - self.reported
+        ended = self.reported - mismatches
         self.reported = (self.reported & mismatches) | lasting
         return sorted(new, key=str), sorted(ended, key=str)
 

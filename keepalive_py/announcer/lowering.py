@@ -1,6 +1,7 @@
-"""Judge whether the routing daemon has lowered the route of an address on the drain interface. Pure.
+"""Check that the routing daemon has lowered the preference of the routes on the drain interface. Pure.
 
-The judgement is only reported. All nodes have the same file, so a withdrawal could leave the address to none.
+`routing_monitor` only reports a fault, and withdraws nothing: all nodes have the same file, so a withdrawal
+could leave the address without any node.
 """
 
 from __future__ import annotations
@@ -21,14 +22,16 @@ class LoweringJudge:
     was never seen, it compares with the defaults of BGP."""
 
     def __init__(self) -> None:
-        self._usual: dict[tuple[str, Route], Preference] = {}
+        self._usual: dict[tuple[str, Route], Preference] = {}  # by the session's name and the route
         self._announced: set[Address] = set()  # at the last reading
 
     def note(self, states: Mapping[Address, VipState], exports: Exports) -> None:
         """Remember the routes of the announced addresses. At the first reading after a drain, a route may
         still be lowered, so that reading replaces no earlier one."""
         announced = {address for address, state in states.items() if state is VipState.ANNOUNCED}
-        self._usual = {key: usual for key, usual in self._usual.items() if key[1] in states}
+        self._usual = {
+            (name, route): usual for (name, route), usual in self._usual.items() if route in states
+        }
         for name, routes in exports.items():
             for address in announced:
                 preference = routes.get(address)
@@ -43,15 +46,21 @@ class LoweringJudge:
         lowered = [address for address, state in states.items() if state in LOWERED_STATES]
         for name, routes in exports.items():
             for address in lowered:
-                if (preference := routes.get(address)) is None:
+                preference = routes.get(address)
+                if preference is None:
                     continue
                 usual = self._usual.get((name, address), Preference())
-                if kind := fault_of(preference, usual, sessions[name]):
+                kind = fault_of(preference, usual, sessions[name])
+                if kind:
                     yield ExportMismatch(address, name, kind)
 
 
 def fault_of(lowered: Preference, usual: Preference, session: Session) -> LoweringFault | None:
-    """A community that the usual route lacks may be the operator's own signal to the switches."""
+    """Return what is wrong with a lowered route, or None.
+
+    Any community that the usual route lacks counts as lowering: it may be the operator's own signal to the
+    switches.
+    """
     if session.internal_as in lowered.as_path and session.internal_as not in usual.as_path:
         return LoweringFault.OWN_AS_IN_PATH
     added = lowered.communities - usual.communities

@@ -23,6 +23,8 @@ NDMSG: Final = struct.Struct("=BxxxiHBB")  # family, interface, state, flags, ty
 
 
 class NeighbourListener:
+    """A netlink socket with the changes of the neighbour table, for the event loop to watch."""
+
     def __init__(self, kernel: Rtnetlink) -> None:
         """Raise OSError."""
         self._socket = kernel.subscribe(NEIGHBOUR_GROUP)
@@ -45,6 +47,9 @@ class NeighbourListener:
 
 def _failed_address(message: Message) -> bytes:
     """Return the address of a failed entry, or nothing for other messages."""
-    if message.type != RTM_NEWNEIGH or not NDMSG.unpack_from(message.payload)[2] & NUD_FAILED:
+    if message.type != RTM_NEWNEIGH:
+        return b""
+    _, _, state, _, _ = NDMSG.unpack_from(message.payload)
+    if not state & NUD_FAILED:
         return b""
     return bytes(attributes(message.payload[NDMSG.size :]).get(NDA_DST, b""))

@@ -1,12 +1,14 @@
-"""Tell a node whose real servers have failed from one that is cut off from them.
+"""Find out whether a node's real servers have failed, or the node is cut off from them.
 
-Checks that come from a local address get their answers only while the local routes are announced. If these
-routes went with the last virtual address, no check could pass again. So such a node keeps them, unless it is
-cut off: then it could not fetch the connections whose answers it attracts.
+Health checks that come from a local address get their answers only while the node announces its local routes
+(see `announcement`). If these routes were withdrawn with the last virtual address, no check could ever pass
+again. So such a node keeps them, unless it is cut off: then it could not fetch the connections whose answers
+it attracts.
 
-The probe needs no local route, because it connects from the node's own address. It asks real servers and
-the members of replication, since either may ignore that address or be down. A refusal is an answer, too. The
-result decides only on the local routes, so a virtual address still waits for the configured checks.
+The probe is a TCP connection from the node's own address, so it needs no local route. It tries both real
+servers and members of session replication, since either may ignore that address or be down. A refusal counts
+as an answer. The result decides only on the local routes; a virtual address still waits for the configured
+checks.
 """
 
 from __future__ import annotations
@@ -41,8 +43,8 @@ class ProbeTargets:
     members: tuple[Endpoint, ...]
 
     def sources_for(self, target: Endpoint) -> list[Address]:
-        """Ask a member as replication does. It could answer another address over the uplinks, although
-        replication is cut off."""
+        """Return the source addresses for a probe. A member is probed from this node's member address, as
+        replication does: it could answer another address over the uplinks although replication is cut off."""
         return [member.address for member in self.members] if target in self.members else []
 
 
@@ -55,7 +57,7 @@ def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None
             for check in rs.checks:
                 if not isinstance(check, NetworkCheckConfig) or check.bindto is None:
                     continue
-                if any(check.bindto in each for each in ranges):
+                if any(check.bindto in prefix for prefix in ranges):
                     servers[Endpoint(check.target.address, check.target.port or DISCARD_PORT)] = None
     if block is None or not servers:
         return None
@@ -67,7 +69,8 @@ async def host_answers(target: Endpoint, sources: Sequence[Address]) -> bool:
     this node has, and otherwise from the address that the kernel chooses."""
     if _is_own(target.address):
         return False
-    family, address = family_of(target.address), (str(target.address), target.port)
+    family = family_of(target.address)
+    address = (str(target.address), target.port)
     try:
         with socket.socket(family, socket.SOCK_STREAM) as connection:
             connection.setblocking(False)
@@ -89,7 +92,10 @@ def _bind_first(connection: socket.socket, sources: Sequence[Address]) -> None:
 
 
 def _is_own(address: Address) -> bool:
-    """Ask the routes, because with ip_nonlocal_bind any address can be bound. This sends nothing."""
+    """Return whether this node has the address. Nothing is sent.
+
+    It asks the routing table, because with ip_nonlocal_bind any address can be bound.
+    """
     with contextlib.suppress(OSError), socket.socket(family_of(address), socket.SOCK_DGRAM) as unused:
         unused.connect((str(address), DISCARD_PORT))
         return bool(unused.getsockname()[0] == unused.getpeername()[0])
@@ -97,7 +103,8 @@ def _is_own(address: Address) -> bool:
 
 
 class NetworkProbe:
-    """Asks again and again while it has targets. `result` is whether any has answered in the last round."""
+    """A task that probes its targets every INTERVAL. `result` is whether any has answered in the last
+    round."""
 
     def __init__(self, ask: AskHost, on_change: Callable[[], None]) -> None:
         self.result = Tristate.UNKNOWN
@@ -112,13 +119,15 @@ class NetworkProbe:
         if targets is not None and self._task is None:
             self._task = start_loop(self._run, "network probe")
         elif targets is None and self._task is not None:
-            task, self._task = self._task, None
+            task = self._task
+            self._task = None
             await cancel_and_wait([task])
             self.result = Tristate.UNKNOWN
 
     async def _run(self) -> None:
         answered: list[Endpoint] = []
-        while (targets := self._targets) is not None:
+        while self._targets is not None:
+            targets = self._targets
             # A host that has answered is asked alone, so that the result does not depend on the sample.
             answered = await self._answering(answered[:1], targets)
             if not answered:

@@ -1,4 +1,4 @@
-"""The services that were added to an address while the daemon ran, and have not worked yet. Pure.
+"""The services that were added to a virtual address while the daemon ran, and have not worked yet. Pure.
 
 A port is usually configured before its application is deployed. If `rule auto` took that for a failure, each
 node would step aside at its reload, and move the connections of all other ports. So such a service counts
@@ -15,8 +15,10 @@ from keepalive_py.net import Address
 
 
 class NewServices:
-    """Services have the names of `Vip.service_names`. `saved` is a result of `as_json` from an earlier
-    daemon, so that a restart changes no route."""
+    """The names of the new services of each address, as in `Vip.service_names`.
+
+    `saved` is a result of `as_json` from an earlier daemon, so that a restart changes no route.
+    """
 
     def __init__(self, saved: Mapping[str, Collection[str]]) -> None:
         """Raise ValueError."""
@@ -41,7 +43,8 @@ class NewServices:
         self._names[address] -= {name}
 
     def left_out(self, vip: Vip) -> frozenset[str]:
-        """Return the services that do not count. An address that has only new ones depends on them."""
+        """Return the new services that do not count for an address. All count if it has no others, or a rule
+        other than `auto`."""
         new = self.of(vip.address)
         if not new or vip.at_least is not None or new.issuperset(vip.service_names):
             return frozenset()

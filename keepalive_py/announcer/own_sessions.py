@@ -1,4 +1,9 @@
-"""Tell the BGP sessions that are meant for the node's routes from those with other jobs. Pure."""
+"""Find out which BGP sessions of the routing daemon should carry this node's routes. Pure.
+
+A routing daemon can have other sessions too, such as one with a route collector. `routing_monitor` must not
+report a route as missing there. Routes are handled in *groups* that take the same sessions: the virtual
+addresses of one `prefix`, or all other routes of a family, such as the local routes.
+"""
 
 from __future__ import annotations
 
@@ -8,34 +13,35 @@ from keepalive_py.announcer.routing.client import Exports, Route, Session
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer, Network
 from keepalive_py.net import Address
 
-Group = Network | int  # routes that go the same way: the addresses of a `prefix`, or the others of a family
+Group = Network | int  # a `prefix`, or the IP version of the routes outside all prefixes
 
 
 class OwnSessions:
-    """The sessions for a route are those of the `peer` blocks, else those of the uplinks, else those that
-    have carried a route of its group. While none is known and no session of its family works, all of those
-    count. Local routes that only other sessions have carried go to the servers' routers.
+    """The names of the sessions that should carry each route.
 
-    `restored` are the names that the last daemon knew; each counts until
-    that session shows its routes."""
+    These are the sessions of the `peer` blocks; without such blocks, those of the uplinks; and otherwise
+    those that have carried a route of the same group. While none is known and no session of the route's
+    family is established, all sessions of that family count. If only other sessions have carried the local
+    routes, these sessions are taken to lead to the real servers' routers, and count instead.
+    """
 
     def __init__(self, block: BgpAnnouncer) -> None:
         self.block = block
-        self.restored: set[str] = set()
-        self.names: set[str] = set()  # for any route
-        self._named: set[str] = set()  # by the block
-        self._carried: dict[Group, set[str]] = {}
+        self.restored: set[str] = set()  # `names` of the last daemon; each counts until it shows its routes
+        self.names: set[str] = set()  # the sessions for any route
+        self._named: set[str] = set()  # the sessions of the block's peers and uplinks
+        self._carried: dict[Group, set[str]] = {}  # the sessions that have ever exported a route of a group
         self._by_route: dict[Route, set[str]] = {}
 
     def of(self, route: Route) -> Collection[str]:
-        """Return no name if it is not known where the route should go."""
+        """Return the sessions that should carry a route, or none if that is unknown."""
         return self._by_route.get(route, ())
 
     def is_named(self, name: str) -> bool:
         return name in self._named
 
     def note(self, routes: Iterable[Route], sessions: Mapping[str, Session], exports: Exports) -> None:
-        """Take a reading. `routes` are all that the node has, whether it announces them or not."""
+        """Update from a reading of the routing daemon. `routes` are all of the node's, announced or not."""
         groups: dict[Group, list[Route]] = {}
         for route in routes:
             groups.setdefault(self._group_of(route), []).append(route)
@@ -63,17 +69,23 @@ class OwnSessions:
         return route.version
 
     def _choose(self, group: Group, family: int, able: Collection[Session]) -> set[str]:
-        peers = set[str]().union(*(_sessions_to(peer.address, "", family, able) for peer in self.block.peers))
+        """Return the sessions for a group. `able` are all sessions that can carry its family."""
         used = (self._carried[group] | self.restored) & {session.name for session in able}
+        peers: set[str] = set()
+        for peer in self.block.peers:
+            peers |= _sessions_to(peer.address, "", family, able)
         if peers:
             self._named |= peers
             return used - peers if self._is_for_servers(group, peers) else peers
-        by_uplink = [_sessions_to(up.neighbour, up.interface, family, able) for up in self.block.uplinks]
+
+        by_uplink = [
+            _sessions_to(uplink.neighbour, uplink.interface, family, able) for uplink in self.block.uplinks
+        ]
         linked = set[str]().union(*by_uplink)
         self._named |= linked
         if self._goes_elsewhere(group, linked) or self._is_for_servers(group, linked):
             return used - linked
-        if by_uplink and all(by_uplink):
+        if by_uplink and all(by_uplink):  # each uplink has a session
             return linked
         return linked | used
 
@@ -83,7 +95,8 @@ class OwnSessions:
         return not isinstance(group, Network) and bool(carried) and not carried & switches
 
     def _goes_elsewhere(self, group: Group, linked: set[str]) -> bool:
-        """Return whether this is a prefix for other routers than the switches, which get another one."""
+        """Return whether the uplinks' sessions (`linked`) have carried another prefix, and only other
+        sessions have carried this one."""
         carried = self._carried[group]
         if not isinstance(group, Network) or not carried or carried & linked:
             return False
@@ -93,7 +106,10 @@ class OwnSessions:
 def _sessions_to(
     neighbour: Address | None, interface: str, family: int, sessions: Iterable[Session]
 ) -> set[str]:
-    """A neighbour's address stands for its own family only, since the other one may have its own session."""
+    """Return the names of the sessions with a neighbour or on an interface.
+
+    A neighbour's address matches only in its own family, since the other family may have its own session.
+    """
     names = set()
     for session in sessions:
         has_address = neighbour is not None and neighbour == session.neighbour and neighbour.version == family

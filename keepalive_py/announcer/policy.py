@@ -11,11 +11,13 @@
 
 Nothing moves while the eligibility is unknown. NOT_ANNOUNCED becomes WITHDRAWN at once if it is drained.
 
+*Eligible* means that the address's services, uplinks and modules work (`health.eligibility`).
+
 Every node with the same servers finds the same fault, so a withdrawal can leave an address without any node.
-An address that still serves somebody is therefore in the state LAST_RESORT in place of NOT_ANNOUNCED: while
+An address that still serves somebody is therefore in the state LAST_RESORT instead of NOT_ANNOUNCED: while
 only a part of its services works, and while it is damped. Its route then has the low preference of a drain,
-and the switches decide whether another node is better. A wrong verdict costs moved connections, but no route.
-If the routing daemon cannot lower the preference, there is no such state.
+and the switches decide whether another node is better. A wrong decision moves connections, but loses no
+route. If the routing daemon cannot lower the preference, there is no such state.
 """
 
 from __future__ import annotations
@@ -39,6 +41,7 @@ class VipState(enum.Enum):
     LAST_RESORT = "last_resort"
 
 
+# The states in which the routing daemon exports a route.
 VISIBLE: Final = (VipState.ANNOUNCED, VipState.LAST_RESORT, VipState.DRAINING)
 
 
@@ -55,16 +58,14 @@ class Timing:
 
 @dataclass(frozen=True, slots=True)
 class VipObservation:
-    """The input for one address. `quiet`: no new connections for `drain_quiet` seconds.
-
-    `usable`: whether it serves enough to be the last resort; None if the preference cannot be lowered.
-    `lacks_servers`: it is ineligible because of its real servers, which all nodes share."""
+    """The input of the state machine for one address."""
 
     eligible: Tristate
     drained: bool = False
-    quiet: bool = False
+    quiet: bool = False  # no new connections for `drain_quiet` seconds
+    # Whether it serves enough to be the last resort; None if the preference cannot be lowered.
     usable: Tristate | None = None
-    lacks_servers: bool = False
+    lacks_servers: bool = False  # it is ineligible because of its real servers, which all nodes share
 
 
 class Streak:
@@ -131,13 +132,14 @@ class VipPolicy:
         self._eligible.update(observation.eligible, now)
         self._usable.update(observation.eligible if observation.usable is None else observation.usable, now)
         before = self.state
-        {
+        handlers = {
             VipState.NOT_ANNOUNCED: self._not_announced,
             VipState.ANNOUNCED: self._announced,
             VipState.LAST_RESORT: self._last_resort,
             VipState.DRAINING: self._draining,
             VipState.WITHDRAWN: self._withdrawn,
-        }[before](observation, now)
+        }
+        handlers[before](observation, now)
         return self.state is not before
 
     def next_deadline(self, now: float) -> float:
@@ -180,6 +182,7 @@ class VipPolicy:
             self._move(VipState.DRAINING, now)
 
     def _step_aside(self, observation: VipObservation, now: float) -> None:
+        """Leave ANNOUNCED after a failure, and start the hold-down."""
         self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
         self._hold_until = now + self.timing.hold_down
         # All nodes share the servers, but count their failures differently. Damping would only move clients.

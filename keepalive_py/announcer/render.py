@@ -51,16 +51,14 @@ class Node:
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """The switch to render for: the name of its `peer` block, the addresses of the other nodes on it, and of
-    other switches that take the traffic when it has lost all nodes. `routers` learn the virtual addresses
-    from it, and the real servers in `server_networks` learn the range of the local addresses."""
+    """The switch whose configuration is rendered."""
 
-    peer: str
-    others: tuple[Address, ...] = ()
-    mates: tuple[Address, ...] = ()
+    peer: str  # the name of its `peer` block
+    others: tuple[Address, ...] = ()  # the other nodes on it
+    mates: tuple[Address, ...] = ()  # other switches, which take the traffic when it has lost all nodes
     router_id: Address | None = None
-    routers: tuple[Address, ...] = ()
-    server_networks: tuple[Network, ...] = ()
+    routers: tuple[Address, ...] = ()  # they learn the virtual addresses from it
+    server_networks: tuple[Network, ...] = ()  # real servers there learn the range of the local addresses
 
 
 def render(
@@ -175,7 +173,8 @@ def check_neighbours(switch: Switch, peer: BgpPeer, ranges: Sequence[Network]) -
 
 
 def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Address], RouteAttributes]]:
-    """Return the addresses that have the same attributes. The last group has none: it is for all others."""
+    """Return the addresses in groups with the same attributes. The last group lists no address: it is for all
+    others."""
     common = attributes_of(block)
     groups: dict[RouteAttributes, list[Address]] = {}
     for vip in block.vips:
@@ -186,16 +185,18 @@ def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Addre
 
 
 def by_family(networks: Sequence[Network]) -> dict[int, list[Network]]:
-    return {version: [each for each in networks if each.version == version] for version in (4, 6)}
+    return {version: [network for network in networks if network.version == version] for version in (4, 6)}
 
 
 def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]], local: Sequence[Network]) -> str:
     """Return the options for `keepalive-ctl announcer feed`, without defaults."""
     words = [f"--prefix {prefix}" for prefixes in families.values() for prefix in prefixes]
     words += [f"--local-route {route}" for route in local]
-    words += [] if block.interface == "kavip" else [f"--interface {block.interface}"]
-    words += [] if block.drain_interface == "kadrain" else [f"--drain-interface {block.drain_interface}"]
-    if not internal_peers(block):  # they would refuse the path
+    if block.interface != "kavip":
+        words.append(f"--interface {block.interface}")
+    if block.drain_interface != "kadrain":
+        words.append(f"--drain-interface {block.drain_interface}")
+    if not internal_peers(block):  # an iBGP peer would refuse a path with its own AS
         words += [f"--prepend {block.local_as}"] * block.prepend
     if block.origin is not None:
         words.append(f"--origin {block.origin}")
@@ -207,8 +208,8 @@ def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]], local:
 
 def attribute_options(attributes: RouteAttributes, suffix: str) -> list[str]:
     options = [
-        *(("community", format_community(each)) for each in attributes.communities),
-        *(("large-community", format_community(each)) for each in attributes.large_communities),
+        *(("community", format_community(community)) for community in attributes.communities),
+        *(("large-community", format_community(community)) for community in attributes.large_communities),
         ("local-preference", attributes.local_preference),
         ("med", attributes.med),
     ]
@@ -239,8 +240,7 @@ def families_of(config: Config, block: BgpAnnouncer) -> dict[int, list[Network]]
     """Return the prefixes by address family, with those of single addresses that no prefix contains."""
     single = (vip for vip in vips_of(config, block) if not any(vip in prefix for prefix in block.prefixes))
     networks = [*block.prefixes, *(ip_network(vip) for vip in single)]
-    families = {version: [net for net in networks if net.version == version] for version in (4, 6)}
-    return {version: prefixes for version, prefixes in families.items() if prefixes}
+    return {version: prefixes for version, prefixes in by_family(networks).items() if prefixes}
 
 
 def peer_of(block: BgpAnnouncer, name: str) -> BgpPeer:

@@ -29,7 +29,8 @@ class Reporter:
         self._logged = LogOnce()
 
     def log_event(self, kind: str, text: str, *, problem: str = "", **fields: object) -> None:
-        """`problem` is the kind of problem that begins with the event, which makes it a warning."""
+        """Log, count and record an event. With `problem`, the kind of problem that begins with it, the event
+        is a warning."""
         words = {name: str(value) for name, value in fields.items()}
         address = {"address": words["vip"]} if "vip" in words else {}
         if problem:
@@ -52,7 +53,7 @@ class Reporter:
         try:
             yield
         except (KeepaliveError, OSError) as error:
-            problem = Problem("announcer_failing", reaction, where, str(error), "mend the cause")
+            problem = Problem("announcer_failing", reaction, where, str(error), "fix the cause")
             self.condition.report(problem, f"Announcer cannot {action}: {error}; {reaction}")
         else:
             self.condition.clear(where)

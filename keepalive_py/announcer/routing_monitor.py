@@ -1,4 +1,8 @@
-"""Check that the routing daemon exports what is announced."""
+"""Poll the routing daemon, and report where its exports differ from what the node announces.
+
+An *export* is a route that the routing daemon sends over a BGP session. A route is *lowered* if it has the
+lower preference of a drain. The monitor only reads the routing daemon, and never changes it.
+"""
 
 from __future__ import annotations
 
@@ -64,9 +68,9 @@ OpenClient = Callable[[RoutingDaemon], RoutingDaemonClient | None]
 class RoutingMonitor:
     """The BGP sessions of the routing daemon, and the routes that it exports over them.
 
-    `announced` returns what should be exported. `on_session_change` is called when
-    the state of a session, or the settings, changed. Without `routing_daemon` in the block, nothing is known
-    and checked."""
+    `announced` returns what should be exported. `on_session_change` is called when the state of a session or
+    the settings have changed. Without `routing_daemon` in the block, nothing is known or checked.
+    """
 
     def __init__(
         self,
@@ -100,7 +104,8 @@ class RoutingMonitor:
 
     @property
     def settings(self) -> RouterSettings:
-        """Those of the last answer. Until the first, a block that can be rendered counts as rendered."""
+        """The routing daemon's settings from its last answer. Before the first, assume that it has our
+        rendered file if the block is complete enough for one."""
         return self._settings or RouterSettings(self._block.describes_routing_daemon)
 
     async def read_settings(self) -> None:
@@ -144,7 +149,7 @@ class RoutingMonitor:
                 return False
             for network in self._exported_networks.get(name, ()):
                 # A route that is wider than the prefix has another purpose, and the switch may refuse it.
-                if address in network and any(network.prefixlen >= each.prefixlen for each in prefixes):
+                if address in network and any(network.prefixlen >= prefix.prefixlen for prefix in prefixes):
                     return False
         return True
 
@@ -161,8 +166,10 @@ class RoutingMonitor:
         return name in names or not names
 
     def configure(self, block: BgpAnnouncer) -> None:
-        self._block = self.own_sessions.block = block
-        self._monitor.timeout = self._lowering_monitor.timeout = block.confirm_time
+        self._block = block
+        self.own_sessions.block = block
+        self._monitor.timeout = block.confirm_time
+        self._lowering_monitor.timeout = block.confirm_time
 
     def poll_soon(self) -> None:
         """Read the exports after they had a moment to change."""
@@ -221,7 +228,8 @@ class RoutingMonitor:
         return sessions, await client.exported([session for session in sessions if session.established])
 
     def _update(self, sessions: list[Session], exports: Exports) -> None:
-        before, self.sessions = self.sessions, {session.name: session for session in sessions}
+        before = self.sessions
+        self.sessions = {session.name: session for session in sessions}
         self.exports = exports
         self._exported_networks = {  # a default route has another purpose
             name: [route for route in routes if isinstance(route, Network) and route.prefixlen]
@@ -269,8 +277,11 @@ class RoutingMonitor:
             log.condition("lowering_failed", f"VIP {fault}", address=str(fault.address))
 
     def _certain(self, faults: Collection[ExportMismatch]) -> frozenset[ExportMismatch]:
-        """A session that the block does not name may go to a route collector, which needs no lowering. So
-        its fault counts only if no other session has the route as it should be."""
+        """Return the faults that should be reported.
+
+        A session that the block does not name may go to a route collector, which needs no lowering. So its
+        fault counts only if no other session has the route correctly lowered.
+        """
         faulty = {(fault.address, fault.session) for fault in faults}
         certain = set()
         for fault in faults:
@@ -291,8 +302,10 @@ class RoutingMonitor:
             remedy = f"write its file again with `keepalive-ctl render {self.name}`, and have it load that"
         yield from merged(self._mismatch_problems(remedy))
         yield from merged(self._lowering_problems())
+        if not self._is_readable:
+            return
         neighbours = {session.neighbour for session in self.sessions.values()}
-        for peer in self._block.peers if self._is_readable else ():
+        for peer in self._block.peers:
             if peer.address not in neighbours:
                 what = f"the routing daemon has no session with {peer.address}"
                 yield Problem("peer_not_configured", what, f"peer {peer.name}", remedy=remedy)
@@ -324,7 +337,7 @@ class RoutingMonitor:
             yield Problem("lowering_failed", what, f"VIP {fault.address}", str(fault), remedy)
 
     def lost_sessions(self, lost_uplinks: Collection[str]) -> Iterator[Problem]:
-        """Yield those that the node needs, and whose loss no other problem explains."""
+        """Yield a problem for each needed session that is down, unless a lost uplink explains that."""
         if not self._is_readable:
             return
         uplinks = [uplink for uplink in self._block.uplinks if uplink.name in lost_uplinks]
@@ -333,16 +346,18 @@ class RoutingMonitor:
         for session in self.sessions.values():
             is_explained = session.interface in lost_interfaces or session.neighbour in lost_peers
             if not session.established and self._is_needed(session) and not is_explained:
-                what, remedy = "the BGP session is not established", "check the peer, and the way to it"
+                what = "the BGP session is not established"
+                remedy = "check the peer, and the network path to it"
                 yield Problem("bgp_session_down", what, f"peer {session.peer}", session.state, remedy)
 
     def _is_needed(self, session: Session) -> bool:
-        """While no session is known to be the node's own and none works, all count."""
+        """Return whether the node needs a session. While no session is known to carry its routes and none is
+        established, all count."""
         if any(peer.address == session.neighbour for peer in self._block.peers):
             return True
         if self.own_sessions.names:
             return session.name in self.own_sessions.names
-        return not self._block.peers and not any(each.established for each in self.sessions.values())
+        return not self._block.peers and not any(other.established for other in self.sessions.values())
 
     def _forget_sessions(self) -> None:
         """Treat all sessions as not established while the routing daemon does not answer."""

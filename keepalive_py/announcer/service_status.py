@@ -41,10 +41,11 @@ class ServiceSource:
 
 
 class ServiceStatusReader:
-    """Reads the status of the current services, and remembers since when one waits for its first checks.
+    """Reads the status of the current services, and remembers since when each waits for its first checks.
 
-    It keeps these services while a reload replaces the list, since targets hold positions in it. The other
-    arguments are those of the block `bgp_announcer`."""
+    It keeps its list of services while a reload replaces the daemon's, because a `Target` has an index into
+    that list. The other arguments are keywords of the block `bgp_announcer`.
+    """
 
     def __init__(self, source: ServiceSource, *, sorry_counts: bool, initial_check_timeout: float) -> None:
         self._source = source
@@ -55,8 +56,10 @@ class ServiceStatusReader:
         self._waiting_since: dict[ServiceState, float] = {}
 
     def succeed(self, former: ServiceStatusReader) -> None:
-        """Go on waiting for the services that a reload has left as they were."""
-        for service in self._services if former._waiting_since else ():
+        """Take over the waiting times of the services that a reload has left unchanged."""
+        if not former._waiting_since:
+            return
+        for service in self._services:
             if service in former._waiting_since and former._blocks.get(service) == service.vs:
                 self._waiting_since[service] = former._waiting_since[service]
 
@@ -91,7 +94,8 @@ class ServiceStatusReader:
 
     def works(self, target: Target) -> bool:
         """Return whether the checks have shown that a service works."""
-        is_up = self._service(target).standing()[0] is Tristate.YES
+        state, _ = self._service(target).standing()
+        is_up = state is Tristate.YES
         return is_up and _has_final_verdicts(self._services[target.index])
 
     def next_deadline(self) -> float:
@@ -108,6 +112,7 @@ class ServiceStatusReader:
         return ServiceStatus(str(target.key), quorum, is_checked, self._is_in_table(target), owner)
 
     def _is_in_table(self, target: Target) -> bool | None:
+        """Return whether the table has the service with a server; None while changes are pending."""
         entry = self._source.table().get(target.table_key)
         if entry is not None and entry.destinations:
             return True
@@ -123,7 +128,8 @@ class ServiceStatusReader:
 
 
 def _has_final_verdicts(service: ServiceState) -> bool:
-    """A new check counts as up while it retries, although it may never have passed."""
+    """Return whether all checks have a result. A new check that is retrying has none: it counts as up
+    although it may never have passed."""
     is_retrying = any(checker.up and checker.failures for checker in service.checkers())
     return service.has_first_verdicts and not is_retrying
 

@@ -9,6 +9,7 @@ from keepalive_py.system.stored import Format, Json, renamed
 
 
 def _rename_fields(status: Json) -> Json:
+    """Convert a status of format 1 to format 2."""
     for vip in status.get("vips", {}).values():
         if vip["state"] == "held":
             vip["state"] = "not_announced"

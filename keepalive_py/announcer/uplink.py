@@ -33,14 +33,13 @@ class SessionStatus:
 
 @dataclass(frozen=True, slots=True)
 class UplinkStatus:
-    """`detail` says what is wrong, `kind` is the type of the link. `members` are those of a bond, and whether
-    each has a carrier. `neighbour` is reachable, failed or unknown, and empty if none is configured."""
+    """The state of an uplink, with the facts that it is derived from."""
 
     state: UplinkState
-    detail: str = ""
-    kind: str = ""
-    members: Mapping[str, bool] = field(default_factory=dict)
-    neighbour: str = ""
+    detail: str = ""  # what is wrong
+    kind: str = ""  # the type of the link
+    members: Mapping[str, bool] = field(default_factory=dict)  # of a bond: whether each has a carrier
+    neighbour: str = ""  # reachable, failed or unknown; empty if none is configured
     sessions: Mapping[str, SessionStatus] = field(default_factory=dict)
 
 

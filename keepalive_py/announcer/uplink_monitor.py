@@ -107,7 +107,8 @@ class UplinkMonitor:
             link = self._links.get(uplink.interface)
             if uplink.neighbour is not None and link is not None:
                 entry = await self._kernel.run(self._kernel.neighbour, uplink.neighbour, link.ifindex)
-                neighbours += [] if entry is None else [entry]
+                if entry is not None:
+                    neighbours.append(entry)
         return neighbours
 
     def _sessions_of(self, uplink: UplinkConfig, sessions: Mapping[str, Session]) -> dict[str, SessionStatus]:
@@ -127,7 +128,8 @@ class UplinkMonitor:
 
     def _log_best(self, before: Iterable[UplinkStatus]) -> None:
         """Log a change that affects the node as a whole."""
-        was, best = best_state(before), best_state(self._uplinks.values())
+        was = best_state(before)
+        best = best_state(self._uplinks.values())
         if was is best or best is None:
             return
         if best is UplinkState.DOWN:

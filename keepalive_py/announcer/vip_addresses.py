@@ -1,5 +1,11 @@
-"""Put the virtual addresses on the interfaces from which the routing daemon announces them, and switch the
-interface to which its local routes lead."""
+"""Put each virtual address on the interface for its state, from which the routing daemon announces it.
+
+There is an interface for announced addresses, one for draining addresses, and one that holds the others. A
+fourth is the target of the local routes, and is set up or down with them.
+
+*Drift* is a move of an address by another program. An *adopted* address was added by the host, and is now
+moved like ours (see `adoption`). An address is *withheld* while it should not be announced.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +68,8 @@ class VipAddresses:
         self._reporter = reporter
         self._drift = drift
         self._clock = clock
-        self._repaired_at: dict[Address, list[float]] = {}  # the last two times, while it is not announced
+        # The times of the last two repairs of each address, while it is not announced.
+        self._repaired_at: dict[Address, list[float]] = {}
         self._ownership = Ownership(block.state_directory)
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
@@ -74,10 +81,10 @@ class VipAddresses:
         self._interface = block.interface
         self._exporting = frozenset((block.interface, block.drain_interface))
         self._hold_interface = block.not_announced_interface
-        self._reading = Reading()
-        self._positions: dict[Address, Position] = {}  # at that reading
+        self._reading = Reading()  # where the kernel had the addresses after the last update
+        self._positions: dict[Address, Position] = {}  # where that update wanted them
         self._reserved: dict[Address, str] = {}  # those that must not be adopted, with the reason
-        self._of_router: set[Address] = set()
+        self._of_router: set[Address] = set()  # addresses that the routing daemon uses itself
         self._drifted: frozenset[Address] = frozenset()
 
     @property
@@ -85,7 +92,7 @@ class VipAddresses:
         return {address for address, _ in self._ownership.adopted}
 
     def configure(self, reserved: Mapping[Address, str], served: frozenset[Address]) -> None:
-        """`served` are the addresses of all virtual servers."""
+        """Take the addresses that must not be adopted, and the addresses of all virtual servers."""
         self.served = served
         self._reserved = dict(reserved)
         self._of_router.clear()
@@ -113,10 +120,11 @@ class VipAddresses:
     def problems(self) -> Iterator[Problem]:
         if self.error:
             what = "the virtual addresses are not on the interfaces of their states"
-            remedy = "mend the cause; the update is repeated"
+            remedy = "fix the cause; the update is repeated"
             yield Problem("address_update_failed", what, "", self.error, remedy, Severity.CRITICAL)
         for address in sorted(self._drifted, key=str):
-            what, remedy = "another program has moved it", "move it back, or set `drift repair`"
+            what = "another program has moved it"
+            remedy = "move it back, or set `drift repair`"
             yield Problem("address_misplaced", what, f"VIP {address}", remedy=remedy)
         yield from self._contested_addresses()
         yield from self._immovable_addresses()
@@ -137,6 +145,7 @@ class VipAddresses:
                 del self._repaired_at[address]
 
     def _immovable_addresses(self) -> Iterator[Problem]:
+        """Yield the addresses that are on an exported interface, and that we cannot remove from it."""
         reserved = self._reserved | router_addresses(self._of_router)
         for address in self._positions:
             for name in self.exporting_interfaces(address):
@@ -186,7 +195,8 @@ class VipAddresses:
             self._of_router.update(of_router)
             await self._place(positions, repair=repair)
         except (KeepaliveError, OSError) as error:
-            self.needs_update, self.error = True, str(error)
+            self.needs_update = True
+            self.error = str(error)
             self._reporter.warn_once("address_update_failed", f"Address update failed: {error}; retrying")
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._kernel.run(self._placement.prepare)
@@ -194,13 +204,14 @@ class VipAddresses:
             await self._switch_local_routes(self._kernel.set_down)
 
     async def _place(self, positions: dict[Address, Position], *, repair: bool) -> None:
-        """Raise KeepaliveError, OSError."""
+        """Adopt, give back and move addresses. Raise KeepaliveError, OSError."""
         placement = self._placement
         candidates = self._adoption_candidates(positions)
         await self._reserve_session_addresses(candidates, positions)
         movable = positions.keys() - self._reserved.keys() - self._of_router
         await self._give_back(self.served - movable)
-        placement.adoptable = self._ownership.adopted | {place for place in candidates if place[0] in movable}
+        movable_candidates = {(address, name) for address, name in candidates if address in movable}
+        placement.adoptable = self._ownership.adopted | movable_candidates
         outcome = await self._kernel.run(placement.place, positions, repair=repair)
         self._log_outcome(outcome)
         self._note_repairs(outcome.repaired, positions)
@@ -220,6 +231,7 @@ class VipAddresses:
             log.info(f"VIP {address} is the host's own again", address=str(address))
 
     def _adoption_candidates(self, addresses: Iterable[Address]) -> set[NamedPlace]:
+        """Return each address that another program has put on an exported interface, with that interface."""
         candidates = set()
         for address in addresses:
             if address not in self._reserved:
@@ -230,8 +242,11 @@ class VipAddresses:
     async def _reserve_session_addresses(
         self, candidates: Iterable[NamedPlace], positions: Mapping[Address, Position]
     ) -> None:
-        """Look for BGP sessions when an address is adopted, and again before it is moved: the routing daemon
-        may have started later than we. The list of all sockets is too long to read at each update."""
+        """Note the addresses that BGP sessions use, so that they are not adopted.
+
+        The list of all sockets is too long to read at each update. So it is read when an address is adopted,
+        and again before that is moved, because the routing daemon may have started later than we.
+        """
         if any(
             (address, name) not in self._placement.adoptable
             or positions[address] != self._positions.get(address)
@@ -241,7 +256,8 @@ class VipAddresses:
             self._of_router |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
 
     async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
-        """A failure does not hold the addresses back. It shows as a wrong export."""
+        """Set the interface of the local routes up or down. A failure does not delay the addresses; it shows
+        as a wrong export."""
         try:
             await self._kernel.run(change, LOCAL_INTERFACE)
         except (KeepaliveError, OSError) as error:

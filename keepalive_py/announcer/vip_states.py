@@ -1,4 +1,10 @@
-"""Decide which virtual addresses are announced, and with them the local routes."""
+"""Decide which virtual addresses are announced, and whether the local routes go with them.
+
+The announcer's task calls `evaluate` after each change. For each address, `health.eligibility` says whether
+it can be served, and its state machine (`policy`) applies delays, drains and damping. The result is
+`announcement`, which `vip_addresses` puts into the kernel. The module `announcement` explains the *local
+routes*.
+"""
 
 from __future__ import annotations
 
@@ -66,11 +72,12 @@ class VipStates:
         self._services = self._status_reader()
         self._eligibilities: dict[Address, Eligibility] = {}
         self._starting_since: dict[Address, float] = {}  # of those that wait for their first checks
-        self._leaving: dict[Address, Drain] = {}
-        self._held: dict[Address, list[ServiceStatus]] = {}
+        self._leaving: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
+        self._held: dict[Address, list[ServiceStatus]] = {}  # the status of the services, frozen by `hold`
         self._agenda = Agenda({})
-        self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}  # what `_decide` reads
-        self._is_decided = False  # the announcement follows from the present states
+        # What `_decide` depends on, for each address: its state, its eligibility, and whether it is damped.
+        self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}
+        self._is_decided = False  # `announcement` is up to date
         # The last result of `status`, its argument, and the addresses that were evaluated since.
         self._rows: dict[str, Any] = {}
         self._exports: Exports | None = None
@@ -86,7 +93,8 @@ class VipStates:
     def configure(self, config: Config, block: BgpAnnouncer, of_host: Iterable[Address] = ()) -> None:
         """Take the addresses of a configuration. New ones that are announced already, by an earlier daemon or
         as addresses `of_host`, keep that state until they are evaluated."""
-        if (change := self.pool_change_to(config)) is not None and self._services.is_current:
+        change = self.pool_change_to(config)
+        if change is not None and self._services.is_current:
             self._services.wait_anew(change.indexes)
             self.follow_pools(change)
             return
@@ -98,11 +106,13 @@ class VipStates:
         self._services.succeed(former)
         vips = vips_of(config, block, self._source.fwmarks())
         self.new_services.configure(self._vips, vips)
-        self._starting_since = {
-            address: self._starting_since.get(address, self._source.clock())
-            for address in vips
-            if address in self._starting_since or address not in self._vips
-        }
+        starting_since = {}
+        for address in vips:
+            if address in self._starting_since:
+                starting_since[address] = self._starting_since[address]
+            elif address not in self._vips:
+                starting_since[address] = self._source.clock()
+        self._starting_since = starting_since
         self._vips = vips
         self._agenda = Agenda(self._vips)
         self._outcomes = {}
@@ -113,7 +123,8 @@ class VipStates:
         timing = Timing(
             block.announce_after, block.withdraw_after, block.hold_down, block.half_life, block.drain_time
         )
-        known, self.policies = self.policies, {}
+        known = self.policies
+        self.policies = {}
         for address in self._vips:
             policy = known.get(address) or self._new_policy(address, timing, present.get(address))
             policy.timing = timing
@@ -130,7 +141,8 @@ class VipStates:
         return None if self._config is None else PoolChange.between(self._config, config)
 
     def follow_pools(self, change: PoolChange) -> None:
-        """A service uses its local addresses only while it has a server with FULLNAT."""
+        """Take a change of real servers. It can change the local routes, because a service uses its local
+        addresses only while it has a server with FULLNAT."""
         if self._config is not None:
             self._config = change.config
         if change.alters(lambda config: [local_addresses(vs, config) for vs in config.virtual_servers]):
@@ -158,8 +170,8 @@ class VipStates:
         self._leaving.update(dict.fromkeys(addresses, drain))
 
     def stop(self, *, keep_table: bool) -> None:
-        """Nobody will fetch unknown connections, so only addresses that stay in service keep the local
-        routes."""
+        """Decide on the local routes for the time after the daemon has stopped. Nobody will fetch unknown
+        connections then, so only addresses that stay in service keep these routes."""
         self._is_stopping = True
         idle = {address for address, policy in self.policies.items() if policy.state not in VISIBLE}
         self._local = replace(self._local, users=self._local.users - idle if keep_table else frozenset())
@@ -197,7 +209,7 @@ class VipStates:
     def evaluate(self, uplinks: Mapping[str, Tristate], *, has_last_resort: bool = False) -> bool:
         """Change the states that are due, and return whether the announcement has changed. `uplinks`: whether
         each is up. `has_last_resort`: whether the routing daemon can lower the preference of a route."""
-        self._has_uplink = not uplinks or any(each is not Tristate.NO for each in uplinks.values())
+        self._has_uplink = not uplinks or any(is_up is not Tristate.NO for is_up in uplinks.values())
         required = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
         shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
@@ -205,15 +217,19 @@ class VipStates:
         if len(chosen) == len(self.policies):
             self._is_decided = False
         self._outdated.update(chosen)
-        self._agenda.pending.update(chosen)  # they stay so if one of them raises
+        self._agenda.pending.update(chosen)  # so that they are evaluated again if one of them raises
         for address in chosen:
             self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
         return not self._is_decided and self._decide()
 
     def _decide(self) -> bool:
-        before, now = self.announcement, self._source.clock()
+        """Derive the announcement from the states of the addresses, and return whether it has changed."""
+        before = self.announcement
+        now = self._source.clock()
         fitness = {address: result.standing for address, result in self._eligibilities.items()}
-        fitness |= {address: Tristate.NO for address, each in self.policies.items() if each.is_damped(now)}
+        for address, policy in self.policies.items():
+            if policy.is_damped(now):
+                fitness[address] = Tristate.NO
         self.announcement = decide(
             self.states(), fitness, self._node.obstacles, self._local, took_answers=before.takes_answers
         )
@@ -253,13 +269,16 @@ class VipStates:
         *,
         has_last_resort: bool,
     ) -> None:
-        vip, policy = self._vips[address], self.policies[address]
+        """Compute the eligibility of one address, and advance its state machine."""
+        vip = self._vips[address]
+        policy = self.policies[address]
         obstacle = self._node.obstacles.get(address, "")
         services = self._held[address] if self._held else self._services.services(vip)
         awaited = self._awaited(vip)
         status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, obstacle, awaited)
         result = eligibility(status)
         self._eligibilities[address] = result
+        # One working service is enough for the last resort, unless the rule says otherwise.
         usable = result.standing if has_last_resort else None
         if usable is Tristate.NO and vip.at_least is None:
             usable = eligibility(replace(status, at_least=1)).standing
@@ -295,11 +314,13 @@ class VipStates:
         new = self.new_services.of(vip.address)
         if not new:
             return services
-        for target in () if self._held else vip.targets:
-            if target.name in new and self._services.works(target):
-                self.new_services.note_working(vip.address, target.name)
+        if not self._held:
+            for target in vip.targets:
+                if target.name in new and self._services.works(target):
+                    self.new_services.note_working(vip.address, target.name)
         left_out = self.new_services.left_out(vip)
-        return [each for name, each in zip(vip.service_names, services, strict=True) if name not in left_out]
+        named = zip(vip.service_names, services, strict=True)
+        return [service for name, service in named if name not in left_out]
 
     def _drain_of(self, address: Address) -> Drain | None:
         return self._leaving.get(address) or self._node.drains.of(address, time.time())
@@ -326,7 +347,8 @@ class VipStates:
             if result.why is EligibilityReason.FORWARDING:
                 continue  # the diagnosis reports the cause
             if result.standing is Tristate.NO or result.why is EligibilityReason.MODULE:
-                what, remedy = f"is not announced ({result.why.value})", "see keepalive-ctl announcer status"
+                what = f"is not announced ({result.why.value})"
+                remedy = "see keepalive-ctl announcer status"
                 yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
             elif damping := self._damping(policy):
                 what = "is not announced, because it was withdrawn too often"
@@ -335,13 +357,14 @@ class VipStates:
     def _last_resort_problems(self, address: Address, result: Eligibility) -> Iterator[Problem]:
         if result.standing is Tristate.NO:
             what = f"is announced only as the last resort ({result.why.value})"
-            remedy = "mend the services that do not work, or set `rule any` in bgp_announcer"
+            remedy = "fix the services that do not work, or set `rule any` in bgp_announcer"
             yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
         elif damping := self._damping(self.policies[address]):
             what = "is announced only as the last resort, because it has failed too often"
             yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
 
     def _damping(self, policy: VipPolicy) -> str:
+        """Return until when an address is damped, as a text, or ""."""
         now = self._source.clock()
         if policy.state not in (VipState.NOT_ANNOUNCED, VipState.LAST_RESORT) or not policy.is_damped(now):
             return ""
@@ -373,9 +396,11 @@ class VipStates:
         ]
 
     def _vip_status(self, address: Address, exports: Exports) -> dict[str, Any]:
-        policy, drain = self.policies[address], self._drain_of(address)
+        policy = self.policies[address]
+        drain = self._drain_of(address)
         reasons = [self._damping(policy), str(self._eligibilities.get(address, ""))]
-        if left_out := self.new_services.left_out(self._vips[address]):
+        left_out = self.new_services.left_out(self._vips[address])
+        if left_out:
             reasons.append(f"not counted until it has worked once: {', '.join(sorted(left_out))}")
         return {
             "state": policy.state.value,
@@ -388,7 +413,10 @@ class VipStates:
 
 
 def _is_at_rest(policy: VipPolicy, services: Iterable[ServiceStatus], now: float) -> bool:
-    """Return whether only a change of its inputs can move an address. The first verdict of a check is not
-    always reported, and neither is the end of the table's pending changes."""
+    """Return whether an address needs no evaluation until one of its inputs changes.
+
+    Its services must be checked and in the table, because neither the first result of a check nor the end of
+    the table's pending changes always sends an event.
+    """
     is_known = all(service.all_checked and service.in_table is not None for service in services)
     return is_known and policy.next_deadline(now) == math.inf and not policy.is_damped(now)

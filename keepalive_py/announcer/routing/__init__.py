@@ -17,8 +17,8 @@ __all__ = ["client_class", "feed_class", "open_client"]
 
 def client_class(name: str) -> type[RoutingDaemonClient]:
     """Return the client of a routing daemon."""
-    found: type[RoutingDaemonClient] = importlib.import_module(f"{__name__}.{name}").Client
-    return found
+    client: type[RoutingDaemonClient] = importlib.import_module(f"{__name__}.{name}").Client
+    return client
 
 
 def open_client(daemon: RoutingDaemon) -> RoutingDaemonClient:

@@ -35,7 +35,11 @@ from keepalive_py.text import encode_text
 
 SOCKET: Final = "/run/bird/bird.ctl"
 END: Final = re.compile(rb"^[0-9]{4} .*\n", re.MULTILINE)
-PROTOCOL, ROUTE, RESTRICTED, FIRST_ERROR = 1002, 1007, 16, 8000  # codes
+# Codes of reply lines.
+PROTOCOL: Final = 1002
+ROUTE: Final = 1007
+RESTRICTED: Final = 16
+FIRST_ERROR: Final = 8000
 DRAIN_PROTOCOL: Final = "vips_drain"  # BIRD does not show its filters, so this name stands for their rule
 OWN_ADDRESS: Final = re.compile(r"\s*(?:Router ID is|Source address:)\s+([^\s%]+)")
 OWN_EXPORTS: Final = "show route where source != RTS_BGP all export"
@@ -47,7 +51,7 @@ Line = tuple[int, str]  # code and text
 
 
 class Client(RoutingDaemonClient):
-    """`location` is the control socket."""
+    """The client of BIRD. `location` is the control socket."""
 
     def __init__(self, location: str = "") -> None:
         self.socket = location or SOCKET
@@ -84,7 +88,8 @@ class Client(RoutingDaemonClient):
             for command in ("restrict", *commands):
                 writer.write(encode_text(command) + b"\n")
                 replies.append(await _read_reply(reader))
-            if replies[0][-1][0] != RESTRICTED:
+            last_code, _ = replies[0][-1]
+            if last_code != RESTRICTED:
                 raise ValueError("restricted mode is not supported")
             return replies[1:]
         finally:
@@ -125,13 +130,14 @@ def parse_sessions(lines: Sequence[Line], bfd: dict[Address, str]) -> Iterator[S
     name = ""
     fields: dict[str, str] = {}
     families: set[int] = set()
-    for code, text in [*lines, (PROTOCOL, "")]:
+    for code, text in [*lines, (PROTOCOL, "")]:  # the added line ends the last protocol
         if code == PROTOCOL:
             if name:
                 yield _session(name, fields, families, bfd)
             words = text.split()
             name = words[0] if words[1:2] == ["BGP"] else ""
-            fields, families = {}, set()
+            fields = {}
+            families = set()
         elif text.strip().startswith("Channel ipv"):
             families.add(int(text.strip()[len("Channel ipv")]))
         elif ":" in text:
@@ -160,7 +166,8 @@ def parse_bfd(lines: Sequence[Line]) -> Iterator[tuple[Address, str]]:
 
 
 def parse_exports(sessions: Sequence[Session], replies: Sequence[Sequence[Line]]) -> Exports:
-    """Leave out sessions that ended since they were listed: BIRD answers with an error."""
+    """Return the routes of each session. A session that has ended since it was listed gets an error from
+    BIRD, and is left out."""
     return {
         session.name: parse_routes(reply)
         for session, reply in zip(sessions, replies, strict=True)
@@ -176,15 +183,17 @@ def parse_routes(lines: Sequence[Line]) -> dict[Route, Preference]:
     for code, text in lines:
         words = text.split()
         if code == ROUTE and words and "/" in words[0]:
-            attributes, name = {}, ""
-            if (route := parse_route(words[0])) is not None:
+            attributes = {}
+            name = ""
+            route = parse_route(words[0])
+            if route is not None:
                 routes[route] = attributes
         elif match := ATTRIBUTE.match(text):
             name = match[1]
             attributes[name] = match[2]
         elif name and text.lstrip().startswith("("):
             attributes[name] += text
-    return {route: _preference(each) for route, each in routes.items()}
+    return {route: _preference(values) for route, values in routes.items()}
 
 
 def _preference(attributes: Mapping[str, str]) -> Preference:

@@ -36,18 +36,16 @@ class RoutingDaemonError(KeepaliveError):
 
 @dataclass(frozen=True, slots=True)
 class Session:
-    """A BGP session. `name` and `state` are the routing daemon's own words; `families` (4, 6) are those whose
-    routes it carries; `bfd` is the state of BFD, if it is used. `interface` is set if the neighbour is known
-    by its link, as with BGP unnumbered. `internal_as` is the node's AS if the neighbour is in it too."""
+    """A BGP session. `name` and `state` are the routing daemon's own words."""
 
     name: str
     neighbour: Address | None
     established: bool
     state: str = ""
-    families: frozenset[int] = frozenset((4, 6))
-    bfd: str = ""
-    interface: str = ""
-    internal_as: int | None = None
+    families: frozenset[int] = frozenset((4, 6))  # the IP versions whose routes it carries
+    bfd: str = ""  # the state of BFD, if that is used
+    interface: str = ""  # set if the neighbour is known by its link, as with BGP unnumbered
+    internal_as: int | None = None  # the node's AS, if the neighbour is in it too
 
     @property
     def peer(self) -> str:
@@ -122,7 +120,8 @@ async def read_until(end: re.Pattern[bytes], reader: asyncio.StreamReader) -> by
     reply is too long.
 
     Reads blocks instead of lines, since a million lines would be a million objects."""
-    reply, line_start = bytearray(), 0
+    reply = bytearray()
+    line_start = 0
     while (match := end.search(reply, line_start)) is None:
         line_start = max(line_start, reply.rfind(b"\n", line_start) + 1)
         if len(reply) - line_start > MAX_LINE_BYTES or len(reply) > MAX_REPLY_BYTES:

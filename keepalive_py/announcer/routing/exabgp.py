@@ -59,8 +59,8 @@ COMPARE_INTERVAL: Final = 30.0  # seconds between two looks of the feed at what 
 
 
 class Client(RoutingDaemonClient):
-    """`location` is the name of the pipes (exabgp.api.pipename), with their directory unless it is the
-    default."""
+    """The client of ExaBGP. `location` is the name of the pipes (exabgp.api.pipename), with their directory
+    unless it is the default."""
 
     def __init__(self, location: str = "") -> None:
         self.pipes = str(Path(DIRECTORY, location or PIPE))
@@ -133,7 +133,10 @@ def parse_sessions(text: str) -> list[Session]:
     sessions = []
     for line in text.splitlines():
         match = SUMMARY.match(line)
-        if match and (neighbour := address_or_none(match["peer"])) is not None:
+        if not match:
+            continue
+        neighbour = address_or_none(match["peer"])
+        if neighbour is not None:
             is_up = "established" in match["rest"].lower()
             state = "established" if is_up else "down"
             sessions.append(Session(match["peer"], neighbour, is_up, state, frozenset((neighbour.version,))))
@@ -161,7 +164,8 @@ class Feed(RouteFeed):
     def __init__(self, source: RouteSource, location: str = "", output: TextIO | None = None) -> None:
         super().__init__(source, location)
         self._output = output or sys.stdout
-        self._announced: dict[Route, bool | None] = {}  # None: by another feed
+        # Whether each announced route is draining; None if an earlier feed has announced it.
+        self._announced: dict[Route, bool | None] = {}
         self._compare_at = 0.0
         self._partial_line = b""
 
@@ -179,9 +183,9 @@ class Feed(RouteFeed):
 
     def on_input(self, data: bytes) -> bool:
         lines, _, self._partial_line = (self._partial_line + data).rpartition(b"\n")
-        listed = {
-            address for routes in parse_routes(lines.decode(errors="replace")).values() for address in routes
-        }
+        listed: set[Route] = set()
+        for routes in parse_routes(lines.decode(errors="replace")).values():
+            listed |= routes
         unknown = [
             address for address in listed if address not in self._announced and self.source.owns(address)
         ]
@@ -194,7 +198,7 @@ class Feed(RouteFeed):
         if not prepend:
             print(line, file=self._output)
             return
-        # ExaBGP sends a path as it is, without the AS that others add to it.
+        # Unlike other routing daemons, ExaBGP does not add the node's own AS to a given path.
         longer = f"{line} as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
         print(line if self.source.prepend_to else longer, file=self._output)
         for peer in self.source.prepend_to:
@@ -207,7 +211,9 @@ class Feed(RouteFeed):
             ("community", attributes.communities),
             ("large-community", attributes.large_communities),
         ):
-            text += f" {name} [{' '.join(map(format_community, values))}]" if values else ""
+            if values:
+                text += f" {name} [{' '.join(map(format_community, values))}]"
         for name, number in (("local-preference", attributes.local_preference), ("med", attributes.med)):
-            text += "" if number is None else f" {name} {number}"
+            if number is not None:
+                text += f" {name} {number}"
         return text

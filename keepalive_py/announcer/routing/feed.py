@@ -31,32 +31,31 @@ Routes = Mapping[Route, bool]  # whether the address is draining
 
 @dataclass(frozen=True, slots=True)
 class RouteSource:
-    """The interfaces and prefixes that routes are made of. `prepend` is prepended to the AS path of draining
-    addresses. `attributes` are by address; None has those of all. The `local` routes have none, but the
-    `origin`, which is None if the routing daemon chooses it. With `prepend_to`, only these peers get the
-    longer path."""
+    """The interfaces, prefixes and attributes from which a feed makes its routes."""
 
     interface: str
     drain_interface: str
     prefixes: tuple[Network, ...]
-    prepend: tuple[int, ...] = ()
+    prepend: tuple[int, ...] = ()  # is prepended to the AS path of draining addresses
+    # By address. The key None has the attributes of all addresses.
     attributes: Mapping[Address | None, RouteAttributes] = field(default_factory=dict)
-    local: tuple[Network, ...] = ()
-    origin: str | None = None
-    prepend_to: tuple[Address, ...] = ()
+    local: tuple[Network, ...] = ()  # the local routes, which have no attribute but the origin
+    origin: str | None = None  # None: the routing daemon chooses it
+    prepend_to: tuple[Address, ...] = ()  # if there are any, only these peers get the longer path
 
     def owns(self, route: Route) -> bool:
         """Return whether the feed withdraws this route when it is not wanted."""
         if not isinstance(route, Network) and any(route in prefix for prefix in self.prefixes):
             return True
         network = ip_network(route)
-        return any(each.overlaps(network) and each.prefixlen <= network.prefixlen for each in self.local)
+        return any(local.overlaps(network) and local.prefixlen <= network.prefixlen for local in self.local)
 
     def attributes_of(self, address: Route, *, is_draining: bool) -> RouteAttributes:
         if isinstance(address, Network) or ip_network(address) in self.local:
             return RouteAttributes()
-        common, own = (self.attributes.get(key, RouteAttributes()) for key in (None, address))
-        return common.merged(own).draining() if is_draining else common.merged(own)
+        common = self.attributes.get(None, RouteAttributes())
+        merged = common.merged(self.attributes.get(address, RouteAttributes()))
+        return merged.draining() if is_draining else merged
 
     def routes(self, kernel: Rtnetlink) -> Routes:
         """Read the addresses. Raise KernelError, OSError."""

@@ -40,7 +40,9 @@ from keepalive_py.text import encode_text
 
 DIRECTORY: Final = "/var/run/frr"
 END: Final = b"\0\0\0"
-SUCCESS, WARNING = 0, 1  # status; bgpd warns if a neighbour was removed since it was listed
+# The status of a reply.
+SUCCESS: Final = 0
+WARNING: Final = 1  # bgpd warns if a neighbour was removed since it was listed
 FAMILIES: Final = {"ipv4Unicast": 4, "ipv6Unicast": 6}
 ORIGIN_CODES: Final = {"i": 0, "e": 1, "?": 2}
 COMMUNITY_FIELDS: Final = ("community", "largeCommunity", "extendedCommunity")
@@ -51,13 +53,14 @@ OWN_ADDRESS: Final = re.compile(r"^ +(?:bgp router-id|neighbor \S+ update-source
 
 
 class Client(RoutingDaemonClient):
-    """`location` is a pathspace (`vtysh -N`), or the directory of the sockets if it has a slash."""
+    """The client of FRR. `location` is a pathspace (`vtysh -N`), or the directory of the sockets if it has a
+    slash."""
 
     delete_before_add = True
 
     def __init__(self, location: str = "") -> None:
         self.directory = Path(location) if "/" in location else Path(DIRECTORY, location)
-        # By family: the version of FRR's table, and the answers of `_look_up` for it.
+        # A cache by family: the version of FRR's table, and the answers of `_look_up` for that version.
         self._known: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
 
     async def sessions(self) -> list[Session]:
@@ -81,8 +84,11 @@ class Client(RoutingDaemonClient):
         return exports
 
     async def _own_exports(self, family: int, names: Sequence[str]) -> list[dict[Route, Preference]]:
-        """The list of advertised routes has those that FRR passes on too, and shows neither their source nor
-        their communities. Both are in its table."""
+        """Return, for each of these sessions, the exported routes that the node originates.
+
+        FRR's list of advertised routes also has those that it passes on, and shows neither their source nor
+        their communities. So each route is looked up in FRR's table, which has both.
+        """
         show = f"show bgp ipv{family} unicast"
         replies = await self.query(
             "bgpd", *(f"{show} neighbors {name} advertised-routes json" for name in names)
@@ -91,7 +97,8 @@ class Client(RoutingDaemonClient):
         version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
         known_version, known = self._known.get(family, (None, {}))
         if version is None or version != known_version:
-            # Learned routes may be many. One that the node originates has a weight, so those without stay.
+            # The table has changed, but the learned routes may be too many to look up again. A route that the
+            # node originates has a weight, so a learned route that still has none stays in the cache.
             weightless = await parse_in_thread(
                 "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
             )
@@ -211,7 +218,9 @@ def _session(name: str, peer: dict[str, Any], families: Collection[int], bfd: st
 def parse_bfd(reply: Any) -> dict[str, str]:
     """Return the states by the peer's address, and by the interface for unnumbered sessions."""
     states = {}
-    for peer in reply if isinstance(reply, list) else ():
+    if not isinstance(reply, list):
+        return {}
+    for peer in reply:
         for key in ("peer", "interface"):
             if isinstance(peer, dict) and key in peer:
                 states[str(peer[key])] = str(peer.get("status", ""))
@@ -219,14 +228,18 @@ def parse_bfd(reply: Any) -> dict[str, str]:
 
 
 def parse_routes(reply: Any) -> dict[Route, Preference]:
-    """Parse `advertised-routes json`. Leave out the routes that have clearly come from another AS, which may
-    be too many to look up: one of the node has a weight, or no other AS in its path."""
+    """Parse `advertised-routes json`.
+
+    Leave out the routes that have clearly come from another AS, because they may be too many to look up. A
+    route of the node has a weight, or no other AS in its path.
+    """
     routes = {}
     for prefix, entry in _section(reply, "advertisedRoutes").items():
         as_path = numbers_in(entry.get("path", ""))
         if entry.get("weight") == 0 and any(number != reply.get("localAS") for number in as_path):
             continue
-        if (route := parse_route(prefix)) is not None:
+        route = parse_route(prefix)
+        if route is not None:
             local_preference = int(entry.get("locPrf", DEFAULT_LOCAL_PREFERENCE))
             origin = ORIGIN_CODES.get(entry.get("bgpOriginCode"), 0)
             routes[route] = Preference(as_path, local_preference, int(entry.get("metric", 0)), origin=origin)
@@ -241,8 +254,12 @@ def parse_weightless(reply: Any) -> set[Route]:
 
 
 def parse_own_communities(reply: Any) -> Communities | None:
-    """Parse `show bgp ... PREFIX json`. Return None unless the best path, which FRR advertises, came from no
-    peer. A route map can change the weight, the AS path and the next hop of a route, but not that."""
+    """Parse `show bgp ... PREFIX json`. Return the route's communities, or None if it was learned from a
+    peer.
+
+    The peer of the best path, which FRR advertises, decides. A route map can change the weight, the AS path
+    and the next hop of a route, but not its peer.
+    """
     for path in (reply or {}).get("paths", ()):
         peer = address_or_none(_section(path, "peer").get("peerId"))
         if _section(path, "bestpath").get("overall") and (peer is None or peer.is_unspecified):
@@ -257,7 +274,8 @@ def _own_routes(
 ) -> dict[Route, Preference]:
     routes = {}
     for route, preference in advertised.items():
-        if (communities := known[route]) is not None:
+        communities = known[route]
+        if communities is not None:
             routes[route] = replace(preference, communities=communities)
     return routes
 

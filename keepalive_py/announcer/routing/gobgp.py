@@ -1,4 +1,4 @@
-"""GoBGP, read and told through its command `gobgp`.
+"""The client and the feed for GoBGP. Both run its command `gobgp`.
 
 GoBGP does not read addresses from interfaces. It could take connected routes from zebra, but GoBGP 3.10
 panics when it connects to the zebra of FRR 8.4.
@@ -28,11 +28,16 @@ from keepalive_py.config.blocks.bgp_attributes import ORIGINS, RouteAttributes, 
 ESTABLISHED: Final = 6  # SessionState of gobgp.proto
 STATES: Final = ("unknown", "idle", "connect", "active", "opensent", "openconfirm", "established")
 AFI: Final = {1: 4, 2: 6}
-AS_PATH, MED, LOCAL_PREF, COMMUNITIES, LARGE_COMMUNITIES = 2, 4, 5, 8, 32  # types of path attributes
+# Types of path attributes.
 ORIGIN: Final = 1
+AS_PATH: Final = 2
+MED: Final = 4
+LOCAL_PREF: Final = 5
+COMMUNITIES: Final = 8
+LARGE_COMMUNITIES: Final = 32
 DEFAULT_ORIGIN: Final = "incomplete"  # of `gobgp global rib add`
 
-Path = tuple[RouteAttributes, tuple[int, ...]]  # with its AS path
+Path = tuple[RouteAttributes, tuple[int, ...]]  # the attributes of a route, and its AS path
 
 
 def _command(location: str) -> list[str]:
@@ -41,7 +46,7 @@ def _command(location: str) -> list[str]:
 
 
 class Client(RoutingDaemonClient):
-    """`location` is HOST:PORT of the API."""
+    """The client of GoBGP. `location` is HOST:PORT of the API."""
 
     def __init__(self, location: str = "") -> None:
         self.command = [*_command(location), "-j"]
@@ -77,7 +82,8 @@ class Feed(RouteFeed):
                 await self._change("del", address)
             for address, drained in wanted.items():
                 attributes = self.source.attributes_of(address, is_draining=drained)
-                route = attributes, self.source.prepend if drained else ()
+                as_path = self.source.prepend if drained else ()
+                route = (attributes, as_path)
                 if current.get(address) != route or address in outdated:
                     words = ["origin", origin] if self.source.origin else []
                     await self._change("add", address, *words, *_words(route))
@@ -96,7 +102,11 @@ def _words(route: Path) -> list[str]:
         "med": attributes.med,
         "aspath": " ".join(map(str, path)),
     }
-    return [word for name, value in values.items() if value not in ("", None) for word in (name, str(value))]
+    words = []
+    for name, value in values.items():
+        if value not in ("", None):
+            words += [name, str(value)]
+    return words
 
 
 def parse_sessions(reply: Any) -> list[Session]:
@@ -132,7 +142,7 @@ def _families(peer: dict[str, Any]) -> frozenset[int]:
 def parse_routes(reply: Any) -> dict[Route, Preference]:
     """Return the routes that the node originates, of a table `{"PREFIX": [PATH, ...]}`."""
     routes = {}
-    for prefix, paths in reply.items() if isinstance(reply, dict) else ():
+    for prefix, paths in _as_table(reply).items():
         route = parse_route(prefix)
         for path in paths:
             if route is not None and not _is_learned(path):
@@ -153,19 +163,26 @@ def _preference(path: dict[str, Any]) -> Preference:
 
 def parse_table(reply: Any, source: RouteSource) -> dict[Route, Path]:
     """Return our routes in `gobgp -j global rib`, without those learned from a peer."""
-    return {
-        address: _route(path)
-        for text in (reply if isinstance(reply, dict) else ())
-        if (address := parse_route(text)) is not None and source.owns(address)
-        for path in reply[text]
-        if isinstance(path, dict) and not _is_learned(path)
-    }
+    routes = {}
+    for prefix, paths in _as_table(reply).items():
+        route = parse_route(prefix)
+        if route is None or not source.owns(route):
+            continue
+        for path in paths:
+            if isinstance(path, dict) and not _is_learned(path):
+                routes[route] = _route(path)
+    return routes
+
+
+def _as_table(reply: Any) -> dict[str, Any]:
+    """Return the paths by prefix. A reply of any other form counts as an empty table."""
+    return reply if isinstance(reply, dict) else {}
 
 
 def routes_without_origin(reply: Any, origin: str) -> set[Route | None]:
     """Return the routes in `gobgp -j global rib` that this node sends with another ORIGIN."""
     routes: set[Route | None] = set()
-    for prefix in reply if isinstance(reply, dict) else ():
+    for prefix in _as_table(reply):
         for path in reply[prefix]:
             if not isinstance(path, dict) or _is_learned(path):
                 continue
@@ -189,8 +206,15 @@ def _route(path: dict[str, Any]) -> Path:
     large = value(LARGE_COMMUNITIES, "value") or ()
     attributes = RouteAttributes(
         tuple(sorted(divmod(number, 1 << 16) for number in value(COMMUNITIES, "communities") or ())),
-        tuple(sorted((each["ASN"], each["LocalData1"], each["LocalData2"]) for each in large)),
+        tuple(
+            sorted(
+                (community["ASN"], community["LocalData1"], community["LocalData2"]) for community in large
+            )
+        ),
         value(LOCAL_PREF, "value"),
         value(MED, "metric"),
     )
-    return attributes, tuple(number for part in value(AS_PATH, "as_paths") or () for number in part["asns"])
+    as_path = []
+    for segment in value(AS_PATH, "as_paths") or ():
+        as_path += segment["asns"]
+    return attributes, tuple(as_path)
