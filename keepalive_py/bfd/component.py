@@ -31,8 +31,11 @@ OpenSpeaker = Callable[[Report, asyncio.AbstractEventLoop], SpeakerThread]
 
 
 class BfdChecks(Component):
-    """The checks by the name of their session. `checkers` returns the current checks that are driven by
-    events; `on_verdict` takes their results."""
+    """The daemon's component that runs the BFD sessions, and passes their states to the BFD_CHECKs and VRRP.
+
+    `checkers` returns the current checks that are driven by events, and `on_verdict` takes their results.
+    During an upgrade in place, a helper process, the *stand-in*, keeps the sessions up.
+    """
 
     name = "bfd"
 
@@ -63,14 +66,18 @@ class BfdChecks(Component):
             if isinstance(checker.config, BfdCheck):
                 checks[checker.config.name].append(checker)
         self._checks = dict(checks)
-        instances = self._instances = config.bfd_instances
+        instances = config.bfd_instances
+        self._instances = instances
         used = checks.keys() | tracked_sessions(config)
-        before, self._conflicts = self._conflicts, conflicts(config, used)
+        before = self._conflicts
+        self._conflicts = conflicts(config, used)
+        # Drop the problem of a session that is no longer used, or whose conflict has begun or ended.
         changed = before.keys() ^ self._conflicts.keys()
         self._condition.retain(f"bfd_instance {name}" for name in (used & instances.keys()) - changed)
         used -= self._conflicts.keys()
         self._has_sessions = not used.isdisjoint(instances)
-        if (stand_in := succession.find("BFD")) is not None:
+        stand_in = succession.find("BFD")
+        if stand_in is not None:
             self.speaker.resume(stand_in)
         self.speaker.apply({name: instances[name] for name in used if name in instances})
         for name, why in self._conflicts.items():
@@ -94,7 +101,8 @@ class BfdChecks(Component):
         return {"dropped_packets": self.speaker.dropped_packets()}
 
     def _problem_of(self, name: str, verdict: Unknown) -> Problem:
-        what, where = "the session does not run", f"bfd_instance {name}"
+        what = "the session does not run"
+        where = f"bfd_instance {name}"
         if name in self._conflicts:
             remedy = "give it a source_ip that BGP does not use, or set `bfd off` for the peer"
             return Problem("bfd_conflict", what, where, self._conflicts[name], remedy)
@@ -102,11 +110,13 @@ class BfdChecks(Component):
         return Problem("bfd_off", what, where, evidence, "give this node the address, and free the port")
 
     async def prepare_upgrade(self) -> str:
-        """Start the process that runs the sessions between the two programs."""
+        """Start the process that runs the sessions between the old and the new daemon. Return why that
+        failed, or ""."""
         self._dismiss_stand_in()
         if not self._has_sessions:
             return ""
-        if why := succession.obstacle():
+        why = succession.obstacle()
+        if why:
             return why
         try:
             ours, theirs = socket.socketpair()

@@ -23,21 +23,28 @@ WITHOUT_BFD: Final = frozenset({"gobgp", "exabgp"})
 
 def conflicts(config: Config, names: Collection[str]) -> dict[str, str]:
     """Return those of the named instances that must not run, with the reason."""
-    peers = [
-        peer
-        for block in config.extensions.get("bgp_announcer", ())
-        if isinstance(block, BgpAnnouncer)
-        and (block.routing_daemon is None or block.routing_daemon.kind not in WITHOUT_BFD)
-        for peer in block.peers
-        if peer.bfd
-    ]
-    return {
-        name: f"it would take the BFD packets that peer {peer.name} sends to the routing daemon"
-        for name, instance in config.bfd_instances.items()
-        if name in names
-        for peer in peers
-        if _shares_socket(instance, peer)
-    }
+    peers = _peers_with_bfd(config)
+    reasons = {}
+    for name, instance in config.bfd_instances.items():
+        if name not in names:
+            continue
+        for peer in peers:
+            if _shares_socket(instance, peer):
+                reasons[name] = (
+                    f"it would take the BFD packets that peer {peer.name} sends to the routing daemon"
+                )
+    return reasons
+
+
+def _peers_with_bfd(config: Config) -> list[BgpPeer]:
+    """Return the BGP peers with which the routing daemon runs BFD."""
+    peers = []
+    for block in config.extensions.get("bgp_announcer", ()):
+        if not isinstance(block, BgpAnnouncer):
+            continue
+        if block.routing_daemon is None or block.routing_daemon.kind not in WITHOUT_BFD:
+            peers += [peer for peer in block.peers if peer.bfd]
+    return peers
 
 
 def _shares_socket(instance: BfdInstance, peer: BgpPeer) -> bool:

@@ -23,8 +23,12 @@ NETWORK_HEADER: Final = 0xFFF00000  # SKF_NET_OFF, -0x100000
 TTL_OFFSETS: Final = {Family.INET: 8, Family.INET6: 7}
 SOURCE_OFFSETS: Final = {Family.INET: 12, Family.INET6: 8}
 YOUR_DISCRIMINATOR_OFFSET: Final = 16  # behind 8 bytes of UDP header
-LOAD_BYTE, LOAD_WORD, JUMP = 0x30, 0x20, 0x05
-JUMP_EQUAL, JUMP_GREATER_OR_EQUAL = 0x15, 0x35
+# Opcodes of classic BPF. An instruction is (opcode, jump if true, jump if false, operand).
+LOAD_BYTE: Final = 0x30
+LOAD_WORD: Final = 0x20
+JUMP: Final = 0x05
+JUMP_EQUAL: Final = 0x15
+JUMP_GREATER_OR_EQUAL: Final = 0x35
 WORD_SIZE: Final = 4
 # A filter is searched from its start, and its size counts against net.core.optmem_max (20 KiB on older
 # kernels). With more peers only the TTL is checked.
@@ -32,7 +36,8 @@ MAX_PEERS: Final = 100
 
 
 class Peer(NamedTuple):
-    """`discriminator` is the Your Discriminator that its packets must have; 0: any."""
+    """A neighbor whose packets pass. `discriminator` is the Your Discriminator that they must have; 0:
+    any."""
 
     address: Address
     discriminator: int = 0
@@ -46,7 +51,9 @@ def attach_filter(sock: socket.socket, family: Family, peers: Peers) -> bool:
     none."""
     is_small = sum(1 for _ in chain.from_iterable(peers.values())) <= MAX_PEERS
     ttl_only: Peers = {min(peers): ()}
-    for program in ([build_filter(family, peers)] if is_small else []) + [build_filter(family, ttl_only)]:
+    programs = [build_filter(family, peers)] if is_small else []
+    programs.append(build_filter(family, ttl_only))  # in case the kernel refuses the full filter
+    for program in programs:
         try:
             attach(sock, program)
         except OSError:
@@ -67,7 +74,11 @@ def build_filter(family: Family, peers: Peers) -> list[Instruction]:
     for every peer."""
     program: list[Instruction] = []
     for ttl, group in peers.items():
-        matches = [line for peer in group for line in _match_peer(family, peer)] or [PASS]
+        matches: list[Instruction] = []
+        for peer in group:
+            matches += _match_peer(family, peer)
+        if not matches:
+            matches = [PASS]
         program += [
             (LOAD_BYTE, 0, 0, NETWORK_HEADER + TTL_OFFSETS[family]),
             (JUMP_GREATER_OR_EQUAL, 1, 0, ttl),

@@ -1,4 +1,8 @@
-"""Settings and verdicts of sessions as JSON values, for the process that continues them. Pure."""
+"""Convert the settings and states of BFD sessions to and from JSON values. Pure.
+
+During an upgrade in place, they go from the old daemon to the process that continues the sessions, and from
+there to the new daemon.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,8 @@ PLAIN_FIELDS: Final = (
 
 
 def export_instance(instance: BfdInstance) -> dict[str, Any]:
-    """The result has the passwords: it is for a socket, not for a file."""
+    """Return an instance as JSON values. They include the passwords, so they must not be written to a
+    file."""
     return {
         **{name: getattr(instance, name) for name in PLAIN_FIELDS},
         "neighbor": str(instance.neighbor),
@@ -39,7 +44,10 @@ def parse_instance(saved: Mapping[str, Any]) -> BfdInstance:
 
 
 def export_verdict(verdict: Verdict | None) -> tuple[bool, str] | None:
-    return (isinstance(verdict, Passed), verdict.detail) if isinstance(verdict, Passed | Failed) else None
+    """Return whether the session is up, with the detail; None if its state is unknown."""
+    if not isinstance(verdict, Passed | Failed):
+        return None
+    return isinstance(verdict, Passed), verdict.detail
 
 
 def parse_verdict(saved: tuple[bool, str] | None) -> Verdict | None:

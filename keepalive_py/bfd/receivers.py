@@ -35,7 +35,8 @@ class Receivers:
     def open(self, loop: Loop, local: Local, inherited: socket.socket | None = None) -> None:
         """Open the socket unless it exists, or use that of another process. Raise OSError."""
         if local not in self._sockets:
-            sock = self._sockets[local] = inherited or receiver(local, self._sockets)
+            sock = inherited or receiver(local, self._sockets)
+            self._sockets[local] = sock
             loop.add_reader(sock, self._read, local, sock)
 
     def socket_of(self, local: Local) -> socket.socket:

@@ -46,8 +46,12 @@ UNKNOWN_NEIGHBOR: Final = Control(
 
 
 class Session:
-    """The caller passes packets to `receive`, calls `wake` at `next_deadline`, and after each call sends the
-    packets of `to_send`. `discriminator` is ours, unique on this host and not 0; `random` returns 0..1."""
+    """The state machine of one session.
+
+    The caller passes packets to `receive`, calls `wake` at `next_deadline`, and after each call sends the
+    packets of `to_send`. `discriminator` is ours, unique on this host and not 0. `random` returns a number
+    from 0 to 1. `_held_tx` and `_held_rx` are the old intervals, which stay in effect during a Poll Sequence.
+    """
 
     __slots__ = (
         "_detect_at",
@@ -131,16 +135,19 @@ class Session:
 
     def to_send(self) -> list[bytes]:
         """Return the packets to send now, each of them once."""
-        packets, self._outbox = self._outbox, []
+        packets = self._outbox
+        self._outbox = []
         return packets
 
     def adopt(self, instance: BfdInstance, now: float) -> None:
         """Use other intervals. While Up, a Poll Sequence negotiates them (6.8.3)."""
-        desired, required = self.desired_min_tx, self.instance.min_rx
+        desired = self.desired_min_tx
+        required = self.instance.min_rx
         self.instance = instance
         if self.state is State.UP:
             self._polling = True
-            self._held_tx, self._held_rx = desired, required
+            self._held_tx = desired
+            self._held_rx = required
         self._send(now)
 
     def shut(self, now: float) -> None:
@@ -151,7 +158,8 @@ class Session:
 
     def transitions(self) -> list[Transition]:
         """Return the changes of the state since the last call."""
-        changed, self._transitions = self._transitions, []
+        changed = self._transitions
+        self._transitions = []
         return changed
 
     def export(self) -> dict[str, Any]:
@@ -166,7 +174,8 @@ class Session:
 
     def resume(self, saved: Mapping[str, Any], now: float) -> None:
         """Continue with the result of `export`, and send a packet at once."""
-        self.state, self.diagnostic = State(saved["state"]), Diagnostic(saved["diagnostic"])
+        self.state = State(saved["state"])
+        self.diagnostic = Diagnostic(saved["diagnostic"])
         self.remote = Control(**{**saved["remote"], "state": State(saved["remote"]["state"])})
         self._polling, self._held_tx, self._held_rx = saved["poll"]
         self._detect_at = saved["detect_at"]
@@ -198,7 +207,8 @@ class Session:
 
     def _move(self, after: State, diagnostic: Diagnostic) -> None:
         self._transitions.append(Transition(self.state, after, diagnostic))
-        self.state, self.diagnostic = after, diagnostic
+        self.state = after
+        self.diagnostic = diagnostic
         self._end_poll()
         # The transmit interval is shorter while Up, and a Poll Sequence announces that (6.8.3).
         self._polling = after is State.UP
@@ -231,9 +241,8 @@ class Session:
         """Schedule the next periodic packet, with the jitter that keeps sessions apart (6.8.7)."""
         highest = 0.90 if self.instance.multiplier == 1 else 1.0
         self._planned_interval = self._periodic_interval()
-        self._transmit_at = self._sent_at + self._planned_interval * (
-            0.75 + (highest - 0.75) * self._random()
-        )
+        jitter = 0.75 + (highest - 0.75) * self._random()
+        self._transmit_at = self._sent_at + self._planned_interval * jitter
 
     def _send(self, now: float) -> None:
         if self._may_send():

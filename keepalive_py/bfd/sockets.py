@@ -60,7 +60,7 @@ class Local(NamedTuple):
 
 
 class Datagram(NamedTuple):
-    """`ttl` is None if the kernel did not report it."""
+    """A received packet. `ttl` is None if the kernel did not report it."""
 
     content: bytes
     ttl: int | None
@@ -76,16 +76,20 @@ def receiver(local: Local, own: Mapping[Local, socket.socket]) -> socket.socket:
     """Open a receiving socket beside the `own` ones. Raise OSError.
 
     It is bound to the configured source address if there is one, so that a routing daemon can use BFD on
-    other addresses. One for any address shares its port only with our own."""
+    other addresses. A wildcard socket shares its port only with our own sockets, so it has SO_REUSEADDR only
+    while one of them is being bound.
+    """
     sock = _udp(local.family)
     wildcard = sock if local.address is None else own.get(local.anywhere)
-    shares = local.address is not None or any(each.anywhere == local for each in own)
+    shares_port = local.address is not None or any(other.anywhere == local for other in own)
     try:
-        if shares and local.address is None:
-            with _udp(local.family) as probe:  # it collides only with another program's wildcard
+        if shares_port and local.address is None:
+            # Fail if another program has the wildcard: a multicast address collides only with that.
+            with _udp(local.family) as probe:
                 probe.bind((UNUSED_GROUP[local.family], local.port))
-        for each in filter(None, (sock, wildcard)):
-            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, shares)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, shares_port)
+        if wildcard is not None:
+            wildcard.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, shares_port)
         sock.setsockopt(*REPORT_TTL[local.family], 1)
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, RECEIVE_BUFFER_SIZE)
         try:

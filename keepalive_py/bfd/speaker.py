@@ -1,4 +1,8 @@
-"""Run all BFD sessions of a configuration on an asyncio loop."""
+"""Run all BFD sessions of a configuration on an asyncio loop.
+
+`Speaker` owns the sockets and timers, hands each packet to its `Session`, and reports when a session goes up
+or down. It runs in the thread of `thread`, and during an upgrade in the process of `stand_in`.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +48,8 @@ class SessionRunner:
     never came up is reported down."""
 
     __slots__ = (
-        "_backlog",
+        "_backlog_deadline",
+        "_backlog_since",
         "authenticator",
         "destination",
         "discarded",
@@ -67,7 +72,9 @@ class SessionRunner:
         self.session = session
         self.authenticator = Authenticator(instance, secrets.randbits(32))
         self.rejection = ""
-        self._backlog = (NO_DEADLINE, NO_DEADLINE)  # the deadline that waits for a backlog, and since when
+        # The detection deadline that is postponed because of unread packets, and since when.
+        self._backlog_deadline = NO_DEADLINE
+        self._backlog_since = NO_DEADLINE
         self.local = local_of(instance)
         self.destination = destination(instance)
         self.socket: socket.socket | None = None
@@ -130,9 +137,10 @@ class SessionRunner:
         deadline = self.session.detection_deadline
         if deadline > now or not receivers.has_unread(self.local, deadline):
             return False
-        if self._backlog[0] != deadline:
-            self._backlog = (deadline, now)
-        return now - self._backlog[1] < MAX_BACKLOG_TIME
+        if self._backlog_deadline != deadline:
+            self._backlog_deadline = deadline
+            self._backlog_since = now
+        return now - self._backlog_since < MAX_BACKLOG_TIME
 
     def note_delay(self, now: float) -> None:
         """Notice if this node has sent nothing for so long that the neighbor may have given it up."""
@@ -155,8 +163,11 @@ class SessionRunner:
 
 
 class Speaker:
-    """Calls `report(name, verdict)` with the first state of each session and every change. A new session is
-    reported down after `initial_intervals` idle intervals; keepalived does that at once."""
+    """All BFD sessions of this node.
+
+    It calls `report(name, verdict)` with the first state of each session and with every change. A new session
+    is reported down only after `initial_intervals` idle intervals; keepalived does that at once.
+    """
 
     def __init__(
         self,
@@ -186,7 +197,7 @@ class Speaker:
 
     def apply(self, instances: Mapping[str, BfdInstance]) -> None:
         """Run these instances and no others. Sessions between the same addresses go on, by any name."""
-        names = {(local_of(each), each.neighbor): name for name, each in instances.items()}
+        names = {(local_of(instance), instance.neighbor): name for name, instance in instances.items()}
         for ends in self._by_neighbor.keys() - names.keys():
             self._remove(self._by_neighbor[ends].instance.name)
         self.runners = {names[ends]: runner for ends, runner in self._by_neighbor.items()}
@@ -203,7 +214,7 @@ class Speaker:
     def export(self) -> tuple[dict[str, Any], list[socket.socket]]:
         """Return the sessions as JSON values, and their sockets: the source port must stay (RFC 5881 section
         4), and no packet is lost."""
-        positions: dict[socket.socket, int] = {}
+        positions: dict[socket.socket, int] = {}  # the index of each socket in the returned list
         sessions = [
             {
                 "instance": export_instance(runner.instance),
@@ -224,17 +235,21 @@ class Speaker:
         """Continue with the result of `export`, after `attach` and before `apply`."""
         assert self._loop is not None
         for saved in state["sessions"]:
-            instance, now = parse_instance(saved["instance"]), self._clock()
+            instance = parse_instance(saved["instance"])
+            now = self._clock()
             session = Session(instance, saved["discriminator"], now, self._random)
             session.resume(saved["session"], now)
-            runner = self.runners[instance.name] = SessionRunner(instance, session)
+            runner = SessionRunner(instance, session)
+            self.runners[instance.name] = runner
             runner.authenticator.resume(saved["sequences"])
-            runner.socket, runner.report_down_at = sockets[saved["sender"]], saved["report_down_at"]
+            runner.socket = sockets[saved["sender"]]
+            runner.report_down_at = saved["report_down_at"]
             self._discriminators.add(session.discriminator)
             self._by_neighbor[runner.local, instance.neighbor] = runner
             self._receivers.open(self._loop, runner.local, sockets[saved["receiver"]])
             self._after_change(runner)
-            if (verdict := parse_verdict(saved["verdict"])) is not None:
+            verdict = parse_verdict(saved["verdict"])
+            if verdict is not None:
                 self._report_change(runner, verdict)
         self._schedule_filters()
 
@@ -259,7 +274,8 @@ class Speaker:
         now = self._clock()
         if runner is None:
             session = Session(instance, self._new_discriminator(), now, self._random)
-            runner = self.runners[name] = SessionRunner(instance, session)
+            runner = SessionRunner(instance, session)
+            self.runners[name] = runner
             self._by_neighbor[runner.local, instance.neighbor] = runner
         elif runner.instance != instance:
             runner.instance = instance
@@ -279,8 +295,9 @@ class Speaker:
 
     def _new_discriminator(self) -> int:
         """Return a random number that no session uses, and not 0 (RFC 5880 section 6.8.1)."""
-        while (number := secrets.randbits(32)) in self._discriminators or number == 0:
-            continue
+        number = 0
+        while number == 0 or number in self._discriminators:
+            number = secrets.randbits(32)
         self._discriminators.add(number)
         return number
 
@@ -378,16 +395,19 @@ class Speaker:
         self._set_timer(runner)
 
     def _await_return(self, runner: SessionRunner) -> None:
-        """Give a session that a pause of this node has ended the time of a new one to come up.
+        """Do not report a session as down that a pause of this node has ended; treat it like a new session.
 
-        Otherwise a healthy server would leave until then. This cures nothing, and concerns only that session.
-        If its neighbor has really failed, that is reported after this time."""
+        Otherwise a healthy server would leave its pool until the session is up again. This does not prevent
+        the pause, and concerns only that session. If its neighbor has really failed, that is reported after
+        the initial time.
+        """
         runner.reported = None
         initial_time = self._initial_intervals * runner.instance.idle_tx + runner.rejected_time
         runner.report_down_at = self._clock() + initial_time
 
     def _set_timer(self, runner: SessionRunner) -> None:
-        """Keep a timer that fires too early: it is cheaper than a new one for each packet."""
+        """Set the timer, but keep one that fires too early: that is cheaper than a new one for each
+        packet."""
         due = runner.deadline()
         if self._loop is None or due >= runner.timer_due:
             return
@@ -399,7 +419,8 @@ class Speaker:
     def _on_timer(self, runner: SessionRunner) -> None:
         now = self._clock()
         runner.note_delay(now)
-        runner.timer, runner.timer_due = None, NO_DEADLINE
+        runner.timer = None
+        runner.timer_due = NO_DEADLINE
         runner.session.wake(now, has_backlog=runner.has_backlog(self._receivers, now))
         if not runner.is_reported and runner.report_down_at <= now and not runner.session.up:
             rejection = f", packets are dropped: {runner.rejection}" if runner.rejection else ""

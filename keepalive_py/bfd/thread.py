@@ -30,7 +30,8 @@ NICE: Final = -20  # that of a VRRP process that starts, which must not keep thi
 
 
 class SpeakerThread:
-    """A `Speaker` whose `report` is called in the loop `home`. The thread starts with the first instance."""
+    """A `Speaker` in its own thread, whose `report` is called in the daemon's loop `home`. The thread starts
+    with the first instance."""
 
     def __init__(
         self,
