@@ -2,8 +2,7 @@
 
 | path | response |
 |---|---|
-| /health | 200 `ok`, or `unknown` before the modules were verified; 503 when a required module does not
-work |
+| /health | 200 `ok`, or `unknown` before the modules were verified; 503 if a required module does not work |
 | /modules | each module as JSON |
 | /metrics | Prometheus's text format |
 | /peer | the address of the client, as this application got it: from accept(2) and getpeername(2) |
@@ -119,10 +118,10 @@ def agent_resources(modules: ModuleKeeper) -> tuple[Resource, ...]:
 
 
 def health(modules: ModuleKeeper) -> RawResponse:
-    standing = modules.health()
-    lines = [WORDS[standing], *(f"{state.name}: {state.word()}" for state in modules.states.values())]
+    status = modules.health()
+    lines = [WORDS[status], *(f"{state.name}: {state.word()}" for state in modules.states.values())]
     text = "\n".join(lines) + "\n"
-    return RawResponse(encode_text(text), PLAIN_TYPE, status=503 if standing is Tristate.NO else 200)
+    return RawResponse(encode_text(text), PLAIN_TYPE, status=503 if status is Tristate.NO else 200)
 
 
 def metrics(modules: ModuleKeeper) -> RawResponse:

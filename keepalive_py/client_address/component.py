@@ -37,9 +37,8 @@ from keepalive_py.system.state_directory import StateDirectory
 __all__ = ["ModuleKeeper", "block_of"]
 
 T = TypeVar("T")
-PAUSE_FACTOR: Final = (
-    10  # a pause is at least so many times as long as the attempt, in which DKMS may compile
-)
+# A pause is at least so many times as long as the failed attempt, in which DKMS may have compiled.
+PAUSE_FACTOR: Final = 10
 NOT_VERIFIED: Final = object()
 
 
@@ -73,9 +72,9 @@ def block_of(config: Config) -> Toa | None:
 
 
 class ModuleKeeper(Component):
-    """Keeps the modules loaded and their state current. Idle without a `toa` block.
+    """The daemon's component that keeps the modules loaded, and their state current.
 
-    `on_change` is called when the standing of a module has changed.
+    It is idle without a `toa` block. `on_change` is called when a module starts or stops working.
     """
 
     name = "modules"
@@ -93,10 +92,9 @@ class ModuleKeeper(Component):
         self._on_change = on_change
         self._in_namespace = in_namespace
         self._loader = loader or Loader(LoadedByUs(state, boot_id()))
-        self._failures: dict[
-            str, tuple[float, float]
-        ] = {}  # the last pause, and the time of the next attempt
-        self._programs: dict[str, ToaModule] = {}  # the settings that they have
+        # For each module that failed to load: the last pause, and the time of the next attempt.
+        self._failures: dict[str, tuple[float, float]] = {}
+        self._programs: dict[str, ToaModule] = {}  # the settings with which we have loaded each module
         self._verified: dict[str, tuple[object, float]] = {}  # the module that was verified, and when
         self._logged = LogOnce()
         self._task: asyncio.Task[None] | None = None
@@ -169,7 +167,8 @@ class ModuleKeeper(Component):
                 await asyncio.wait_for(self._wake.wait(), block.check_interval if block is not None else None)
 
     def _replace_states(self, states: Mapping[str, ModuleState]) -> None:
-        old, self.states = self.states, states
+        old = self.states
+        self.states = states
         for name, state in states.items():
             if name not in old or old[name].word() != state.word():
                 self._log_state(state)
@@ -199,11 +198,13 @@ class ModuleKeeper(Component):
         return {module.name: self._check(wanted(module), block, now) for module in block.modules}
 
     def _check(self, module: Wanted, block: Toa, now: float) -> ModuleState:
+        """Inspect a module, load it if necessary, and verify it."""
         old = self.states.get(module.name)
         state = inspect(module, self._loader.ours)
         # A program that an earlier process has loaded may be older, or have other settings.
         is_current = not module.config.is_program or self._programs.get(module.name) == module.config
-        if not (state.loaded is not None and is_current) and not block.watch_only:
+        needs_load = state.loaded is None or not is_current
+        if needs_load and not block.watch_only:
             state = self._load(module, state, now)
         if old is not None:
             state = dataclasses.replace(state, warnings=tuple(warnings(old.counters, state.counters)))
@@ -237,9 +238,9 @@ class ModuleKeeper(Component):
         if not state.wanted.layouts:
             return state
         module = state.loaded
-        identity = (
-            None if module is None else (module.srcversion, module.version, tuple(module.parameters.items()))
-        )
+        identity = None
+        if module is not None:
+            identity = (module.srcversion, module.version, tuple(module.parameters.items()))
         last_identity, verified_at = self._verified.get(state.name, (NOT_VERIFIED, 0.0))
         is_current = last_identity == identity and (not interval or now < verified_at + interval)
         if old is not None and is_current and old.results is not None:

@@ -34,12 +34,12 @@ TOA_STATISTICS: Final = "/proc/net/toa_stats"
 
 @dataclass(frozen=True, slots=True)
 class Flavour:
-    """`kind_parameter`: the module parameter for the number of the option."""
+    """A known variant of the module."""
 
     name: str
-    layouts: tuple[str, ...] = ()
-    statistics: str = ""
-    kind_parameter: str = ""
+    layouts: tuple[str, ...] = ()  # of the TCP option, as named in `wire.toa.Layouts`
+    statistics: str = ""  # the file with its counters
+    kind_parameter: str = ""  # the module parameter for the number of the option
 
 
 FLAVOURS: Final = {
@@ -90,7 +90,8 @@ def wanted(module: ToaModule) -> Wanted:
 
 
 def as_loaded(module: Wanted, parameters: Mapping[str, str | None]) -> Wanted:
-    """Return it with the option that the loaded module reads, unless the configuration demands one."""
+    """Return the module with the option number that its loaded parameters show, unless the configuration sets
+    a number."""
     value = parameters.get(module.flavour.kind_parameter) or ""
     if (
         not value.isdecimal()

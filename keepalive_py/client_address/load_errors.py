@@ -168,11 +168,11 @@ def other_parameters(
     module: str, configured: Iterable[Parameter], current: dict[str, str | None]
 ) -> ModuleRefused | None:
     """Return an error if a loaded module has other values. A value that cannot be read (None) is ignored."""
-    differing = [
-        f"{parameter.name} is {value}, not {parameter.value}"
-        for parameter in configured
-        if (value := current.get(parameter.name)) is not None and not same_value(parameter.value, value)
-    ]
+    differing = []
+    for parameter in configured:
+        value = current.get(parameter.name)
+        if value is not None and not same_value(parameter.value, value):
+            differing.append(f"{parameter.name} is {value}, not {parameter.value}")
     if not differing:
         return None
     return ModuleRefused(

@@ -192,7 +192,8 @@ class Loader:
 
     def _build(self, module: ToaModule) -> None:
         """Have DKMS build and install the module for this kernel, unless modprobe knows it."""
-        name, release = module.module_source.name or module.name, os.uname().release
+        name = module.module_source.name or module.name
+        release = os.uname().release
         if self._run_tool(module.name, ["modprobe", "--show-depends", module.name]).returncode == 0:
             return
         status = self._run_tool(module.name, ["dkms", "status", name])

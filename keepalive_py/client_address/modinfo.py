@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
@@ -17,14 +17,27 @@ __all__ = ["ModInfo", "parse"]
 
 ELF: Final = b"\x7fELF"
 SIGNED: Final = b"~Module signature appended~\n"
-# Positions in the ELF header: the offset of the section headers; their size, their number, the index of
-# names.
-HEADERS: Final = {1: ("I", 32, 46), 2: ("Q", 40, 58)}
+# Offsets in the ELF header, and the values there.
+EI_CLASS: Final = 4
+EI_DATA: Final = 5
+BYTE_ORDERS: Final = {1: "<", 2: ">"}
+
+
+class _ElfLayout(NamedTuple):
+    """What differs between ELF files with 32 and 64 bits."""
+
+    offset_format: str  # of e_shoff, the offset of the section headers
+    e_shoff_at: int
+    e_shentsize_at: int  # e_shnum and e_shstrndx follow it
+    section_format: str  # of sh_name, sh_offset and sh_size in a section header
+
+
+LAYOUTS: Final = {1: _ElfLayout("I", 32, 46, "I12xII"), 2: _ElfLayout("Q", 40, 58, "I20xQQ")}  # by EI_CLASS
 
 
 @dataclass(frozen=True, slots=True)
 class ModInfo:
-    """The metadata. `parameters`: their names."""
+    """The metadata of a module. `parameters` are the names of its parameters."""
 
     name: str
     vermagic: str
@@ -81,13 +94,15 @@ def _sections(content: bytes) -> Iterator[tuple[bytes, int, int]]:
     """Yield name, offset and size of each section. See elf(5)."""
     if content[:4] != ELF:
         raise WireError("no kernel module: not an ELF file")
-    bits, order = content[4], {1: "<", 2: ">"}[content[5]]
-    width, at, sizes = HEADERS[bits]
-    (table,) = struct.unpack_from(order + width, content, at)
-    size, count, names = struct.unpack_from(order + "HHH", content, sizes)
-    form = order + ("I12xII" if bits == 1 else "I20xQQ")
-    headers = [struct.unpack_from(form, content, table + number * size) for number in range(count)]
-    base = headers[names][1]
-    for name, offset, length in headers:
-        start = base + name
+    order = BYTE_ORDERS[content[EI_DATA]]
+    layout = LAYOUTS[content[EI_CLASS]]
+    (table_at,) = struct.unpack_from(order + layout.offset_format, content, layout.e_shoff_at)
+    header_size, count, names_index = struct.unpack_from(order + "HHH", content, layout.e_shentsize_at)
+    headers = [
+        struct.unpack_from(order + layout.section_format, content, table_at + index * header_size)
+        for index in range(count)
+    ]
+    _, names_at, _ = headers[names_index]  # the section with the names of the sections
+    for name_offset, offset, length in headers:
+        start = names_at + name_offset
         yield content[start : content.index(b"\0", start)], offset, length

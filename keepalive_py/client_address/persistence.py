@@ -26,9 +26,11 @@ def files(modules: Iterable[ToaModule]) -> dict[str, str]:
     """Return the content of both files by name. An empty one is to be removed."""
     modules = list(modules)
     load = "".join(f"{_for_modprobe(module)}\n" for module in modules)
-    lines = [line for module in modules for line in _parameters(module)]
-    parameters = "".join(f"{line}\n" for line in lines)
-    return {LOAD: load and HEAD + load, PARAMETERS: parameters and HEAD + parameters}
+    parameters = ""
+    for module in modules:
+        for line in _parameters(module):
+            parameters += f"{line}\n"
+    return {LOAD: HEAD + load if load else "", PARAMETERS: HEAD + parameters if parameters else ""}
 
 
 def _for_modprobe(module: ToaModule) -> str:
@@ -38,7 +40,8 @@ def _for_modprobe(module: ToaModule) -> str:
 
 
 def _parameters(module: ToaModule) -> list[str]:
-    name, source = _for_modprobe(module), module.module_source
+    name = _for_modprobe(module)
+    source = module.module_source
     values = [str(parameter) for parameter in module.parameters]
     if source.kind is SourceKind.FILE:  # modprobe runs the line in a shell
         return [f"install {name} /sbin/insmod {shlex.join([source.name, *values])}"]

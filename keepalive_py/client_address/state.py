@@ -24,13 +24,13 @@ __all__ = ["ModuleState", "health_of", "inspect"]
 
 @dataclass(frozen=True, slots=True)
 class ModuleState:
-    """`results` None: not verified yet. `error`: why the module is not as configured."""
+    """What is known of one configured module."""
 
     wanted: Wanted
     loaded: LoadedModule | None
     loaded_by_us: bool = False
-    results: tuple[Result, ...] | None = None
-    error: str = ""
+    results: tuple[Result, ...] | None = None  # of the test handshakes; None before them
+    error: str = ""  # why the module is not as configured
     counters: Mapping[str, Counter] = field(default_factory=dict)
     warnings: tuple[str, ...] = ()
     program_attached: bool = False
@@ -41,7 +41,8 @@ class ModuleState:
 
     @property
     def standing(self) -> Tristate:
-        """Whether the module works: unknown before the test, and whether it is loaded if there is no test.
+        """Whether the module works. That is unknown before its test; a module without a test works if it is
+        loaded.
 
         An eBPF program may do the same work, so a missing module does not decide.
         """
@@ -53,8 +54,12 @@ class ModuleState:
     def read_by(self) -> tuple[str, ...]:
         """Return what gives client addresses to applications on this host: the module, the eBPF program, or
         both."""
-        module = self.loaded is not None and not self.wanted.config.is_program
-        return (f"kernel module {self.name}",) * module + ("eBPF program",) * self.program_attached
+        readers = []
+        if self.loaded is not None and not self.wanted.config.is_program:
+            readers.append(f"kernel module {self.name}")
+        if self.program_attached:
+            readers.append("eBPF program")
+        return tuple(readers)
 
     @property
     def verdict(self) -> Verdict:
@@ -70,6 +75,7 @@ class ModuleState:
 
     def as_row(self) -> dict[str, Any]:
         """Return the state as JSON values."""
+        verification = None if self.results is None else [_result_row(result) for result in self.results]
         return {
             "name": self.name,
             "flavour": self.wanted.flavour.name,
@@ -79,13 +85,13 @@ class ModuleState:
             "state": self.word(),
             "loaded": _loaded_row(self.loaded),
             "loaded_by_us": self.loaded_by_us,
-            "verification": None
-            if self.results is None
-            else [_result_row(result) for result in self.results],
+            "verification": verification,
             "read_by": list(self.read_by),
             "trouble": self.error,
             "counters": {name: counter.total for name, counter in self.counters.items()},
-            "counters_by_processor": {name: list(c.processors) for name, c in self.counters.items()},
+            "counters_by_processor": {
+                name: list(counter.processors) for name, counter in self.counters.items()
+            },
             "warnings": list(self.warnings),
         }
 
@@ -137,7 +143,8 @@ def inspect(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
 
 def _inspect_program(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
     try:
-        loaded, counters = loaded_program(wanted.name), program_counters()
+        loaded = loaded_program(wanted.name)
+        counters = program_counters()
     except (KeepaliveError, OSError) as error:
         return ModuleState(wanted, None, error=f"cannot look for the eBPF program: {error}")
     return ModuleState(
@@ -146,7 +153,7 @@ def _inspect_program(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
 
 
 def _has_program() -> bool:
-    """Without the privilege to look there is none."""
+    """Return whether the eBPF program is attached; False without the privilege to look."""
     try:
         return loaded_program("") is not None
     except (KeepaliveError, OSError):
@@ -161,9 +168,9 @@ def _counters(path: str) -> dict[str, Counter]:
 
 
 def health_of(states: Iterable[ModuleState]) -> Tristate:
-    """Return the worst standing of the required modules."""
-    standings: Sequence[Tristate] = [state.standing for state in states if not state.wanted.config.optional]
+    """Return whether all required modules work."""
+    statuses: Sequence[Tristate] = [state.standing for state in states if not state.wanted.config.optional]
     for worst in (Tristate.NO, Tristate.UNKNOWN):
-        if worst in standings:
+        if worst in statuses:
             return worst
     return Tristate.YES

@@ -21,7 +21,8 @@ __all__ = ["Counter", "parse", "warnings"]
 
 RENAMED: Final = (("ttm", "toa"), ("synrecv_", "syn_recv_"))
 WITH_OPTION = "syn_recv_sock_toa"
-OK, MISMATCH = "getname_toa_ok", "getname_toa_mismatch"
+OK = "getname_toa_ok"
+MISMATCH = "getname_toa_mismatch"
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,10 +1,12 @@
-"""Evaluates test handshakes with the option. No I/O.
+"""Evaluate the test handshakes that `verify` makes with the TOA option. No I/O.
 
-A trial is one connection: the segments with the option, the address in it, and the address that the
-listener got. FULLNAT kernels put the option into the SYN, the last ACK of the handshake and the first data,
-so that trial decides. Trials with the option in one segment show which segment a module reads. For
-accept(2) it has to be one before the data. The address that the listener got decides, not whether a module
-is loaded: an eBPF program can do the same.
+A *trial* is one test connection: which segments had the option, the client address in it, and the address
+that the listener got. FULLNAT kernels put the option into the SYN, the last ACK of the handshake and the
+first data, so the trial with all three decides. Trials with the option in one segment show which segment a
+module reads; for accept(2) it has to be a segment before the data.
+
+The result depends on the address that the listener got, and not on whether a module is loaded, because an
+eBPF program can do the same.
 """
 
 from __future__ import annotations
@@ -58,7 +60,7 @@ class Seen:
 
 @dataclass(frozen=True, slots=True)
 class Trial:
-    """One connection. `seen` None: it failed with `error`."""
+    """One test connection. `seen` is None if it failed with `error`."""
 
     layout: str
     listener: Listener
@@ -106,9 +108,8 @@ class Result:
         return self.listener is not Listener.DUAL
 
     def __str__(self) -> str:
-        return f"{self.layout} ({self.listener.value} listener): {self.verdict.value}" + (
-            f": {self.detail}" if self.detail else ""
-        )
+        text = f"{self.layout} ({self.listener.value} listener): {self.verdict.value}"
+        return f"{text}: {self.detail}" if self.detail else text
 
 
 def evaluate(trials: Sequence[Trial], *, loaded: bool) -> Result:

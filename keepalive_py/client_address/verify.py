@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import errno
 import fcntl
-import itertools
 import secrets
 import select
 import socket
@@ -41,13 +40,17 @@ __all__ = ["InNamespace", "describe_error", "loopback_up", "verify"]
 InNamespace = Callable[[Callable[[], Any]], Any]  # runs a function in a new network namespace
 
 STEP_TIMEOUT: Final = 2.0  # seconds; a step takes microseconds
-SIOCGIFFLAGS, SIOCSIFFLAGS, IFF_UP = 0x8913, 0x8914, 1  # netdevice(7)
+# netdevice(7)
+SIOCGIFFLAGS: Final = 0x8913
+SIOCSIFFLAGS: Final = 0x8914
+IFF_UP: Final = 1
 SEGMENTS: Final = {
     OptionPosition.ALL: tuple(tcp.SegmentKind),
     OptionPosition.SYN: (tcp.SegmentKind.SYN,),
     OptionPosition.ACK: (tcp.SegmentKind.ACK,),
     OptionPosition.DATA: (tcp.SegmentKind.DATA,),
 }
+# For each listener: its family, the address that it binds, and the address that the client connects to.
 ADDRESSES: Final = {
     Listener.V4: (socket.AF_INET, "127.0.0.1", "127.0.0.1"),
     Listener.DUAL: (socket.AF_INET6, "::", "127.0.0.1"),
@@ -82,7 +85,8 @@ def _run_trials(combinations: Sequence[tuple[Layout, Listener]]) -> list[list[Tr
     """Run in the namespace."""
     loopback_up()
     if not _has_ipv6():  # then no client has it either
-        combinations = [each for each in combinations if each[1] is Listener.V4] or combinations
+        only_ipv4 = [(layout, listener) for layout, listener in combinations if listener is Listener.V4]
+        combinations = only_ipv4 or combinations
     return [
         [_run_trial(layout, listener, position) for position in OptionPosition]
         for layout, listener in combinations
@@ -159,7 +163,7 @@ def _pass_segments(client: tcp.Client, port: RawPort, is_done: Callable[[], bool
     watch = select.poll()
     watch.register(port, select.POLLIN)
     end = time.monotonic() + STEP_TIMEOUT
-    for _ in itertools.count():
+    while True:
         port.send(client.outgoing)
         now = time.monotonic()
         if is_done():

@@ -1,7 +1,7 @@
 """Inserts the client's address as a TCP option into packets for FULLNAT services (`toa { insert { } }`).
 
-Component order makes the table and the program fit each other: `prepare` adds the services of a new
-configuration before IPVS has them, `configure` removes the others when IPVS has lost them.
+The order of the daemon's calls keeps the eBPF program in step with IPVS: `prepare` adds the services of a new
+configuration before IPVS has them, and `configure` removes the others after IPVS has lost them.
 
 The program stays in the kernel when the daemon crashes. The next start replaces it atomically; only an
 orderly stop that empties the table removes it, and a configuration without such services. All work with the
@@ -54,17 +54,18 @@ def insert_block(config: Config) -> ToaInsert | None:
 
 def fullnat_services(config: Config) -> set[Endpoint]:
     """Return the TCP services whose real servers see a local address as client."""
-    return {
-        slot.service.key.endpoint
-        for vs in config.virtual_servers
-        if vs.protocol is Protocol.TCP and local_addresses(vs, config)
-        for slot in slots(vs, config)
-        if slot.service.key.endpoint is not None
-    }
+    endpoints = set()
+    for vs in config.virtual_servers:
+        if vs.protocol is not Protocol.TCP or not local_addresses(vs, config):
+            continue
+        for slot in slots(vs, config):
+            if slot.service.key.endpoint is not None:
+                endpoints.add(slot.service.key.endpoint)
+    return endpoints
 
 
 def missing_insertion(config: Config) -> str:
-    """Return a remark for `-t` if real servers will not get the client's address, else ""."""
+    """Return a note for `-t` if real servers will not get the client's address, else ""."""
     if insert_block(config) is not None or config.extensions.get("dpvs"):
         return ""
     services = sorted(map(str, fullnat_services(config)))
@@ -83,7 +84,8 @@ FAILURE: Final = Problem(
 
 
 class OptionInserter(Component):
-    """The component. It is idle without an `insert` block or without FULLNAT services."""
+    """The daemon's component that keeps the eBPF program attached. It is idle without an `insert` block or
+    without FULLNAT services."""
 
     name = "toa insertion"
 
@@ -99,7 +101,8 @@ class OptionInserter(Component):
         self._lock = asyncio.Lock()
 
     async def prepare(self, config: Config) -> None:
-        block, services = insert_block(config), fullnat_services(config)
+        block = insert_block(config)
+        services = fullnat_services(config)
         if block is None or not services or self._capabilities.lack(TOA_INSERT):
             return
         if self._dataplane not in KERNEL_DATAPLANES:
@@ -211,16 +214,19 @@ class InsertProgram:
         interfaces. Raises KeepaliveError, OSError."""
         loaded = self._load()
         self._set_services(loaded, set(self.configured))
-        kind4, kind6 = self.block.option_kind, self.block.option_kind_ipv6 or self.block.option_kind
+        kind4 = self.block.option_kind
+        kind6 = self.block.option_kind_ipv6 or kind4
         settings = struct.pack("BB?xI", kind4, kind6, self.has_syn_proxy, self.block.mtu)
-        loaded.maps["settings"][bytes(4)] = settings
-        found = filters.interfaces()
+        loaded.maps["settings"][bytes(4)] = settings  # under the key 0
+        interfaces = filters.interfaces()
         names = set(self.block.interfaces)
-        wanted = {interface for interface in found if not names or interface.name in names}
+        wanted = {interface for interface in interfaces if not names or interface.name in names}
+        # Only the SYN proxy needs filters at the egress, on all interfaces.
         if self._at_egress is None:
-            filters.detach([] if self.has_syn_proxy else found, filters.EGRESS)
+            filters.detach([] if self.has_syn_proxy else interfaces, filters.EGRESS)
             self._at_egress = set()
-        _attach(loaded, filters.EGRESS, self._at_egress, set(found if self.has_syn_proxy else ()))
+        wanted_at_egress = set(interfaces) if self.has_syn_proxy else set()
+        _attach(loaded, filters.EGRESS, self._at_egress, wanted_at_egress)
         missing = _attach(loaded, filters.INGRESS, self.attached, wanted)
         self.absent = sorted(names - {interface.name for interface in wanted})
         return [interface.name for interface in missing]
@@ -246,9 +252,9 @@ class InsertProgram:
 
     def remove(self) -> None:
         """Remove the filters, also those of an earlier process, and unload the program."""
-        found = filters.interfaces()
+        interfaces = filters.interfaces()
         for direction in PROGRAMS:
-            filters.detach(found, direction)
+            filters.detach(interfaces, direction)
         if self._loaded is not None:
             self._loaded.close()
             self._loaded = None
@@ -271,7 +277,8 @@ def _attach(
     attached &= {interface for interface in wanted if interface.ifindex in present}
     missing = sorted(wanted - attached)
     for interface in missing:
-        program = loaded.programs[PROGRAMS[direction][interface.is_tunnel]]
+        for_ethernet, for_tunnel = PROGRAMS[direction]
+        program = loaded.programs[for_tunnel if interface.is_tunnel else for_ethernet]
         filters.attach(interface, program, FILTER_NAME, direction)
         attached.add(interface)
     return missing

@@ -22,7 +22,10 @@ from keepalive_py.system.syscalls import syscall
 __all__ = ["save_syn"]
 
 TCP_SAVE_SYN: Final = 27  # linux/tcp.h
-LISTEN: Final = "0A"  # state in /proc/net/tcp
+# In /proc/net/tcp.
+STATE_COLUMN: Final = 3
+INODE_COLUMN: Final = 9
+LISTEN: Final = "0A"
 
 
 def save_syn(proc: Path = Path("/proc")) -> int:
@@ -34,7 +37,9 @@ def save_syn(proc: Path = Path("/proc")) -> int:
             namespace = os.readlink(process / "ns/net")
             if namespace not in listening:
                 listening[namespace] = set(_listening(process))
-            for descriptor in (process / "fd").iterdir() if listening[namespace] - done else ():
+            if listening[namespace] <= done:
+                continue
+            for descriptor in (process / "fd").iterdir():
                 name = os.readlink(descriptor)
                 if name in listening[namespace] and name not in done:
                     _save_syn(int(process.name), int(descriptor.name))
@@ -49,8 +54,8 @@ def _listening(process: Path) -> Iterator[str]:
             continue
         for line in (process / name).read_text().splitlines()[1:]:
             fields = line.split()
-            if fields[3] == LISTEN:
-                yield f"socket:[{fields[9]}]"
+            if fields[STATE_COLUMN] == LISTEN:
+                yield f"socket:[{fields[INODE_COLUMN]}]"
 
 
 def _save_syn(process: int, descriptor: int) -> None:

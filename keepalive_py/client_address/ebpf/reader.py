@@ -32,6 +32,7 @@ Network = IPv4Network | IPv6Network
 FILE: Final = "toa_read"
 MOUNTS: Final = Path("/proc/self/mounts")
 KINDS: Final = (254, 253, 200)  # of all known balancers
+MAPPED_PREFIX_LENGTH: Final = 96  # the maps have IPv4 networks inside ::ffff:0:0/96
 # A test needs the loopback addresses; an option on them can only come from root.
 LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
 PRIVATE: Final = tuple(
@@ -42,9 +43,9 @@ PRIVATE: Final = tuple(
 def cgroup_root(mounts: Path = MOUNTS) -> str:
     """Return where cgroups of version 2 are mounted."""
     for line in mounts.read_text().splitlines():
-        _device, place, kind, *_rest = line.split(" ")
+        _device, mount_point, kind, *_rest = line.split(" ")
         if kind == "cgroup2":
-            return place
+            return mount_point
     raise FeatureMissing("the eBPF program for client addresses", "control groups of version 2 (cgroup2)")
 
 
@@ -106,18 +107,18 @@ def _attached_maps() -> Iterator[tuple[str, dict[str, Map]]]:
             tag = next((program.tag for program in attached if program.name == "toa_accept"), "")
         yield tag, maps
     finally:
-        for each in maps.values():
-            each.close()
+        for bpf_map in maps.values():
+            bpf_map.close()
 
 
 def _maps_of(attached: Iterable[programs.AttachedProgram]) -> dict[str, Map]:
     """Open the maps of the program that was attached last."""
     maps: dict[str, Map] = {}
     for program in attached:
-        for name, each in program.maps().items():
+        for name, bpf_map in program.maps().items():
             if name in maps:
                 maps[name].close()
-            maps[name] = each
+            maps[name] = bpf_map
     return maps
 
 
@@ -131,11 +132,13 @@ def _set_trusted(trusted: Map, networks: Iterable[Network]) -> None:
 
 
 def _key(network: Network) -> bytes:
-    length = network.prefixlen + (96 if network.version == 4 else 0)
+    length = network.prefixlen + (MAPPED_PREFIX_LENGTH if network.version == 4 else 0)
     return struct.pack("I", length) + packed_ipv6(network.network_address)
 
 
 def _network(key: bytes) -> Network:
-    length, address = struct.unpack_from("I", key)[0], IPv6Address(key[4:])
-    mapped = address.ipv4_mapped
-    return ip_network((mapped, length - 96) if mapped is not None and length >= 96 else (address, length))
+    (length,) = struct.unpack_from("I", key)
+    address = IPv6Address(key[4:])
+    if address.ipv4_mapped is not None and length >= MAPPED_PREFIX_LENGTH:
+        return ip_network((address.ipv4_mapped, length - MAPPED_PREFIX_LENGTH))
+    return ip_network((address, length))
