@@ -21,7 +21,7 @@ class Flow:
 
 @dataclass(frozen=True, slots=True)
 class NextHop:
-    """`weight` as in `ip route … nexthop … weight N`."""
+    """A next hop of a route. `weight` is as in `ip route … nexthop … weight N`."""
 
     name: str
     weight: int = 1

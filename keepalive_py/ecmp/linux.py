@@ -22,7 +22,9 @@ from typing import Final
 from keepalive_py.ecmp.flow import Flow, NextHop
 from keepalive_py.ecmp.siphash import siphash
 
-LAYER3, LAYER4 = 0, 1
+# Values of net.ipv4.fib_multipath_hash_policy.
+LAYER3: Final = 0
+LAYER4: Final = 1
 BITS: Final = 31
 # n_proto, ip_proto, padding, then tags, vlan, cvlan and keyid, which are 0.
 _BASIC: Final = struct.Struct("=HBx24x")
@@ -37,7 +39,8 @@ def flow_hash(flow: Flow, seed: int, policy: int = LAYER4) -> int:
 
 def _keys(flow: Flow, policy: int) -> bytes:
     ends = sorted((flow.source.packed, flow.destination.packed), key=_sort_key)
-    protocol, ports = 0, (0, 0)
+    protocol = 0
+    ports = (0, 0)
     if policy == LAYER4:
         protocol = int(flow.protocol)
         ports = _sorted_ports(flow.source_port, flow.destination_port)

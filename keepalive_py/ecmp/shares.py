@@ -33,12 +33,12 @@ def flows(destination: Address, port: int, count: int) -> list[Flow]:
     generated = []
     for number in range(count):
         value = siphash(number.to_bytes(8, "little"), SEED)
-        source = ip_address(
-            (100 << 24 | value & 0xFFFFFF) if destination.version == 4 else 0xFD << 120 | value
-        )
-        generated.append(
-            Flow(source, destination, source_port=1024 + (value >> 32) % 64512, destination_port=port)
-        )
+        if destination.version == 4:
+            source = ip_address(100 << 24 | value & 0xFFFFFF)  # in 100.0.0.0/8
+        else:
+            source = ip_address(0xFD << 120 | value)  # in fd00::/8
+        source_port = 1024 + (value >> 32) % 64512
+        generated.append(Flow(source, destination, source_port=source_port, destination_port=port))
     return generated
 
 
@@ -75,7 +75,8 @@ def move(
     seed: int = 0,
 ) -> Move:
     """Return the effect of a change from the next hops `before` to `after`."""
-    old, new = chooser(method, before, seed=seed), chooser(method, after, before, seed=seed)
+    old = chooser(method, before, seed=seed)
+    new = chooser(method, after, before, seed=seed)
     kept = {hop.name for hop in after}
     pairs = [(old(flow), new(flow)) for flow in among]
     moved = sum(was != now for was, now in pairs)

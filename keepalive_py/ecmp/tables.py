@@ -33,7 +33,9 @@ def changed(table: Resilient, hops: Sequence[str]) -> Resilient:
         if keeps:
             held[hop] += 1
         after.append(hop if keeps else None)
-    missing = [hop for hop in hops for _ in range(quotas[hop] - held[hop])]
+    missing = []
+    for hop in hops:
+        missing += [hop] * (quotas[hop] - held[hop])
     replacements = iter(missing)
     return tuple(next(replacements) if hop is None else hop for hop in after)
 
