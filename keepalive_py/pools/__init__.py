@@ -6,5 +6,6 @@ dns/ -> answers -> listing: allowed networks, limits -> members --+
 cluster/registrations -> files of the pools -> configuration -----+
 ```
 
+A *roster* is the membership of one pool over time: which servers are in it, and which are being drained.
 `daemon/live_pools.py` carries out what the rosters decide, and `saved` keeps them for the next start.
 """

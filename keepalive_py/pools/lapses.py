@@ -1,7 +1,8 @@
-"""Which servers leave their pool when their source has lost them. Pure.
+"""Decide which servers leave their pool when their source drops them unasked. Pure.
 
-A lease also runs out if the server is well and cannot reach etcd, and DNS can lose records too. So only a
-share of a pool leaves for that reason within a time. The servers beyond it are kept until their source has
+Such a *lapse* is a lease in etcd that has expired, or a record that has vanished from DNS. But a lease also
+expires if a healthy server cannot reach etcd, and DNS can lose records too. So only a share of a pool may
+leave for that reason within a time window. The servers beyond that limit are kept until their source lists
 them again or their checks fail.
 """
 
@@ -19,6 +20,8 @@ FAILING_TIME: Final = 10.0  # seconds for which the checks of a kept server must
 
 
 class Health(enum.Enum):
+    """What this node's checks say about a server."""
+
     PASSING = "passing"  # also while a first result is missing
     FAILING = "failing"
     UNCHECKED = "unchecked"
@@ -27,16 +30,19 @@ class Health(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Limit:
+    """The share of a pool that may leave within a time window."""
+
     percent: float
     window: float  # seconds
 
 
 @dataclass(frozen=True, slots=True)
 class Lapses:
-    """The servers of one pool that its source has lost. `kept` has the time since which the checks of
-    each fail, or None; `removed` has the time at which each one left although its checks did not fail."""
+    """The servers of one pool that its source has dropped, by name."""
 
+    # Those that stay in the pool, each with the time since which its checks fail, or None.
     kept: Mapping[str, float | None] = field(default_factory=dict)
+    # Those that have left although their checks did not fail, each with the time. They count for the limit.
     removed: Mapping[str, float] = field(default_factory=dict)
 
     def without(self, name: str) -> Lapses:
@@ -63,6 +69,7 @@ def settle(
     for name, state in health.items():
         is_new = name not in before.kept
         if state in (Health.FAILING, Health.UNUSED):
+            # It leaves without counting for the limit: at once if it is new, else after FAILING_TIME.
             since = before.kept.get(name) or now
             if not is_new and now - since < FAILING_TIME:
                 kept[name] = since
@@ -74,5 +81,6 @@ def settle(
 
 
 def _allowed_for(state: Health, allowed: int, limit: Limit) -> int:
-    """Without a check only the lease can tell that a server is dead, also in a small pool."""
+    """Return the limit for a server. One unchecked server may leave even a small pool, because only its lease
+    can tell that it is dead."""
     return max(allowed, 1) if state is Health.UNCHECKED and limit.percent else allowed

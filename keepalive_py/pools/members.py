@@ -1,4 +1,4 @@
-"""The members of pools, their one order, and the real servers that a `dns_pool` makes of them. Pure."""
+"""Turn the members of a `dns_pool`, as DNS lists them, into real servers of the configuration. Pure."""
 
 from __future__ import annotations
 

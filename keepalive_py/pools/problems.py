@@ -1,4 +1,4 @@
-"""What the status says about pools. Pure."""
+"""The problems of pools for the status: failures of DNS, and servers that are left out or retained. Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from keepalive_py.problem import Problem
 __all__ = ["listing_problems", "stand_in_problems"]
 
 MAX_NAMED: Final = 5  # servers in a message
-MAX_HANDOVER_TIME: Final = 10.0  # seconds for which servers stand in before that is a problem
+MAX_HANDOVER_TIME: Final = 10.0  # seconds for which unlisted servers may be retained before that is a problem
 HOLD_TIME_MARGIN: Final = 10  # times the longest absence so far; with random answers, longer ones will come
 
 NAME_SERVER_REMEDY: Final = "check the name server, and that it takes TCP from this node"
@@ -44,7 +44,7 @@ def listing_problems(
         yield Problem("dns_left_out", what, where, evidence, "correct the records, or the dns_pool")
     if listing.kept:
         what = "DNS has dropped more servers than max_removals allows; they stay while their checks pass"
-        remedy = "mend the records, or drain and stop those servers"
+        remedy = "fix the records, or drain and stop those servers"
         yield Problem("dns_servers_kept", what, where, _name_some(listing.kept), remedy)
     if listing.returns.frequent:
         what = "working servers keep leaving DNS and returning, which moves their clients"

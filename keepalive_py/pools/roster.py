@@ -1,4 +1,8 @@
-"""Which servers a virtual server has, while those of its pools come and go. Pure.
+"""Decide which real servers a virtual server has, while those of its pools come and go. Pure.
+
+A *source* (DNS, or the registrations in etcd) *lists* the servers of a pool. A server that its source drops
+is not removed at once. It becomes a *leaver*, and passes through these removal states (`Departure`).
+`daemon/live_pools.py` calls `Roster.review` to move it on, and runs the resulting virtual server.
 
 | departure | the server | until |
 |---|---|---|
@@ -48,7 +52,7 @@ MAX_LEAVERS: Final = 10000  # of a virtual server; a source must not fill the me
 
 
 class Leaver(NamedTuple):
-    """A server that has left its source, and the time at which its present departure began."""
+    """A server that its source has dropped, and the time at which it entered its present removal state."""
 
     server: RealServer
     since: float
@@ -58,19 +62,14 @@ class Leaver(NamedTuple):
 
 
 class Observations(NamedTuple):
-    """What this node knows about the servers of a virtual server.
-
-    `service` is None before its start. `connections` has the open ones of drained servers, as far as they are
-    known. `is_shared`: other nodes rely on this one having the same servers as they have.
-    `is_answer_pending`: the first reply of DNS is still worth waiting for.
-    """
+    """What this node knows about the servers of a virtual server."""
 
     now: float
-    service: ServiceState | None = None
-    connections: Mapping[Endpoint, int] = {}
-    is_shared: bool = False
+    service: ServiceState | None = None  # None before its start
+    connections: Mapping[Endpoint, int] = {}  # the open ones of draining servers, as far as they are known
+    is_shared: bool = False  # other nodes rely on this node having the same servers as they have
     failures: Failures = Failures()
-    is_answer_pending: bool = False
+    is_answer_pending: bool = False  # the first reply of DNS is still worth waiting for
 
 
 def listing_key(pool: DnsPool) -> str:
@@ -81,17 +80,20 @@ def listing_key(pool: DnsPool) -> str:
 class Roster:
     """The servers of one virtual server with pools: those that are listed, and those that are leaving.
 
-    1. Without it, a server that leaves its source leaves the table, and its connections are cut. An answer
-       that replaces all servers would refuse clients until the first check of a new one has passed.
-    2. A drain cures the first. Standing in only bridges the second, so it is a problem while it lasts.
-    3. Only this service pays: for a check and a place in the table, and for clients that a server which
-       stands in still gets while it shuts down. So none stands in while the listed ones can serve.
-    4. An unknown number of connections is not taken for 0, and a failed check ends none: a server that shuts
-       down closes its port first. Only `drain_timeout` ends connections.
+    Without a roster, a dropped server would leave the table at once and its connections would be cut, so it
+    is drained. And an answer that replaces all servers would refuse clients until the first check of a new
+    server has passed, so the old servers are retained (STANDING_IN) until then. That only bridges a gap, and
+    is reported as a problem while it lasts.
+
+    Only this service bears the cost: a leaver needs a check and an entry in the table, and a retained server
+    gets clients while it shuts down. So no server is retained while the listed ones can serve.
+
+    An unknown number of connections is not taken for 0. A failed check ends no connection, because a server
+    that shuts down closes its port first. Only `drain_timeout` ends connections.
     """
 
     def __init__(self, written: VirtualServer) -> None:
-        self.written = written
+        self.written = written  # as in the configuration file
         self.effective = written  # what runs; `review` updates it
         self.listings = {listing_key(pool): Listing(pool) for pool in pools_of(written)}
         self.leavers: dict[Endpoint, Leaver] = {}
@@ -100,10 +102,10 @@ class Roster:
         self._finishing_since: list[float] = []  # of the listed servers that have failed and are drained
         self._unconfirmed: set[str] | None = None  # the saved members, while they wait for DNS
 
-    # ------------------------------------------------------------ what it begins with
+    # ------------------------------------------------------------ the initial state
 
     def succeed(self, former: Roster, now: float, *, is_reload: bool) -> None:
-        """Continue what the roster of the previous configuration has begun."""
+        """Take over the members and leavers of the previous configuration's roster."""
         for key, listing in self.listings.items():
             if key in former.listings:
                 listing.succeed(former.listings[key], now)
@@ -113,7 +115,7 @@ class Roster:
             self.leavers[endpoint] = Leaver(server, leaver.since)
 
     def take_over(self, servers: Iterable[RealServer], now: float, *, is_reload: bool) -> None:
-        """Let servers that ran before leave, unless `review` finds them listed."""
+        """Make leavers of the servers that ran before. `review` takes back those that are listed."""
         for server in servers:
             if server.endpoint not in self.leavers:
                 adapted = self._adapt(server) if is_reload else server
@@ -137,9 +139,11 @@ class Roster:
         self.leavers[server.endpoint] = Leaver(replace(server, departure=departure, awaits_dns=False), now)
 
     def _adapt(self, server: RealServer) -> RealServer:
-        """Return a server of another configuration as this one can run it.
+        """Return a server of another configuration as this configuration can run it.
 
-        Its scripts, functions, tracked files and BFD sessions were only vetted for the other one."""
+        It gets the settings of a pool that could list it. Otherwise it loses its scripts, functions, tracked
+        files and BFD sessions, which were only validated for the other configuration.
+        """
         for listing in self.listings.values():
             pool = listing.pool
             # Behind a fwmark a server has no port, which the checks of SRV need.
@@ -154,7 +158,7 @@ class Roster:
     # ------------------------------------------------------------ decisions
 
     def review(self, seen: Observations) -> bool:
-        """Let the servers follow their sources, and move the leavers on. Return whether anything changed."""
+        """Update `effective` from the sources, and advance the leavers. Return whether it has changed."""
         self._is_udp = seen.service is not None and seen.service.is_udp
         for listing in self.listings.values():
             listing.review(seen.failures, seen.now)
@@ -202,7 +206,8 @@ class Roster:
         return finished
 
     def _list_servers(self) -> dict[Endpoint, RealServer]:
-        """Return the servers of the file and the pools. Of equal ones, that of the file counts."""
+        """Return the servers of the file and the pools. If both have an endpoint, the file's server
+        counts."""
         written = self.written.real_servers
         own = {server.endpoint for server in written if not server.is_pattern}
         listed: dict[Endpoint, RealServer] = {}
@@ -218,7 +223,8 @@ class Roster:
     def _stand_in_rule(
         self, seen: Observations, states: Mapping[Endpoint, ServerState]
     ) -> Callable[[RealServer], bool]:
-        """Return the test of whether the listed servers cannot yet do without one that leaves."""
+        """Return a function that tells whether a leaver must be retained, because the listed servers cannot
+        yet do without it."""
         if seen.service is None:
             return lambda server: True  # no check has run yet
         if self.awaits_answer and self._member_names() != self._unconfirmed:
@@ -234,6 +240,7 @@ class Roster:
         primaries = [server for server in listed if not server.is_backup]
         up = [server for server in primaries if is_up(server)]
         quorum = max(1, self.written.quorum - self.written.hysteresis)
+        # Too few are up: not the quorum, or less than half. Retaining helps only if more can come up.
         is_short = sum(server.weight for server in up) < quorum or 2 * len(up) < len(primaries)
         is_waiting = any(server.source and not is_up(server) for server in listed)
         has_backup = any(server.is_backup and is_up(server) for server in listed)
@@ -281,9 +288,9 @@ class Roster:
         return seen.connections.get(endpoint) == 0 and drained_for >= MIN_DRAIN_TIME and not seen.is_shared
 
     def _in_order(self) -> list[RealServer]:
-        """Return all servers. A leaver stands where its source would list it, so that no server has to move
-        and all nodes have one order."""
-        runs: list[list[RealServer]] = []  # of servers from one source; each of the file is alone
+        """Return all servers. A leaver is placed where its source would list it, so that no server has to
+        move and all nodes have the same order."""
+        runs: list[list[RealServer]] = []  # neighbours from one source; a server of the file is a run alone
         for server in self._listed.values():
             if runs and server.source and runs[-1][0].source == server.source:
                 runs[-1].append(server)
@@ -311,7 +318,7 @@ class Roster:
 
     @property
     def is_moving(self) -> bool:
-        """Whether time, checks or connections can change it, while its sources do not."""
+        """Whether time, checks or connections can change the roster while its sources stay the same."""
         if self.leavers or self._finishing_since or self.awaits_answer:
             return True
         return any(listing.is_moving for listing in self.listings.values())

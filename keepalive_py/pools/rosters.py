@@ -1,4 +1,8 @@
-"""The rosters of all virtual servers with pools, from one configuration to the next. Pure."""
+"""Keep a `Roster` for each virtual server with pools, from one configuration to the next. Pure.
+
+A roster holds the servers that a virtual server has now: those that DNS or etcd lists, and those that are
+still being drained. `daemon/live_pools.py` is the caller.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,14 @@ __all__ = ["Rosters"]
 
 
 class Rosters:
-    """Turns the configuration as it is written into the one that runs. Rosters are found by `keys_of`."""
+    """All rosters, by the keys of `keys_of`. It turns the written configuration into the one that runs."""
 
     def __init__(self) -> None:
         self.by_key: dict[str, Roster] = {}
         self._keys_by_name: dict[str, list[str]] = {}
         self._written = Config()
         self._services: dict[str, VirtualServer] = {}  # all of the written configuration
-        # Those that the last reload has removed. If it is undone while DNS is down, their members are needed.
+        # The rosters that the last reload has removed. If it is undone while DNS is down, they are needed.
         self._removed: dict[str, Roster] = {}
         # The last result of `pair_with`, and its argument.
         self._paired: dict[str, ServiceState] = {}
@@ -59,11 +63,8 @@ class Rosters:
         """Return the roster of a new or changed virtual server, or None if it needs none."""
         former = self.by_key.get(key) or self._removed.get(key)
         has_registered = any(server.source for server in vs.real_servers)
-        if (
-            not vs.has_dns_pools
-            and not has_registered
-            and (former is None or not _goes_on(former, is_reload))
-        ):
+        is_still_draining = former is not None and _is_still_draining(former, is_reload)
+        if not vs.has_dns_pools and not has_registered and not is_still_draining:
             return None
         roster = Roster(vs)
         if former is not None:
@@ -80,10 +81,12 @@ class Rosters:
         if running is None:
             return []
         known_pools = former.listings.keys() if former else set()
-        if not is_reload or roster.listings.keys() - known_pools:
+        has_new_dns_pool = bool(roster.listings.keys() - known_pools)
+        if not is_reload or has_new_dns_pool:
             return list(running.real_servers)
         known_sources = {server.source for server in former.written.real_servers} if former else set()
-        if {server.source for server in roster.written.real_servers if server.is_registered} - known_sources:
+        registered_sources = {server.source for server in roster.written.real_servers if server.is_registered}
+        if registered_sources - known_sources:
             return list(running.real_servers)
         written = {server.endpoint for server in former.written.real_servers} if former else set()
         if roster.listings:
@@ -104,7 +107,8 @@ class Rosters:
         return self._keys_by_name.get(service_key(vs), [])
 
     def pair_with(self, services: Sequence[ServiceState]) -> dict[str, ServiceState]:
-        """Return the running services by their keys. A list stands for the same ones until `configure`."""
+        """Return the running services by their keys. The result is cached for the same list until
+        `configure`."""
         if not self.by_key:
             return {}
         if services is not self._paired_from:
@@ -122,7 +126,7 @@ class Rosters:
         return replace(self._written, virtual_servers=tuple(services), filled_from=self._written)
 
 
-def _goes_on(former: Roster, is_reload: bool) -> bool:
+def _is_still_draining(former: Roster, is_reload: bool) -> bool:
     """Return whether a virtual server without pools still has servers to drain: a registered pool can be
     empty, but a `dns_pool` that a reload deletes takes its servers along."""
     return not is_reload or (bool(former.leavers) and not former.listings)

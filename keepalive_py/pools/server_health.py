@@ -15,24 +15,29 @@ MAX_DNS_LAG: Final = 60.0  # seconds for which caches and registries may list a 
 
 
 class Failures(NamedTuple):
-    """`present` has the servers whose checks fail. `recent` adds those from DNS that had worked, have failed,
-    and pass again for less than MAX_DNS_LAG: if DNS drops one, another application may have its address."""
+    """The servers of a service that have failed their checks."""
 
-    present: Collection[Endpoint] = ()
+    present: Collection[Endpoint] = ()  # their checks fail now
+    # These, and servers from DNS that had worked, have failed, and have passed again for less than
+    # MAX_DNS_LAG. If DNS drops such a server, another application may have taken its address.
     recent: Collection[Endpoint] = ()
 
 
 def health_of(services: Iterable[ServiceState], endpoints: Collection[Endpoint]) -> dict[Endpoint, Health]:
-    """A server passes if it does in any virtual server. A template, or DR, may give it another port."""
-    found: dict[Address, list[ServerState]] = {endpoint.address: [] for endpoint in endpoints}
+    """Return the health of each endpoint. A server passes if it does in any virtual server.
+
+    Servers are found by their address, because a template or DR may give them another port.
+    """
+    by_address: dict[Address, list[ServerState]] = {endpoint.address: [] for endpoint in endpoints}
     for service in services:
         for server in service.servers:
-            if (same_host := found.get(server.rs.endpoint.address)) is not None:
+            same_host = by_address.get(server.rs.endpoint.address)
+            if same_host is not None:
                 same_host.append(server)
-    return {endpoint: _judge(endpoint, found[endpoint.address]) for endpoint in endpoints}
+    return {endpoint: _evaluate(endpoint, by_address[endpoint.address]) for endpoint in endpoints}
 
 
-def _judge(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
+def _evaluate(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
     servers = [server for server in same_host if server.rs.endpoint == endpoint] or same_host
     checked = [server for server in servers if server.checkers]
     if not checked:

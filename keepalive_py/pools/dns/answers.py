@@ -31,14 +31,14 @@ class Record(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """At least one record, and the shortest TTL in seconds. `unresolved` describes each target of SRV whose
-    addresses are unknown: such an answer does not prove that a server is gone. `has_failed_lookups`: for one
-    of those targets, DNS has failed instead of denying it."""
+    """A usable answer of DNS."""
 
-    records: frozenset[Record]
-    ttl: float
+    records: frozenset[Record]  # at least one
+    ttl: float  # the shortest, in seconds
+    # A text for each SRV target whose addresses are unknown. Such an answer does not prove that a server
+    # is gone.
     unresolved: tuple[str, ...] = ()
-    has_failed_lookups: bool = False
+    has_failed_lookups: bool = False  # for one of those targets, DNS has failed instead of denying it
 
 
 class Cause(enum.Enum):
@@ -69,7 +69,7 @@ class LookupFailed(KeepaliveError):
 
 
 class Resolver(Protocol):
-    """The way to DNS, which the test kit replaces."""
+    """The interface to DNS, which the test kit replaces."""
 
     async def look_up(self, question: Question) -> Answer:
         """Raises LookupFailed."""

@@ -47,7 +47,8 @@ def _read_reply(reply: bytes) -> Fingerprint:
     names: dict[int, bytes] = {}
     offset = HEADER.size
     for _ in range(questions):
-        offset = _read_name(reply, offset, names)[1] + QUESTION_TAIL
+        _, name_end = _read_name(reply, offset, names)
+        offset = name_end + QUESTION_TAIL
     question = reply[HEADER.size : offset]
     records = set()
     ttls = []

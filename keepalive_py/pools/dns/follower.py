@@ -1,4 +1,4 @@
-"""Ask one question again and again, as its TTL says, and keep the last good answer."""
+"""Repeat one DNS query as often as its TTL says, and keep the last good answer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""One follower for each question that the pools of the configuration have."""
+"""Run one `Follower`, a task that repeats a DNS query, for each distinct query of the configured pools."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""The members that DNS has given one `dns_pool`. Pure.
+"""Keep the members that DNS has given one `dns_pool`, and decide when a missing member leaves. Pure.
+
+A member is *missing* while the answers lack it. A *denial* is NXDOMAIN or an answer without records.
 
 | the last reply | a member that it lacks leaves |
 |---|---|
@@ -69,7 +71,7 @@ class Listing:
         self._paused_at = now
 
     def succeed(self, former: Listing, now: float) -> None:
-        """Continue the listing of the previous configuration."""
+        """Take over the state of the previous configuration's listing."""
         self.restore(former.snapshot(), now)
         if former._paused_at is not None:
             self._paused_at = former._paused_at
@@ -92,7 +94,7 @@ class Listing:
 
     @property
     def is_moving(self) -> bool:
-        """Whether time or checks can change it, while DNS does not."""
+        """Whether time or checks can change the members while DNS stays the same."""
         return bool(self._missing_since or self.returns.frequent)
 
     # ------------------------------------------------------------ replies; `review` has to follow
@@ -128,6 +130,7 @@ class Listing:
             self._missing_since.setdefault(name, now)
 
     def _set_paused(self, now: float, *, is_paused: bool) -> None:
+        """Stop or start the clock of `hold_time`. The time of a pause does not count as missing."""
         if self._paused_at is not None:
             for name, since in self._missing_since.items():
                 self._missing_since[name] = now - (self._paused_at - since)
@@ -136,7 +139,7 @@ class Listing:
     # ------------------------------------------------------------ departures
 
     def review(self, failures: Failures, now: float) -> None:
-        """Let those of the missing members go that have failed or need not stay."""
+        """Remove the missing members that have failed their checks, or whose `hold_time` is over."""
         # A partial answer says nothing against a server that has recovered.
         may_be_partial = self.pool.hold_time and not self.is_empty_in_dns
         failed = failures.present if may_be_partial else failures.recent
@@ -152,6 +155,8 @@ class Listing:
             self.members = self._ranking.rank(self.members, self.pool.weight)
 
     def _release_working(self, now: float) -> None:
+        """Remove the working members whose `hold_time` is over or that exceed `max_servers`, as far as
+        `max_removals` allows."""
         since = self._missing_since
         oldest_first = sorted(since, key=lambda name: (since[name], name))
         expired = sum(now >= since[name] + self.pool.hold_time for name in since)

@@ -49,8 +49,11 @@ class NameServer:
         """Return the reply to a query. Raises LookupFailed."""
         content = query[ID_SIZE:]
         silences = self._silences
-        async with self._slow_turns if content in self._slow_queries else self._prompt_turns:
-            if self._silences != silences:  # one after the other, 500 questions would take minutes to fail
+        semaphore = self._slow_turns if content in self._slow_queries else self._prompt_turns
+        async with semaphore:
+            # If the server fell silent while this query waited, fail at once. One after the other, 500
+            # queries would take minutes to time out.
+            if self._silences != silences:
                 raise self._no_answer()
             try:
                 reply = await self._send_in_time(query)

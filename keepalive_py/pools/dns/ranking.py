@@ -12,11 +12,15 @@ __all__ = ["Ranking"]
 
 
 class Ranking:
-    """Compares all members of a pool by their last records, since an answer may have only some of them.
+    """Ranks all members of a pool by their last SRV records, since an answer may have only some of them.
+
+    The lowest priority gives the primary servers, and the others are backups.
 
     Name servers invent equal weights: Consul gives 1, and CoreDNS 100 divided by the number of pods. So a
-    weight counts only if an answer has had it beside another one. If it is the only one again, the pool's
-    weight replaces it, unless that is the default: the end of a canary would else cost the quorum."""
+    weight counts as *chosen* by the operator only if an answer has had it beside a different one. When all
+    servers have the same weight again, the pool's weight replaces it, unless that is the default 1: the end
+    of a canary release would otherwise cost the quorum.
+    """
 
     def __init__(self, saved: Iterable[Member] = ()) -> None:
         self._records: dict[Endpoint, Record] = {}
@@ -53,6 +57,7 @@ class Ranking:
         return ranked
 
     def _are_meant(self, weights: set[int], pool_weight: int) -> bool:
+        """Return whether the SRV weights of one priority should replace the pool's weight."""
         if weights == {0} or not weights & self._chosen_weights:  # all 0 say nothing (RFC 2782)
             return False
         return len(weights) > 1 or pool_weight == 1

@@ -14,18 +14,20 @@ __all__ = ["Removals", "limit_removals"]
 REMOVAL_WINDOW: Final = 600.0  # seconds for which a change counts for max_removals
 
 
-class Removals(NamedTuple):
-    """The recent changes of a pool's size, so that a replacement counts as one in either order.
+class _Removal(NamedTuple):
+    name: str
+    at: float
 
-    `surplus` has the servers that have joined and replaced none yet, with that time. `vacancies` has the
-    times at which failed servers left that are not replaced yet."""
+
+class Removals(NamedTuple):
+    """The recent changes of a pool's size. They let a new server offset a removal, whichever comes first."""
 
     lapses: Lapses = Lapses()
-    surplus: Mapping[str, float] = {}
-    vacancies: tuple[float, ...] = ()
+    surplus: Mapping[str, float] = {}  # servers that have joined and replaced none yet, with that time
+    vacancies: tuple[float, ...] = ()  # when failed servers left that are not replaced yet
 
     def until(self, now: float) -> Removals:
-        """Return it without times in the future, which it has if the clock was set back."""
+        """Return a copy without times in the future, which arise if the clock is set back."""
         removed = {name: min(at, now) for name, at in self.lapses.removed.items()}
         surplus = {name: min(at, now) for name, at in self.surplus.items()}
         vacancies = tuple(min(at, now) for at in self.vacancies)
@@ -50,24 +52,25 @@ def limit_removals(
     `staying` counts the other servers of the pool.
 
     Without the limit, an answer that lacks healthy servers by mistake puts all clients on the rest. The limit
-    cannot mend the answer, and a server that was meant to go gets clients until its checks fail. A smaller
-    answer is usually right, so the limit is off by default, and kept servers are a problem in the status."""
+    cannot fix the answer, and a server that was meant to go gets clients until its checks fail. A smaller
+    answer is usually right, so the limit is off by default, and kept servers are a problem in the status.
+    """
     if pool.max_removals == 100:
         return Removals()
     surplus = {name: at for name, at in before.surplus.items() if now - at < REMOVAL_WINDOW + pool.hold_time}
     vacancies = [at for at in before.vacancies if now - at < REMOVAL_WINDOW]
     joined_at = {name: surplus.get(name, -math.inf) for name in dropped}
     unreplaced = sorted(dropped, key=joined_at.__getitem__)
-    removed = list(before.lapses.removed.items())
+    removed = [_Removal(name, at) for name, at in before.lapses.removed.items()]
     if not before.lapses.kept:
-        removed = [(name, at) for name, at in removed if now - at < REMOVAL_WINDOW]
+        removed = [removal for removal in removed if now - removal.at < REMOVAL_WINDOW]
     # Each new server replaces an older one that is dropped, or else makes up for an earlier loss.
     for name, at in list(surplus.items()):
-        if name in joined_at:
+        if name in joined_at:  # it is dropped itself
             continue
         if unreplaced and joined_at[unreplaced[0]] < at:
             del unreplaced[0]
-        elif removed and removed[0][1] <= at:
+        elif removed and removed[0].at <= at:
             del removed[0]
         elif vacancies:
             del vacancies[0]

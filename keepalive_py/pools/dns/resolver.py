@@ -183,7 +183,7 @@ class DnsResolver:
         query = self._query_for(question)
         endpoints = question.nameservers or await self._host_servers.get()
         failures = []
-        for endpoint in sorted(endpoints, key=lambda each: each != query.answered_by):
+        for endpoint in sorted(endpoints, key=lambda candidate: candidate != query.answered_by):
             if endpoint not in self._servers:
                 self._servers[endpoint] = NameServer(endpoint)
             try:

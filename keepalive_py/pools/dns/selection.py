@@ -34,7 +34,7 @@ def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) 
         endpoint = Endpoint(record.address, record.port or pool.port)
         if endpoint in accepted:
             continue
-        reason = _objection(vs, pool, endpoint)
+        reason = _reason_to_leave_out(vs, pool, endpoint)
         if not reason and len(accepted) == pool.max_servers:
             reason = f"beyond max_servers {pool.max_servers}"
         if reason:
@@ -45,11 +45,11 @@ def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) 
 
 
 def _preference(record: Record) -> tuple[int, str, int]:
-    """Put first what counts if a server has several records, or if the pool is full."""
+    """Return a sort key. The first record wins if a server has several, or if the pool is full."""
     return record.priority, order_key(Endpoint(record.address, record.port)), -record.weight
 
 
-def _objection(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -> str:
+def _reason_to_leave_out(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -> str:
     address = endpoint.address
     if not pool.allows(address):
         return "outside allowed_network"
