@@ -20,15 +20,16 @@ __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 
 @dataclass(frozen=True)
 class ConfigSnapshot:
-    """`main` and `extra`: the first paths that were read; `texts` and `problems`: the result for each
-    path; `matches`: the paths of each pattern. `inputs`: those of the template that made `main`, and
-    `warnings` the arguments of a TemplateError for each mistake in them."""
+    """Everything that was read for one configuration."""
 
+    # The first paths that were read.
     main: str
     extra: str | None = None
+    # The result for each path.
     texts: Mapping[str, bytes] = field(default_factory=dict)
     problems: Mapping[str, SourceProblem] = field(default_factory=dict)
-    matches: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    matches: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # the paths of each pattern
+    # If a template made `main`: its inputs, and the arguments of a TemplateError for each mistake in them.
     inputs: TemplateInputs | None = field(default=None, compare=False)
     warnings: Sequence[Sequence[Any]] = field(default=(), compare=False)
 
@@ -79,10 +80,10 @@ class ConfigSnapshot:
             texts={path: _encoded(text) for path, text in value["texts"].items()},
             problems={path: SourceProblem[name] for path, name in value["problems"].items()},
             matches={pattern: tuple(map(str, paths)) for pattern, paths in value["matches"].items()},
-            inputs=TemplateInputs(**inputs) if (inputs := value.get("inputs")) else None,
+            inputs=TemplateInputs(**value["inputs"]) if value.get("inputs") else None,
             warnings=[
-                (str(text), str(file), *map(int, place[:2]))
-                for text, file, *place in value.get("warnings", ())
+                (str(text), str(file), *map(int, position[:2]))  # a line and a column, if there are any
+                for text, file, *position in value.get("warnings", ())
             ],
         )
 

@@ -29,7 +29,8 @@ def is_lost_include(diagnostic: Diagnostic) -> bool:
 
 
 class CheckoutFiles:
-    """A `Source` in which `directory` stands for /etc/keepalived, unless it `reaches` the real one."""
+    """A `Source` that reads from `directory` instead of /etc/keepalived. With `reaches`, paths stay as they
+    are, and so reach the real directory."""
 
     def __init__(self, directory: str, *, reaches: bool = False) -> None:
         self.directory = directory

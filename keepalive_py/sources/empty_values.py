@@ -44,7 +44,7 @@ def keeping_marks(quote: Callable[[object], str]) -> Callable[[object], str]:
 
 
 def mark_operands(node: nodes.Node) -> None:
-    """Change the expressions that make text of their operands, except within comparisons."""
+    """Mark the operands of the expressions that turn them into text, except within comparisons."""
     if isinstance(node, nodes.Compare):
         return
     for child in node.iter_child_nodes():
@@ -68,10 +68,13 @@ def _marked(operand: nodes.Expr) -> nodes.Expr:
 
 
 def report(rendered: Rendered, marked_text: str) -> None:
-    """Remove empty values from the comments of `made`, and add a warning for each other place."""
+    """Remove the empty values from the comments of `rendered`, and add a warning for each other one.
+
+    `marked_text` is the second rendering, with the tags.
+    """
     marked_lines = {line.replace(TAG, ""): line for line in marked_text.split("\n") if MARKS.search(line)}
     lines = rendered.text.split("\n")
-    places: list[tuple[str, int | None]] = []
+    positions: list[tuple[str, int | None]] = []
     for index, line in enumerate(lines):
         if line not in marked_lines:
             continue
@@ -79,7 +82,8 @@ def report(rendered: Rendered, marked_text: str) -> None:
         if COMMENT.search(pieces[0]):
             lines[index] = "".join(pieces).replace(TAG, "")
         else:
-            place = rendered.places[index] if index < len(rendered.places) else None
-            places.append(place or (rendered.files[0], None))
+            position = rendered.places[index] if index < len(rendered.places) else None
+            positions.append(position or (rendered.files[0], None))
     rendered.text = "\n".join(lines)
-    rendered.warnings += [TemplateError(EMPTY_VALUE, *place).warning() for place in dict.fromkeys(places)]
+    for file, number in dict.fromkeys(positions):
+        rendered.warnings.append(TemplateError(EMPTY_VALUE, file, number).warning())

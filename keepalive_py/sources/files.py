@@ -69,7 +69,8 @@ def content_of(path: str | bytes, most: int = MAX_FILE_BYTES) -> bytes:
         raise OSError(errno.EINVAL, SourceProblem.NOT_REGULAR.value, os.fsdecode(path))
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     try:
-        pieces, size = [], 0
+        pieces = []
+        size = 0
         while piece := os.read(descriptor, CHUNK_SIZE):
             pieces.append(piece)
             size += len(piece)
@@ -93,7 +94,8 @@ def exposure(path: str) -> str:
     none could. Group rights are left to the operator."""
     directory = os.path.dirname(os.path.realpath(path))
     try:
-        file, around = os.stat(path), os.stat(directory)
+        file = os.stat(path)
+        around = os.stat(directory)
     except (OSError, ValueError):
         return ""
     if file.st_mode & stat.S_IWOTH:

@@ -15,7 +15,9 @@ def path_entries(path: str) -> frozenset[DirectoryEntry]:
     """Return every symbolic link of the path and its last entry: the file, whether it exists or not, or the
     first directory that is missing. While none of them changes, `path` leads to the same file."""
     entries: set[DirectoryEntry] = set()
-    directory, remaining, links = "/", _reversed_names(os.path.abspath(path)), 0
+    directory = "/"
+    remaining = _reversed_names(os.path.abspath(path))
+    links = 0
     while remaining:
         name = remaining.pop()
         if name == "..":

@@ -20,9 +20,8 @@ def one_line(value: object) -> str:
     """Return text for a comment."""
     text = str(value)
     if not text.isprintable():
-        raise ValueError(
-            f"has the character {name_of(next(each for each in text if not each.isprintable()))}"
-        )
+        unprintable = next(character for character in text if not character.isprintable())
+        raise ValueError(f"has the character {name_of(unprintable)}")
     if len(encode_text(text)) > MAX_BYTES:
         raise ValueError(f"is longer than {MAX_BYTES} bytes")
     return text
@@ -31,7 +30,8 @@ def one_line(value: object) -> str:
 def conf_word(value: object) -> str:
     """Return one word of keepalived.conf. Its double quotes have no escapes, and do not stop references."""
     text = one_line(value)
-    if syntax := re.search(r'["\\]|\$[{_]|~(SEQ|LST)', text):
+    syntax = re.search(r'["\\]|\$[{_]|~(SEQ|LST)', text)
+    if syntax:
         raise ValueError(
             f"has `{syntax[0]}`, which keepalived.conf cannot quote (a URL can have %XX instead)"
         )
@@ -47,7 +47,9 @@ def unit_word(value: object) -> str:
     text = one_line(value)
     if re.fullmatch(UNIT_WORD, text):
         return text
-    return '"' + re.sub("[%$]", r"\g<0>\g<0>", re.sub(r'["\\]', r"\\\g<0>", text)) + '"'
+    escaped = re.sub(r'["\\]', r"\\\g<0>", text)
+    doubled = re.sub("[%$]", r"\g<0>\g<0>", escaped)  # systemd would expand single ones
+    return f'"{doubled}"'
 
 
 def unit_option(value: object) -> str:

@@ -29,7 +29,8 @@ class Pools(dict[str, list[dict[str, Any]]]):
 
 
 def is_empty_used(pools: Pools) -> bool:
-    """Not a method, which would hide a pool of the same name from templates."""
+    """Return whether a template has used an empty pool. A method would hide a pool of its name from
+    templates."""
     return pools._is_empty_used
 
 
@@ -51,7 +52,7 @@ def is_pool_file(path: str, state_directory: str) -> bool:
 
 @cache
 def _resolve_once(directory: str) -> str:
-    """Spare a running daemon the disk of its state directory: pools have to change while that stalls."""
+    """Resolve the path only once: pools must be able to change while the state directory's disk stalls."""
     return os.path.realpath(directory)
 
 

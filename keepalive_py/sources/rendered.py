@@ -43,7 +43,8 @@ class TemplateError(Exception):
         return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
 
     def warning(self) -> Diagnostic:
-        """A key that resembles no known one is the operator's own, and further entries may have it."""
+        """Return the mistake as a warning. It may recur if it is about a key that resembles no known one:
+        that key is the operator's own, and further entries may have it."""
         may_recur = KNOWN_KEYS_MARKER in self.summary
         return replace(
             self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK, may_recur=may_recur
@@ -95,7 +96,7 @@ class Rendered:
     text: str = ""
     files: tuple[str, ...] = ()
     error: Diagnostic | None = None
-    places: list[SourceLine | None] = field(default_factory=list)
+    places: list[SourceLine | None] = field(default_factory=list)  # the template's line for each line of text
     inputs: TemplateInputs | None = None
     warnings: list[Diagnostic] = field(default_factory=list)
     _files: Source = field(default_factory=FileSystem)

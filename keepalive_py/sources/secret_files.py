@@ -20,7 +20,7 @@ MAX_BYTES: Final = 65536
 
 @dataclass(frozen=True, slots=True)
 class SecretFile:
-    """`exposure` says how other users can access the file; "" if they cannot."""
+    """A file with a secret. `exposure` says how other users can access it; "" if they cannot."""
 
     path: str
     exposure: str
@@ -39,8 +39,13 @@ class SecretFile:
     def blanks(self) -> str:
         """A sentence about blanks around the secret; "" if it has none."""
         text = self.secret.text
-        place = "ends" if text != text.rstrip() else "begins" if text != text.lstrip() else ""
-        return place and f"the secret in {self.path} {place} with a blank, which counts as a part of it"
+        if text != text.rstrip():
+            verb = "ends"
+        elif text != text.lstrip():
+            verb = "begins"
+        else:
+            return ""
+        return f"the secret in {self.path} {verb} with a blank, which counts as a part of it"
 
     def warnings(self, where: Span | None) -> list[Diagnostic]:
         return [Diagnostic(Severity.WARNING, "secret-blank", self.blanks, where)] if self.blanks else []
@@ -51,7 +56,8 @@ def read_secret(path: str, most: int = MAX_BYTES, *, must_be_private: bool = Tru
     if "\0" in path or not stat.S_ISREG(os.stat(path).st_mode):  # opening a device can have effects
         raise OSError(errno.EINVAL, "not a regular file", path)
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as stream:
-        status, content = os.fstat(stream.fileno()), stream.read(most + 1) or b""
+        status = os.fstat(stream.fileno())
+        content = stream.read(most + 1) or b""
     exposure = ""
     if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
         exposure = f"other users may access it (mode {status.st_mode & 0o777:o}); run chmod 600 on it"

@@ -37,9 +37,12 @@ __all__ = ["TemplateError", "rendered"]
 
 MAX_OUTPUT_LENGTH: Final = 64 * 1024 * 1024  # characters
 RENDER_TIMEOUT: Final = 20.0  # seconds for one rendering; more is a loop that does not end
-MAX_TURNS: Final = 100_000_000  # of loops in each other; far more than fit into RENDER_TIMEOUT
+MAX_TURNS: Final = 100_000_000  # iterations of nested loops; far more than fit into RENDER_TIMEOUT
 MAX_POWER_BITS: Final = 100_000
-BEGIN, END = "\ue000", "\ue001"  # around a mark; from the private use area, which texts do not use
+# A mark is the index of a template and a line number between these two characters. They are from the private
+# use area, which texts do not use.
+BEGIN: Final = "\ue000"
+END: Final = "\ue001"
 MARK: Final = re.compile(f"{BEGIN}([0-9]+),([0-9]+){END}")
 
 
@@ -51,7 +54,9 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
     try:
         variables = {
             "registered": pools,
-            **values_of(values, schema_of(template), lambda each: result.warnings.append(each.warning())),
+            **values_of(
+                values, schema_of(template), lambda mistake: result.warnings.append(mistake.warning())
+            ),
             "node": node,
         }
         result.text = workshop.run(variables)
@@ -63,24 +68,26 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
         if is_empty_used(pools):
             result.text += ALLOW_EMPTY
     except TemplateError as error:
-        result.text, result.error = "", error.diagnostic()
+        result.text = ""
+        result.error = error.diagnostic()
     result.files = tuple(dict.fromkeys([template, *workshop.files, *([values] if values else [])]))
     return result
 
 
-def _judge_characters(made: Rendered) -> None:
+def _judge_characters(result: Rendered) -> None:
     """Raises TemplateError for a lone surrogate, which an escape in a string can make."""
     try:
-        encode_text(made.text)
+        encode_text(result.text)
     except UnicodeEncodeError as error:
-        line = made.text.count("\n", 0, error.start)
-        file, number = (made.places[line] if line < len(made.places) else None) or (made.files[0], None)
-        summary = f"makes U+{ord(made.text[error.start]):04X}, which is no character"
+        line = result.text.count("\n", 0, error.start)
+        position = result.places[line] if line < len(result.places) else None
+        file, number = position or (result.files[0], None)
+        summary = f"makes U+{ord(result.text[error.start]):04X}, which is no character"
         raise TemplateError(summary, file, number) from None
 
 
 class _Workshop:
-    """A template with the templates that it includes. `files`: the paths that were read."""
+    """Renders a template with those that it includes. `files` are the paths that were read."""
 
     def __init__(self, template: str) -> None:
         self.template = template
@@ -93,8 +100,8 @@ class _Workshop:
         environment = environment or self.plain
         environment.end = time.monotonic() + RENDER_TIMEOUT
         try:
-            made = environment.get_template(os.path.basename(self.template))
-            return _limited(made.generate(values), self.template)
+            template = environment.get_template(os.path.basename(self.template))
+            return _limited(template.generate(values), self.template)
         except jinja2.TemplateNotFound as error:
             if error.name:  # it may appear: it is watched
                 self.files.append(os.path.join(os.path.dirname(self.template), error.name))
@@ -111,15 +118,15 @@ class _Workshop:
             raise TemplateError(_words(error), file, line) from None
 
     def place_of(self, error: BaseException) -> tuple[str, int | None]:
-        """Jinja2 puts the lines of templates into the traceback."""
-        found: tuple[str, int | None] = (self.template, None)
+        """Return the template and line where an error arose. Jinja2 puts them into the traceback."""
+        position: tuple[str, int | None] = (self.template, None)
         trace = error.__traceback__
         while trace is not None:
             name = trace.tb_frame.f_code.co_filename
             if name in self.files:
-                found = (name, trace.tb_lineno)
+                position = (name, trace.tb_lineno)
             trace = trace.tb_next
-        return found
+        return position
 
     def places(self, values: Mapping[str, Any], text: str) -> list[SourceLine | None]:
         """Find the position in the template for each line of `text`; [] if it cannot be found."""
@@ -155,14 +162,23 @@ def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
     last: SourceLine | None = None
     for line in marked.split("\n"):
         parts = MARK.split(line)  # text, name, line, text, name, line, text ...
-        marks = [(names[int(parts[at])], int(parts[at + 1])) for at in range(1, len(parts), 3)]
-        shown = [mark for mark, text in zip(marks, parts[3::3], strict=True) if text.strip()]
-        yield last if parts[0].strip() else next(iter(shown or marks), last)
-        last = marks[-1] if marks else last
+        marks = []
+        marks_with_text = []
+        for name_index, number, text in zip(parts[1::3], parts[2::3], parts[3::3], strict=True):
+            mark = (names[int(name_index)], int(number))
+            marks.append(mark)
+            if text.strip():
+                marks_with_text.append(mark)
+        if parts[0].strip() or not marks:
+            yield last
+        else:
+            yield (marks_with_text or marks)[0]
+        if marks:
+            last = marks[-1]
 
 
 def _turns(node: nodes.Node) -> int:
-    """Return how often loops over constant ranges turn, if no condition stands in their way."""
+    """Return the iterations of nested loops over constant ranges; 0 for a loop with a condition."""
     match node:
         case nodes.For(iter=nodes.Call(node=nodes.Name(name="range"), args=limits), test=None):
             try:
@@ -190,6 +206,8 @@ class _Loading(jinja2.FileSystemLoader):
 
 
 class _Environment(ImmutableSandboxedEnvironment):
+    """Jinja2's sandbox with our filters, and with limits on the time and on the size of powers."""
+
     intercepted_binops = frozenset({"**"})
 
     def __init__(self, workshop: _Workshop) -> None:
@@ -215,9 +233,9 @@ class _Environment(ImmutableSandboxedEnvironment):
                     f"has loops with more than {MAX_TURNS} turns", filename or "", loop.lineno
                 )
         repeated: list[nodes.For | nodes.Macro] = [*tree.find_all(nodes.For), *tree.find_all(nodes.Macro)]
-        for each in repeated:
-            turn = nodes.Call(nodes.EnvironmentAttribute("turn"), [], [], None, None)
-            each.body.insert(0, nodes.ExprStmt(turn, lineno=each.lineno))
+        for node in repeated:
+            check_time = nodes.Call(nodes.EnvironmentAttribute("turn"), [], [], None, None)
+            node.body.insert(0, nodes.ExprStmt(check_time, lineno=node.lineno))
         return tree
 
     def call_binop(self, context: Any, operator: str, left: Any, right: Any) -> Any:
@@ -230,6 +248,7 @@ class _Environment(ImmutableSandboxedEnvironment):
         return super().call_binop(context, operator, left, right)
 
     def turn(self) -> None:
+        """Raise if rendering has taken too long. Each iteration of a loop and each macro calls this."""
         if time.monotonic() > self.end:
             raise jinja2.TemplateRuntimeError(f"takes more than {RENDER_TIMEOUT:g} s")
 
@@ -240,7 +259,7 @@ class _EmptyValuesEnvironment(_Environment):
     def __init__(self, workshop: _Workshop) -> None:
         super().__init__(workshop)
         self.finalize = empty_values.mark
-        self.filters.update({name: empty_values.keeping_marks(each) for name, each in FILTERS.items()})
+        self.filters.update({name: empty_values.keeping_marks(quote) for name, quote in FILTERS.items()})
         self.filters[empty_values.FILTER] = empty_values.mark_entries
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
@@ -260,11 +279,15 @@ class _MarkedEnvironment(_Environment):
         tree = super()._parse(source, name, filename)
         self.names.append(filename or name or "")
         for output in tree.find_all(nodes.Output):
-            output.nodes = [part for node in output.nodes for part in self._with_marks(node)]
+            marked_nodes: list[nodes.Expr] = []
+            for node in output.nodes:
+                marked_nodes += self._with_marks(node)
+            output.nodes = marked_nodes
         return tree
 
     def _with_marks(self, node: nodes.Expr) -> Iterator[nodes.Expr]:
-        mark, line = len(self.names) - 1, node.lineno
+        mark = len(self.names) - 1
+        line = node.lineno
         if not isinstance(node, nodes.TemplateData):
             yield nodes.TemplateData(f"{BEGIN}{mark},{line}{END}", lineno=line)
             yield node

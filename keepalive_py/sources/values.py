@@ -33,7 +33,8 @@ MAX_VALUES: Final = 10_000_000  # with aliases written out
 def schema_of(template: str) -> dict[str, Any] | None:
     """Return the schema that a template declares."""
     text = text_of(template) if exists(template) else ""
-    if (match := SCHEMA.search(text)) is None:
+    match = SCHEMA.search(text)
+    if match is None:
         return None
     lines_before = text.count("\n", 0, match.start())
     schema = _yaml("\n" * lines_before + match[1], template, yaml.BaseLoader)
@@ -50,7 +51,8 @@ def values_of(
     """Read a JSON (*.json) or YAML file. `warn` gets the mistakes that do not prevent rendering."""
     if path is None:
         return {}
-    text, warnings = text_of(path), list[WrongValue]()
+    text = text_of(path)
+    warnings: list[WrongValue] = []
     try:
         values = _parse(text, path, _Loader if schema is None else _TextLoader)
         if schema is None:
@@ -62,6 +64,7 @@ def values_of(
     except TemplateError as error:
         if path.endswith(".toml"):
             raise TemplateError("values must be YAML or JSON, not TOML", path) from None
+        # A character that looks like another one may be the cause, so name the first.
         for number, line in enumerate(text.split("\n"), 1):
             for _, name in misleading_characters(line.partition("#")[0]):
                 summary = f"{error.summary}; line {number} has the character {name}"
@@ -69,8 +72,9 @@ def values_of(
         raise
     finally:
         nodes = _nodes(text) if warnings else None
-        further = {without_indexes(str(each)): each for each in warnings[MAX_WARNINGS:]}
-        for warning in (*warnings[:MAX_WARNINGS], *list(further.values())[:MAX_OMITTED]):
+        # Beyond MAX_WARNINGS, keep one of those that differ only in the index of a list.
+        further = {without_indexes(str(warning)): warning for warning in warnings[MAX_WARNINGS:]}
+        for warning in warnings[:MAX_WARNINGS] + list(further.values())[:MAX_OMITTED]:
             warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
 
 
@@ -88,7 +92,9 @@ def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> se
     unknown = values.keys() - keys_of(schema).keys()
     if not unknown:
         return set()
-    shared = {key for file in Path(BUNDLED).glob("*.j2") for key in keys_of(schema_of(str(file)) or {})}
+    shared: set[str] = set()
+    for file in Path(BUNDLED).glob("*.j2"):
+        shared.update(keys_of(schema_of(str(file)) or {}))
     for key, value in getattr(_nodes(text), "value", ()):
         if re.search(r"(^|[\s\[,])&\w", text[value.start_mark.index : value.end_mark.index]):
             shared.add(key.value)
@@ -105,13 +111,16 @@ def _nodes(text: str) -> Any:
 
 def _position(nodes: Any, path: KeyPath) -> tuple[int, int]:
     """Return line and column of a key, or of the nearest one around it."""
-    place = node = nodes
+    nearest = nodes  # the last node on the path that exists
+    node = nodes
     for part in path:
         if isinstance(node, yaml.SequenceNode) and isinstance(part, int):
-            place = node = node.value[part]
+            node = node.value[part]
+            nearest = node
         elif isinstance(node, yaml.MappingNode):
-            place, node = next((pair for pair in node.value if pair[0].value == part), (place, None))
-    return (place.start_mark.line + 1, place.start_mark.column + 1) if place else (1, 1)
+            matching = ((key, value) for key, value in node.value if key.value == part)
+            nearest, node = next(matching, (nearest, None))
+    return (nearest.start_mark.line + 1, nearest.start_mark.column + 1) if nearest else (1, 1)
 
 
 def exists(path: str) -> bool:
@@ -161,8 +170,8 @@ def _yaml(text: str, path: str, loader: type[Any]) -> Any:
     except yaml.MarkedYAMLError as error:
         mark = error.problem_mark or error.context_mark
         line, column = (mark.line + 1, mark.column + 1) if mark is not None else (None, 1)
-        said = error.problem or error.context
-        summary = f"{said}" if isinstance(error, _WrongValue) else f"is not YAML: {said}"
+        problem = error.problem or error.context
+        summary = f"{problem}" if isinstance(error, _WrongValue) else f"is not YAML: {problem}"
         raise TemplateError(summary, path, line, column) from None
     except yaml.YAMLError as error:
         raise TemplateError(f"is not YAML: {error}", path) from None
@@ -181,14 +190,14 @@ def _count_values(node: yaml.Node, counts: dict[int, int]) -> int:
     if id(node) not in counts:
         counts[id(node)] = 1  # it may contain itself
         inner = chain.from_iterable(node.value) if isinstance(node, yaml.MappingNode) else node.value
-        counts[id(node)] += sum(_count_values(each, counts) for each in inner)
+        counts[id(node)] += sum(_count_values(child, counts) for child in inner)
         if counts[id(node)] > MAX_VALUES:
             raise _WrongValue(None, None, f"stands for more than {MAX_VALUES} values", node.start_mark)
     return counts[id(node)]
 
 
 class _Loader(yaml.SafeLoader):
-    """A name that is there twice is a mistake, not the last one."""
+    """A safe loader that refuses duplicate keys, and documents whose aliases expand too far."""
 
     def construct_document(self, node: yaml.Node) -> Any:
         _count_values(node, {})

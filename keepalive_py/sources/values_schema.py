@@ -1,9 +1,13 @@
 """Check the values of a template against the schema in its comment `{# values schema: ... #}`.
 
-A schema is YAML in the shape of the values. `key?` may be left out, `key??` also empty or false. `ANY` stands
-for each key, a list has the schema of its entries. A scalar has alternatives between `|`: a name of TYPES, or
-a literal word. Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
-`AT_LEAST_ONE?: a | b` requires one of these optional keys.
+A schema is YAML in the shape of the values:
+
+- `key?` may be left out, and `key??` may also be empty or false.
+- `ANY` stands for any key. A list has one item: the schema of its entries.
+- A scalar has alternatives between `|`, each a name of TYPES or a literal word.
+- `AT_LEAST_ONE?: a | b` requires one of these optional keys.
+
+Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
 
 The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
 another type, is only a warning. A reload refuses a new one.
@@ -31,6 +35,8 @@ BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": 
 
 
 class WrongValue(Exception):
+    """A value that does not fit the schema. `path` has the keys and indexes that lead to it."""
+
     def __init__(self, path: KeyPath, problem: str) -> None:
         name = "".join(f"[{part}]" if isinstance(part, int) else f".{part}" for part in path)
         super().__init__(f"`{name[1:200]}` {problem}")
@@ -111,7 +117,8 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
     if not isinstance(value, dict):
         raise WrongValue(path, f"must have keys with values: {', '.join(known)}")
     result = {}
-    for key, inner in ((str(key), inner) for key, inner in value.items()):
+    for raw_key, inner in value.items():
+        key = str(raw_key)
         _refuse_misleading(key, (*path, key))
         if inner is None and f"{key}?" in schema:
             continue  # `null` says that it is left out
@@ -123,8 +130,12 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
             result[key] = inner
         else:
             close = nearest(key.lower(), known)
-            hint = f"did you mean `{close}`?" if close else f"{KNOWN_KEYS_MARKER} {', '.join(known)}"
-            hint = "a space must follow the colon" if ":" in key else hint
+            if ":" in key:
+                hint = "a space must follow the colon"
+            elif close:
+                hint = f"did you mean `{close}`?"
+            else:
+                hint = f"{KNOWN_KEYS_MARKER} {', '.join(known)}"
             warnings.append(WrongValue((*path, key), f"is not known, and has no effect: {hint}"))
     for key in schema:
         if key in known and key != "ANY" and key not in result:
@@ -144,17 +155,38 @@ def _scalar(value: Any, alternatives: list[str], warnings: list[WrongValue], pat
             if "text" not in alternatives:
                 _refuse_misleading(text, path)
             for name in alternatives:
-                if (parsed := TYPES[name][1](text) if name in TYPES else {name: name}.get(text)) is not None:
+                parsed = _parse_as(name, text)
+                if parsed is not None:
                     return parsed
         except ValueError as error:
             raise WrongValue(path, str(error)) from None
-    expected = " or ".join(TYPES[name][0] if name in TYPES else name for name in alternatives)
-    found = "a list" if isinstance(value, list) else "keys" if isinstance(value, dict) else f"`{value}`"
-    wrong = WrongValue(path, f"must be {expected}, not {found}")
+    expected = " or ".join(map(_description_of, alternatives))
+    if isinstance(value, list):
+        actual = "a list"
+    elif isinstance(value, dict):
+        actual = "keys"
+    else:
+        actual = f"`{value}`"
+    wrong = WrongValue(path, f"must be {expected}, not {actual}")
     if not re.fullmatch(PLAIN_WORD, str(value), re.ASCII):
         raise wrong
     warnings.append(wrong)
     return value
+
+
+def _parse_as(alternative: str, text: str) -> Any:
+    """Return the value of a text for a type or a literal word, or None if it does not fit."""
+    if alternative in TYPES:
+        _, parse = TYPES[alternative]
+        return parse(text)
+    return text if text == alternative else None
+
+
+def _description_of(alternative: str) -> str:
+    if alternative in TYPES:
+        description, _ = TYPES[alternative]
+        return description
+    return alternative
 
 
 def _refuse_misleading(text: str, path: KeyPath) -> None:
