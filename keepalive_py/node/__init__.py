@@ -1,4 +1,4 @@
-"""Does this node take traffic?
+"""Decide whether this node takes traffic: its drains, and the virtual addresses that it cannot serve.
 
 | module | content |
 |---|---|

@@ -1,4 +1,7 @@
-"""The interface of the features that lead clients to this node. Pure."""
+"""The interface of the features that attract clients to this node's virtual addresses. Pure.
+
+These *address holders* are the BGP announcer, VRRP and `vip_bind_dev`. `Node` collects their states.
+"""
 
 from __future__ import annotations
 
@@ -35,38 +38,40 @@ class ExportState(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Export:
+    """Whether the routing daemon still exports a withdrawn address, and what shows that."""
+
     state: ExportState
     evidence: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldAddress:
-    """`is_exclusive`: one node serves it at a time. `obstacle` is why this node could not serve it, whatever
-    drains and delays make of its state; "" if it could, or if that is not known yet. `export` is set
-    while a routing daemon should not export it. `is_undecided`: it keeps its state only until the first
-    verdicts on its services. `is_unconfirmed`: it is announced, but the routing daemon exports it to no peer
-    or does not answer."""
+    """A virtual address of a holder, with its state on this node."""
 
     address: Address
     state: AddressState
-    is_exclusive: bool = False
+    is_exclusive: bool = False  # one node serves it at a time
+    # Why this node could not serve it, regardless of drains and delays; "" if it could or that is unknown.
     obstacle: str = ""
-    export: Export | None = None
-    is_undecided: bool = False
+    export: Export | None = None  # set while a routing daemon should not export it
+    is_undecided: bool = False  # it keeps its state only until the first check results of its services
+    # It is announced, but the routing daemon exports it to no peer or does not answer.
     is_unconfirmed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class Fitness:
-    """`obstacles` are the addresses that certainly serve no client on this node, each with the reason.
-    `in_use` are those on which a service or a local program may."""
+    """Which virtual addresses this node can serve."""
 
+    # The addresses that certainly serve no client on this node, each with the reason.
     obstacles: Mapping[Address, str] = field(default_factory=dict)
-    in_use: frozenset[Address] = frozenset()
+    in_use: frozenset[Address] = frozenset()  # those on which a service or a local program may serve clients
     lacks_dataplane: bool = False
 
 
 class AddressHolder(Protocol):
+    """A feature that attracts the clients of virtual addresses to this node."""
+
     @property
     def is_active(self) -> bool:
         """Return whether the configuration uses this feature."""

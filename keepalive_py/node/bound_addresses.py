@@ -1,9 +1,10 @@
-"""`vip_bind_dev`: a virtual address is on that interface while one of its virtual servers has its quorum.
+"""`vip_bind_dev`: keep a virtual address on an interface while one of its virtual servers has its quorum.
 
-It is not there while it is drained, or this node cannot forward it.
+A routing daemon announces the address from there. The address is also removed while it is drained, or while
+this node cannot forward it. A *place* is a pair of an address and the name of an interface.
 
-A routing daemon announces it from there. As in the forks of keepalived that have the keyword, an address that
-another program added is removed too: after a takeover it is the one of that keepalived.
+As in the forks of keepalived that have the keyword, an address that another program added is removed too:
+after a takeover, that program was the replaced keepalived.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import ClassVar, Final
 
 from keepalive_py.component import Component
@@ -40,8 +41,10 @@ UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask t
 
 
 class BoundAddresses(Component):
-    """The component, an AddressHolder. `dataplane` is the name of the dataplane, `directory` the state
-    directory, or ""."""
+    """The daemon's component for `vip_bind_dev`; an AddressHolder.
+
+    `dataplane` is the name of the dataplane, and `directory` is the state directory, or "".
+    """
 
     name: ClassVar[str] = "vip_bind_dev"
 
@@ -65,7 +68,8 @@ class BoundAddresses(Component):
     async def configure(self, config: Config) -> None:
         self._bound = [service for service in self._services() if service.vs.vip_device]
         if self._dataplane not in KERNEL_DATAPLANES:
-            what, evidence = "`vip_bind_dev` has no effect", f"the dataplane is {self._dataplane}"
+            what = "`vip_bind_dev` has no effect"
+            evidence = f"the dataplane is {self._dataplane}"
             remedy = "add the address with quorum_up, and delete it with quorum_down"
             self._condition.set(
                 [Problem("not_implemented", what, "", evidence, remedy)] if self._bound else []
@@ -88,23 +92,27 @@ class BoundAddresses(Component):
                 self._has_record = True
 
     def _leave_to_vrrp(self, config: Config) -> None:
-        """Two owners of an address would add and remove it in turn."""
-        self._of_vrrp = {
-            (line.address, line.interface or instance.interface)
-            for instance in config.vrrp_instances.values()
-            for line in (*instance.virtual_addresses, *instance.excluded_addresses)
-        }
+        """Note the addresses that VRRP has on the same interface: two owners would add and remove them in
+        turn."""
+        self._of_vrrp = set()
+        for instance in config.vrrp_instances.values():
+            for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+                self._of_vrrp.add((line.address, line.interface or instance.interface))
         what = "`vip_bind_dev` is ignored, because a vrrp_instance has the address on that interface"
         remedy = "remove one of the two; with `track_service`, VRRP follows the quorum"
-        self._conflicts.set(
-            Problem("vip_not_bound", what, str(address), remedy=remedy)
-            for service in self._bound
-            for address, device in _places(service)
-            if (address, device) in self._of_vrrp
-        )
+        problems = []
+        for service in self._bound:
+            for address, device in _places(service):
+                if (address, device) in self._of_vrrp:
+                    problems.append(Problem("vip_not_bound", what, str(address), remedy=remedy))
+        self._conflicts.set(problems)
 
-    def _own_places(self, service: ServiceState) -> Iterator[tuple[Address, str]]:
-        return (place for place in _places(service) if place not in self._of_vrrp)
+    def _own_places(self, services: Iterable[ServiceState]) -> Iterator[tuple[Address, str]]:
+        """Yield the places of these services, without those that VRRP has."""
+        for service in services:
+            for place in _places(service):
+                if place not in self._of_vrrp:
+                    yield place
 
     def on_events(self, events: Sequence[Event]) -> None:
         if self._bound and any(
@@ -117,10 +125,10 @@ class BoundAddresses(Component):
         return bool(self._bound) and self._placement is not None
 
     def addresses(self) -> Iterator[HeldAddress]:
-        services, now = self._bound if self.is_active else (), time.time()
-        for address in dict.fromkeys(
-            address for service in services for address, _ in self._own_places(service)
-        ):
+        if not self.is_active:
+            return
+        now = time.time()
+        for address in dict.fromkeys(address for address, _ in self._own_places(self._bound)):
             if address in self._placed:
                 yield HeldAddress(address, AddressState.SERVING)
             else:
@@ -163,13 +171,15 @@ class BoundAddresses(Component):
             listener.close()
 
     def _wanted(self) -> dict[Address, str]:
-        places = (place for service in self._bound if service.is_up for place in self._own_places(service))
+        places = self._own_places(service for service in self._bound if service.is_up)
         return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
 
     async def _place(self, wanted: Mapping[Address, str]) -> None:
+        """Put each wanted address on its interface, and remove the other configured ones."""
         placement = self._placement
         assert placement is not None
-        configured = frozenset(place for service in self._bound for place in self._own_places(service))
+        configured = frozenset(self._own_places(self._bound))
+        moves: dict[Address, str] = {}  # a line for the log for each moved address
 
         def place() -> tuple[list[str], set[Address]]:
             placement.adoptable = configured
@@ -185,7 +195,6 @@ class BoundAddresses(Component):
                     moves[address] = f"VIP {address} {change}"
             return outcome.refused, set(after)
 
-        moves: dict[Address, str] = {}
         try:
             refusals, self._placed = await placement.kernel.run(place)
         except (KeepaliveError, OSError) as error:
@@ -194,10 +203,8 @@ class BoundAddresses(Component):
             log.info(text, address=str(address))
         if moves:
             self._node.on_change()
-        what, remedy = (
-            "cannot change the addresses of `vip_bind_dev`",
-            "correct the name, or create the interface",
-        )
+        what = "cannot change the addresses of `vip_bind_dev`"
+        remedy = "correct the name, or create the interface"
         self._condition.set(
             [Problem("vip_not_bound", what, "", text, remedy, Severity.CRITICAL) for text in refusals[:1]]
         )

@@ -1,4 +1,4 @@
-"""The one owner of the question whether this node takes traffic."""
+"""The component that knows whether this node should take traffic, for all features that attract it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ __all__ = ["Node"]
 
 
 class Node(Component):
-    """The `holders` follow `drains` and `fitness`, and call `on_change` when an address changes state."""
+    """The drains of this node, and the addresses that it cannot forward (`fitness`).
+
+    The `holders` (the announcer, VRRP, `vip_bind_dev`) are woken when these change. They call `on_change`
+    when an address changes state.
+    """
 
     name = "node"
 
@@ -58,8 +62,9 @@ class Node(Component):
         return [held for holder in self.holders for held in holder.addresses()]
 
     def states(self) -> dict[Address, AddressState]:
-        """Return the state of each address: of several, the one with most traffic."""
-        order, states = list(AddressState), dict[Address, AddressState]()
+        """Return the state of each address. If holders differ, the state with most traffic counts."""
+        order = list(AddressState)
+        states: dict[Address, AddressState] = {}
         for held in self.addresses():
             states[held.address] = min(held.state, states.get(held.address, held.state), key=order.index)
         return states
@@ -78,6 +83,7 @@ class Node(Component):
         return self.drain_of(addresses) or self.obstacle_of(addresses)
 
     def drain_of(self, addresses: Collection[Address]) -> str:
+        """Describe the drain of the whole node or of one of these addresses; "" if there is none."""
         now = time.time()
         drains = (self.drains.of(name, now) for name in (None, *addresses))
         return next((str(drain) for drain in drains if drain is not None), "")

@@ -1,4 +1,4 @@
-"""Decide whether the other nodes can do without this one. Pure."""
+"""Decide whether this node may leave service: do enough other nodes serve its addresses? Pure."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], 
             continue
         address = str(held.address)
         counts_standby = held.is_exclusive or held.state is AddressState.LAST_RESORT
-        others = [
-            peer.name
-            for peer in peers
-            if address in peer.serving or (counts_standby and address in peer.standby)
-            if held.is_unconfirmed or address not in peer.unconfirmed
-        ]
+        others = []
+        for peer in peers:
+            can_serve = address in peer.serving or (counts_standby and address in peer.standby)
+            is_as_good = held.is_unconfirmed or address not in peer.unconfirmed
+            if can_serve and is_as_good:
+                others.append(peer.name)
         if len(others) < minimum:
             verb = "can be taken over" if held.is_exclusive else "is announced"
             by = f"only by {', '.join(others)}" if others else "by no other node"

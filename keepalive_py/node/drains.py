@@ -1,10 +1,11 @@
-"""Drains of virtual addresses: who ordered them, why, and until when.
+"""The store of the drains of virtual addresses: who ordered them, why, and until when.
 
-They are saved, so that a drained node is still drained after a reboot: in the daemon's state directory, or
-without one in that of the announcer. Drains that are found in the other place, or in the file that VRRP had
-for itself, are moved there.
+They are saved, so that a drained node is still drained after a reboot. The file is in the daemon's state
+directory, or without one in the announcer's. Drains that are found in the other directory, or in the separate
+file that VRRP once had, are moved into it.
 
-An address can have a drain for each reason. The longest prevails, and its entry in the file lists the others.
+An address can have one drain for each reason. The longest *prevails*, and its entry in the file lists the
+others as `covered`.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ CLOCK_INTERVAL: Final = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Times are Unix time; `expires_at` 0 is never."""
+    """One drain. Times are Unix time; `expires_at` 0 is never."""
 
     by: str = ""
     reason: str = ""
@@ -106,7 +107,7 @@ class Drains:
             if not self._state and announcer and announcer.path != self.directory.path:
                 if self.current:
                     self._superseded.append((self.directory, FILE))
-                    self._use(self._all)
+                    self._use(self._all)  # so that they are saved in the new directory
                 self.directory = announcer
             for directory in (self._state, announcer):
                 if directory and directory.path not in self._read:
@@ -122,6 +123,7 @@ class Drains:
         self._restore(await reading.result_whenever())
 
     def _restore(self, saved: ByName) -> None:
+        """Merge saved drains into the present ones, which are newer."""
         merged = dict(saved)
         for name, drains in self._all.items():
             older = merged.get(name, ())
@@ -135,13 +137,15 @@ class Drains:
             is_foreign = content.pop(PRIVATE, False) and directory.path != self.directory.path
             return [] if is_foreign else parse_each(content.items(), _parse_entry)
 
-        found = dict(directory.load(FILE, parse) or ())
-        if found:
+        drains = dict(directory.load(FILE, parse) or ())
+        if drains:
             self._superseded.append((directory, FILE))
-        if directory is self._state and (of_vrrp := directory.load(VRRP_FILE, _parse_drain)):
-            self._superseded.append((directory, VRRP_FILE))
-            found = {ALL: [of_vrrp], **found}
-        return found
+        if directory is self._state:
+            of_vrrp = directory.load(VRRP_FILE, _parse_drain)
+            if of_vrrp:
+                self._superseded.append((directory, VRRP_FILE))
+                drains = {ALL: [of_vrrp], **drains}
+        return drains
 
     async def save(self) -> bool:
         """Write what has changed, and return whether the drains survive a restart."""
@@ -197,13 +201,14 @@ def _format_entry(drains: Sequence[Drain]) -> Json:
 def _parse_entry(entry: tuple[str, Any]) -> tuple[str, list[Drain]]:
     name, value = entry
     values = [value, *typed(typed(value, dict).get(COVERED, []), list)]
-    return name, [_parse_drain(typed(each, dict)) or Drain() for each in values]
+    return name, [_parse_drain(typed(fields, dict)) or Drain() for fields in values]
 
 
 def _parse_drain(value: Json) -> Drain | None:
     if not value:
         return None
-    times = [float(value.get(name, 0)) for name in ("created_at", "expires_at")]
-    if not all(map(math.isfinite, times)):
+    created_at = float(value.get("created_at", 0))
+    expires_at = float(value.get("expires_at", 0))
+    if not math.isfinite(created_at) or not math.isfinite(expires_at):
         raise ValueError("a time is no number")
-    return Drain(str(value.get("by", "")), str(value.get("reason", "")), times[0], times[1])
+    return Drain(str(value.get("by", "")), str(value.get("reason", "")), created_at, expires_at)
