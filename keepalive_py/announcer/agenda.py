@@ -12,7 +12,7 @@ from keepalive_py.net import Address
 ROUTINE_COUNT: Final = 8  # further addresses that each evaluation looks at in turn, as a safety net
 
 
-class Agenda:
+class WorkQueue:
     """The work queue of addresses to evaluate.
 
     An address is `pending`, and evaluated each time, while its state can change by time alone or by something

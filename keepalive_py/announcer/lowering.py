@@ -17,7 +17,7 @@ from keepalive_py.net import Address
 LOWERED_STATES: Final = (VipState.LAST_RESORT, VipState.DRAINING)
 
 
-class LoweringJudge:
+class LoweringChecker:
     """Compares a lowered route with what the same session exported while the address was announced. If that
     was never seen, it compares with the defaults of BGP."""
 

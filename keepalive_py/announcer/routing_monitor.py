@@ -21,7 +21,7 @@ from keepalive_py.announcer.export_monitor import (
     MismatchKind,
     export_mismatches,
 )
-from keepalive_py.announcer.lowering import LoweringJudge
+from keepalive_py.announcer.lowering import LoweringChecker
 from keepalive_py.announcer.own_sessions import OwnSessions
 from keepalive_py.announcer.policy import VipState
 from keepalive_py.announcer.reporter import Reporter
@@ -93,7 +93,7 @@ class RoutingMonitor:
         self._announced = announced
         self._on_session_change = on_session_change
         self._monitor = ExportMonitor(block.confirm_time)
-        self._lowering = LoweringJudge()
+        self._lowering = LoweringChecker()
         self._lowering_monitor = ExportMonitor(block.confirm_time)
         self._poll_now = asyncio.Event()
         self._is_readable = False

@@ -13,7 +13,7 @@ import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py.announcer.agenda import Agenda
+from keepalive_py.announcer.agenda import WorkQueue
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.network_probe import ProbeTargets, targets_of
@@ -74,7 +74,7 @@ class VipStates:
         self._starting_since: dict[Address, float] = {}  # of those that wait for their first checks
         self._leaving: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
         self._held: dict[Address, list[ServiceStatus]] = {}  # the status of the services, frozen by `hold`
-        self._agenda = Agenda({})
+        self._work_queue = WorkQueue({})
         # What `_decide` depends on, for each address: its state, its eligibility, and whether it is damped.
         self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}
         self._is_decided = False  # `announcement` is up to date
@@ -114,7 +114,7 @@ class VipStates:
                 starting_since[address] = self._source.clock()
         self._starting_since = starting_since
         self._vips = vips
-        self._agenda = Agenda(self._vips)
+        self._work_queue = WorkQueue(self._vips)
         self._outcomes = {}
         self._exports = None
         self._local = local_routes_of(config, self._vips)
@@ -196,14 +196,14 @@ class VipStates:
         """Return the keys in IPVS of the services of draining addresses."""
         return {
             address: {target.table_key for target in self._vips[address].targets}
-            for address in self._agenda.pending
+            for address in self._work_queue.pending
             if self.policies[address].state is VipState.DRAINING
         }
 
     def next_deadline(self) -> float:
         """Return when to call `evaluate` again if nothing else changes, or infinity."""
         now = self._source.clock()
-        deadlines = (self.policies[address].next_deadline(now) for address in self._agenda.pending)
+        deadlines = (self.policies[address].next_deadline(now) for address in self._work_queue.pending)
         return min([*deadlines, self._services.next_deadline()])
 
     def evaluate(self, uplinks: Mapping[str, Tristate], *, has_last_resort: bool = False) -> bool:
@@ -213,11 +213,11 @@ class VipStates:
         required = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
         shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
-        chosen = self._agenda.choose(self._source.take_changed(), shared)
+        chosen = self._work_queue.choose(self._source.take_changed(), shared)
         if len(chosen) == len(self.policies):
             self._is_decided = False
         self._outdated.update(chosen)
-        self._agenda.pending.update(chosen)  # so that they are evaluated again if one of them raises
+        self._work_queue.pending.update(chosen)  # so that they are evaluated again if one of them raises
         for address in chosen:
             self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
         return not self._is_decided and self._decide()
@@ -297,7 +297,7 @@ class VipStates:
         if has_moved:
             self._log_change(address, before, result, drain)
         elif not awaited and not self.new_services.of(address) and _is_at_rest(policy, services, now):
-            self._agenda.pending.discard(address)
+            self._work_queue.pending.discard(address)
 
     def _awaited(self, vip: Vip) -> list[str]:
         """Return the services that keep a starting address waiting. Once there is none, the start is over."""

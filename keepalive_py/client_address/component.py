@@ -179,7 +179,7 @@ class ModuleKeeper(Component):
                         log.condition("toa_module", line)
                     else:  # a counter has grown
                         log.event(line)
-        if _standings(old) != _standings(states):
+        if _statuses(old) != _statuses(states):
             self._on_change()
 
     def _log_state(self, state: ModuleState) -> None:
@@ -250,5 +250,5 @@ class ModuleKeeper(Component):
         return dataclasses.replace(state, results=tuple(results))
 
 
-def _standings(states: Mapping[str, ModuleState]) -> dict[str, Tristate]:
+def _statuses(states: Mapping[str, ModuleState]) -> dict[str, Tristate]:
     return {name: state.standing for name, state in states.items()}

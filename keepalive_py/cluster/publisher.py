@@ -92,7 +92,7 @@ class Publisher:
                 if not is_rollback:
                     return version
                 replaced = newest.number if newest is not None and newest.is_complete else 0
-                return replace(turns.as_way_back(version), replaces=replaced)
+                return replace(turns.as_rollback(version), replaces=replaced)
 
             version = await self._write(draft, content, follow)
             if replaced_edit and self._local.edit == replaced_edit:  # a later edit is another operator's
@@ -124,7 +124,7 @@ class Publisher:
                     raise ApiError(
                         409, "changed", f"version {newest.number} was published meanwhile", SEE_HISTORY
                     )
-                return turns.as_way_back(turns.following(newest, self._numbers(), draft))
+                return turns.as_rollback(turns.following(newest, self._numbers(), draft))
 
             return await self._write(draft, content, follow)
 

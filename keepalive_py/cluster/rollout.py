@@ -201,7 +201,7 @@ class Rollout:
             content = await self._content(wanted)
             if self.newest is not newest:  # it has changed during the request
                 return
-            await self._trials.run(wanted, content, self._standing(wanted, newest))
+            await self._trials.run(wanted, content, self._origin_of(wanted, newest))
             self.on_running()
             self.changed.set()
         elif step is Step.REPORT and failed is not None:
@@ -211,7 +211,7 @@ class Rollout:
         elif step is Step.GO_BACK and wanted is not None:
             await self._go_back(newest, wanted)
 
-    def _standing(self, wanted: Version, newest: Version) -> Standing:
+    def _origin_of(self, wanted: Version, newest: Version) -> Standing:
         """Return whether a version is new, accepted or a rollback for this node. Only a new one gets a trial.
 
         A node that joins tries even an accepted version, because nothing has shown that its host can serve.
@@ -281,7 +281,7 @@ class Rollout:
         draft = Version(
             0, "the cluster", reason, round(time.time(), 3), self._node, digest=digest_of(content)
         )
-        version = turns.as_way_back(turns.following(good, [failed.number, *self._numbers()], draft))
+        version = turns.as_rollback(turns.following(good, [failed.number, *self._numbers()], draft))
         writes = self._versions.writes(version, await pack(content))
         await self._replace(failed, Change(encode_version(version), also=writes))
 

@@ -168,11 +168,11 @@ class Roster:
                 self._add_leaver(server, seen.now)
         self._listed = listed
         states = {state.rs.endpoint: state for state in seen.service.servers} if seen.service else {}
-        needs_stand_in = self._stand_in_rule(seen, states)
+        must_retain = self._retention_rule(seen, states)
         leavers = {}
         for endpoint, leaver in self.leavers.items():
             if endpoint not in listed:
-                moved = self._advance(leaver, seen, states.get(endpoint), needs_stand_in)
+                moved = self._advance(leaver, seen, states.get(endpoint), must_retain)
                 if moved is not None:
                     leavers[endpoint] = moved
         self.leavers = dict(list(leavers.items())[-MAX_LEAVERS:])
@@ -220,7 +220,7 @@ class Roster:
                 listed[entry.endpoint] = entry
         return listed
 
-    def _stand_in_rule(
+    def _retention_rule(
         self, seen: Observations, states: Mapping[Endpoint, ServerState]
     ) -> Callable[[RealServer], bool]:
         """Return a function that tells whether a leaver must be retained, because the listed servers cannot
@@ -257,7 +257,7 @@ class Roster:
         leaver: Leaver,
         seen: Observations,
         state: ServerState | None,
-        needs_stand_in: Callable[[RealServer], bool],
+        must_retain: Callable[[RealServer], bool],
     ) -> Leaver | None:
         """Return the leaver as it is now, or None if it is gone."""
         server = leaver.server
@@ -268,7 +268,7 @@ class Roster:
         is_serving = state is None or state.serving
         has_replies = all(listing.has_reply for listing in self.listings.values())
         is_gone = has_replies and server.endpoint in seen.failures.recent
-        if is_serving and not is_gone and needs_stand_in(server):
+        if is_serving and not is_gone and must_retain(server):
             return leaver
         is_finishing = state is not None and state.finishing_since is not None
         if is_serving or is_finishing or server.inhibit_on_failure or seen.is_shared:

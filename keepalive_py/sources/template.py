@@ -37,7 +37,7 @@ __all__ = ["TemplateError", "rendered"]
 
 MAX_OUTPUT_LENGTH: Final = 64 * 1024 * 1024  # characters
 RENDER_TIMEOUT: Final = 20.0  # seconds for one rendering; more is a loop that does not end
-MAX_TURNS: Final = 100_000_000  # iterations of nested loops; far more than fit into RENDER_TIMEOUT
+MAX_ITERATIONS: Final = 100_000_000  # iterations of nested loops; far more than fit into RENDER_TIMEOUT
 MAX_POWER_BITS: Final = 100_000
 # A mark is the index of a template and a line number between these two characters. They are from the private
 # use area, which texts do not use.
@@ -48,7 +48,7 @@ MARK: Final = re.compile(f"{BEGIN}([0-9]+),([0-9]+){END}")
 
 def rendered(template: str, values: str | None, node: str, registered: Pools | None = None) -> Rendered:
     """Render a template. Mistakes of the operator are in `error` of the result."""
-    workshop = _Workshop(template)
+    renderer = _Renderer(template)
     result = Rendered(name_of(template, values), files=(template,))
     pools = Pools(registered or {})
     try:
@@ -59,22 +59,22 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
             ),
             "node": node,
         }
-        result.text = workshop.run(variables)
-        result.places = workshop.places(variables, result.text)
-        _judge_characters(result)
+        result.text = renderer.run(variables)
+        result.places = renderer.places(variables, result.text)
+        _check_characters(result)
         if "none" in result.text.lower():
             with contextlib.suppress(TemplateError):  # a template may depend on the very word
-                empty_values.report(result, workshop.run(variables, _EmptyValuesEnvironment(workshop)))
+                empty_values.report(result, renderer.run(variables, _EmptyValuesEnvironment(renderer)))
         if is_empty_used(pools):
             result.text += ALLOW_EMPTY
     except TemplateError as error:
         result.text = ""
         result.error = error.diagnostic()
-    result.files = tuple(dict.fromkeys([template, *workshop.files, *([values] if values else [])]))
+    result.files = tuple(dict.fromkeys([template, *renderer.files, *([values] if values else [])]))
     return result
 
 
-def _judge_characters(result: Rendered) -> None:
+def _check_characters(result: Rendered) -> None:
     """Raises TemplateError for a lone surrogate, which an escape in a string can make."""
     try:
         encode_text(result.text)
@@ -86,7 +86,7 @@ def _judge_characters(result: Rendered) -> None:
         raise TemplateError(summary, file, number) from None
 
 
-class _Workshop:
+class _Renderer:
     """Renders a template with those that it includes. `files` are the paths that were read."""
 
     def __init__(self, template: str) -> None:
@@ -115,7 +115,7 @@ class _Workshop:
             raise
         except Exception as error:  # whatever an expression of the template raises
             file, line = self.place_of(error)
-            raise TemplateError(_words(error), file, line) from None
+            raise TemplateError(_describe(error), file, line) from None
 
     def place_of(self, error: BaseException) -> tuple[str, int | None]:
         """Return the template and line where an error arose. Jinja2 puts them into the traceback."""
@@ -139,7 +139,7 @@ class _Workshop:
         return list(_places(marked, self.marked.names))
 
 
-def _words(error: Exception) -> str:
+def _describe(error: Exception) -> str:
     if isinstance(error, jinja2.TemplateError):
         return error.message or "cannot be rendered"
     return f"{type(error).__name__}: {error}"
@@ -177,7 +177,7 @@ def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
             last = marks[-1]
 
 
-def _turns(node: nodes.Node) -> int:
+def _iterations(node: nodes.Node) -> int:
     """Return the iterations of nested loops over constant ranges; 0 for a loop with a condition."""
     match node:
         case nodes.For(iter=nodes.Call(node=nodes.Name(name="range"), args=limits), test=None):
@@ -185,23 +185,23 @@ def _turns(node: nodes.Node) -> int:
                 count = len(range(*(limit.as_const() for limit in limits)))
             except (nodes.Impossible, TypeError, ValueError, OverflowError):
                 return 0
-            return count * (1 + sum(map(_turns, node.body)))
+            return count * (1 + sum(map(_iterations, node.body)))
     return 0
 
 
-class _Loading(jinja2.FileSystemLoader):
+class _RecordingLoader(jinja2.FileSystemLoader):
     """A loader that records the paths it read or missed: a missing one may appear later."""
 
-    def __init__(self, workshop: _Workshop) -> None:
-        super().__init__(os.path.dirname(workshop.template) or ".")
-        self.workshop = workshop
+    def __init__(self, renderer: _Renderer) -> None:
+        super().__init__(os.path.dirname(renderer.template) or ".")
+        self.renderer = renderer
 
     def get_source(self, environment: jinja2.Environment, template: str) -> Any:
         path = os.path.normpath(os.path.join(self.searchpath[0], *split_template_path(template)))
         if not exists(path):
             raise jinja2.TemplateNotFound(template)
-        if path not in self.workshop.files:
-            self.workshop.files.append(path)
+        if path not in self.renderer.files:
+            self.renderer.files.append(path)
         return text_of(path), path, None
 
 
@@ -210,9 +210,9 @@ class _Environment(ImmutableSandboxedEnvironment):
 
     intercepted_binops = frozenset({"**"})
 
-    def __init__(self, workshop: _Workshop) -> None:
+    def __init__(self, renderer: _Renderer) -> None:
         super().__init__(
-            loader=_Loading(workshop),
+            loader=_RecordingLoader(renderer),
             undefined=jinja2.StrictUndefined,
             trim_blocks=True,
             lstrip_blocks=True,
@@ -228,13 +228,13 @@ class _Environment(ImmutableSandboxedEnvironment):
         another way."""
         tree = super()._parse(source, name, filename)
         for loop in tree.body:
-            if _turns(loop) > MAX_TURNS:
+            if _iterations(loop) > MAX_ITERATIONS:
                 raise TemplateError(
-                    f"has loops with more than {MAX_TURNS} turns", filename or "", loop.lineno
+                    f"has loops with more than {MAX_ITERATIONS} turns", filename or "", loop.lineno
                 )
         repeated: list[nodes.For | nodes.Macro] = [*tree.find_all(nodes.For), *tree.find_all(nodes.Macro)]
         for node in repeated:
-            check_time = nodes.Call(nodes.EnvironmentAttribute("turn"), [], [], None, None)
+            check_time = nodes.Call(nodes.EnvironmentAttribute("check_time"), [], [], None, None)
             node.body.insert(0, nodes.ExprStmt(check_time, lineno=node.lineno))
         return tree
 
@@ -247,7 +247,7 @@ class _Environment(ImmutableSandboxedEnvironment):
             raise jinja2.TemplateRuntimeError(f"makes a number of more than {MAX_POWER_BITS} bits")
         return super().call_binop(context, operator, left, right)
 
-    def turn(self) -> None:
+    def check_time(self) -> None:
         """Raise if rendering has taken too long. Each iteration of a loop and each macro calls this."""
         if time.monotonic() > self.end:
             raise jinja2.TemplateRuntimeError(f"takes more than {RENDER_TIMEOUT:g} s")
@@ -256,8 +256,8 @@ class _Environment(ImmutableSandboxedEnvironment):
 class _EmptyValuesEnvironment(_Environment):
     """An environment whose output has a mark for each empty value."""
 
-    def __init__(self, workshop: _Workshop) -> None:
-        super().__init__(workshop)
+    def __init__(self, renderer: _Renderer) -> None:
+        super().__init__(renderer)
         self.finalize = empty_values.mark
         self.filters.update({name: empty_values.keeping_marks(quote) for name, quote in FILTERS.items()})
         self.filters[empty_values.FILTER] = empty_values.mark_entries
@@ -271,8 +271,8 @@ class _EmptyValuesEnvironment(_Environment):
 class _MarkedEnvironment(_Environment):
     """An environment whose output has marks with the position in the template."""
 
-    def __init__(self, workshop: _Workshop) -> None:
-        super().__init__(workshop)
+    def __init__(self, renderer: _Renderer) -> None:
+        super().__init__(renderer)
         self.names: list[str] = []
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:

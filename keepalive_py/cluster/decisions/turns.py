@@ -23,7 +23,7 @@ __all__ = [
     "Progress",
     "Step",
     "Version",
-    "as_way_back",
+    "as_rollback",
     "before_rollout",
     "decode_effects",
     "digest_of",
@@ -106,7 +106,7 @@ class Progress:
     running: Identity = Identity()
     failed: Identity = Identity()  # the last version that failed on the node
     # The node has an earlier release, which takes only the newest version, and only if its number is higher.
-    is_former: bool = False
+    has_earlier_release: bool = False
 
 
 class Step(enum.Enum):
@@ -168,7 +168,7 @@ def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | No
         skipped = earlier
 
 
-def as_way_back(version: Version) -> Version:
+def as_rollback(version: Version) -> Version:
     """Return the version as a rollback, which names itself as the last good version."""
     return replace(
         version,
@@ -233,7 +233,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
         if newest.failed_on in nodes:
             publisher = newest.failed_on
         else:
-            publisher = min((name for name in nodes if not nodes[name].is_former), default=node)
+            publisher = min((name for name in nodes if not nodes[name].has_earlier_release), default=node)
         return Step.GO_BACK if node == publisher else Step.WAIT
 
     if nodes[node].failed.matches(wanted.identity):
@@ -254,7 +254,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
 
 def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
     """Return whether a node still has to take the wanted version."""
-    if progress.is_former:
+    if progress.has_earlier_release:
         return progress.running.number < wanted.number and not newest.failure
     if not progress.running.created_at and progress.running.number > wanted.number and not newest.failure:
         return False  # an earlier release took it, and etcd was restored before this node saw it there

@@ -41,7 +41,6 @@ from keepalive_py.sessions.replication.holdings import (
     keeps_copies,
 )
 from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
-from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
     Kind,
@@ -54,6 +53,7 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer, create_contexts
 from keepalive_py.sessions.replication.pending import LINGER_TIME, Events, PendingChanges
+from keepalive_py.sessions.replication.reconciler import Reconciler
 from keepalive_py.sessions.replication.resets import send_resets
 from keepalive_py.sessions.replication.rules import ENDED, FORGET_TIME, HEARTBEAT_TIME, REOPENED, RESETS
 from keepalive_py.sessions.replication.sender import Sender
@@ -96,7 +96,7 @@ class Replicator:
         self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
         self._journal = journal or Journal()
         local = frozenset(settings.local_addresses)
-        self._keeper = Keeper(table, self._journal, self._pending, self.counters, local)
+        self._keeper = Reconciler(table, self._journal, self._pending, self.counters, local)
         self._read_at = table.now()  # when the events were read last
         self._journal.note_gap(self._read_at)
         self._recover_noted_packets()
@@ -306,33 +306,33 @@ class Replicator:
 
     async def _send_changes(self) -> None:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
-        keeper = self._keeper
+        reconciler = self._keeper
         now = self._table.now()
         self._copy(self._pending.take(now), are_new=True)
 
-        retired = keeper.retire_flows()
+        retired = reconciler.retire_flows()
         if retired:
             self.counters["ended"] += len(retired.ends)
             self._sender.report([retired])
             self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
 
-        if keeper.ended or keeper.newer:
-            ended = keeper.ended
-            newer = keeper.newer
-            keeper.ended = {}
-            keeper.newer = {}
+        if reconciler.ended or reconciler.newer:
+            ended = reconciler.ended
+            newer = reconciler.newer
+            reconciler.ended = {}
+            reconciler.newer = {}
             self._sender.report(group_reports(ended))
             self._sender.show(newer, self._peers)
 
         for report in self._journal.take(now):
             self._sender.report_late(report)
-            keeper.forget(report)
+            reconciler.forget(report)
             if self._table.now() > now + MAX_BUSY_TIME:
                 await asyncio.sleep(0)
 
-        if keeper.missing:
-            missing = keeper.missing
-            keeper.missing = []
+        if reconciler.missing:
+            missing = reconciler.missing
+            reconciler.missing = []
             self._copy_again(missing)
         self._journal.expire(now, is_member_away=not all(peer.is_connected for peer in self._peers))
 

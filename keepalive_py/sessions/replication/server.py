@@ -20,7 +20,6 @@ from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import earlier_releases
 from keepalive_py.sessions.replication.holdings import End
 from keepalive_py.sessions.replication.journal import Report
-from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.messages import (
     END,
     TIME,
@@ -36,6 +35,7 @@ from keepalive_py.sessions.replication.messages import (
 )
 from keepalive_py.sessions.replication.offsets import encode_connections
 from keepalive_py.sessions.replication.peer import PING_INTERVAL, read_messages
+from keepalive_py.sessions.replication.reconciler import Reconciler
 from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.tasks import cancel_and_wait
@@ -54,7 +54,7 @@ class ReplicationServer:
         self,
         settings: Settings,
         tls: ssl.SSLContext | None,
-        keeper: Keeper,
+        reconciler: Reconciler,
         counters: Counter[str],
         on_compare: Callable[[str], None],
         on_compared: Callable[[str], None],
@@ -67,7 +67,7 @@ class ReplicationServer:
         self._tls = tls
         self._on_compare = on_compare
         self._on_compared = on_compared
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._counters = counters
         self._server: asyncio.Server | None = None
         self._writers: list[asyncio.StreamWriter] = []
@@ -163,38 +163,38 @@ class ReplicationServer:
 
     def _answer(self, kind: int, size: int, body: bytes, stamps: bytes) -> Iterable[bytes]:
         """Raise ValueError, KeyError, struct.error if the message is malformed."""
-        now = self._keeper.table.now()
+        now = self._reconciler.table.now()
         if kind == Kind.HELLO:
             return [encode(Kind.WELCOME, 0, TIMES.pack(now, time.time()))]
         if kind == Kind.PING:
             return [encode(Kind.CLOCK, 0, body + TIME.pack(now)), encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
-            connections = self._keeper.find(size, body)
+            connections = self._reconciler.find(size, body)
             self._counters["answered"] += len(connections)
-            return encode_connections(self._keeper.table, self._settings, Kind.FOUND, connections)
+            return encode_connections(self._reconciler.table, self._settings, Kind.FOUND, connections)
         if kind in (Kind.COPY, Kind.OPENED):
             if kind == Kind.OPENED:  # from an earlier release, which has held them back
                 stamps = TIME.pack(now - self._settings.copy_after)
-            created, refused = self._keeper.add(size, decode_stamped(size, body, stamps))
+            created, refused = self._reconciler.add(size, decode_stamped(size, body, stamps))
             self._counters["received"] += created
             return encode_records(Kind.REFUSED, extract_server_ends(refused))
         if kind == Kind.OFFSETS:
-            self._keeper.table.expect_offsets(size, body)
+            self._reconciler.table.expect_offsets(size, body)
         elif kind == Kind.HELD:
-            self._keeper.compare(size, decode_stamped(size, body, stamps))
+            self._reconciler.compare(size, decode_stamped(size, body, stamps))
         elif kind == Kind.OVER:
             *times, is_certain = END.unpack_from(body)
-            self._keeper.journal.add(Report(decode_ends(size, body[END.size :]), End(*times), is_certain))
+            self._reconciler.journal.add(Report(decode_ends(size, body[END.size :]), End(*times), is_certain))
         elif kind == Kind.LOST:
-            self._keeper.renew(size, body)
+            self._reconciler.renew(size, body)
         elif kind in earlier_releases.REPORTS:
-            self._keeper.forget(earlier_releases.decode_report(kind, size, body, now))
+            self._reconciler.forget(earlier_releases.decode_report(kind, size, body, now))
         return ()
 
     async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
         """Send the connections that use these local addresses, and the flows of UDP. If that fails, the
         member is disconnected, and so asks again."""
-        table = self._keeper.table
+        table = self._reconciler.table
         try:
             async with self._listing:
                 async for held in table.read_all():

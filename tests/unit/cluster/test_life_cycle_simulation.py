@@ -27,7 +27,7 @@ def test_no_history_has_a_violation():
         (life_cycle, "is_damaged", lambda *_: False, "held:"),
         (SharedText, "load", lambda _, files: files, "held:"),
         (Trials, "_keep_edit", AsyncMock(), "lost:"),
-        (Rollout, "_standing", lambda *_: Standing.NEW, "undo:"),
+        (Rollout, "_origin_of", lambda *_: Standing.NEW, "undo:"),
     ],
 )
 def test_a_missing_safeguard_is_found(owner, safeguard, without, invariant, monkeypatch):

@@ -27,8 +27,8 @@ def settings_in(directory):
 
 
 async def is_answered(settings, context, version):
-    keeper = SimpleNamespace(table=SimpleNamespace(now=float))
-    server = ReplicationServer(settings, create_contexts(settings)[1], keeper, Counter(), None, None)
+    reconciler = SimpleNamespace(table=SimpleNamespace(now=float))
+    server = ReplicationServer(settings, create_contexts(settings)[1], reconciler, Counter(), None, None)
     await server.start()
     try:
         reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=context)
@@ -69,8 +69,8 @@ async def test_a_list_of_connections_that_breaks_off_ends_the_connection_quietly
             yield {}
 
     asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
-    keeper = SimpleNamespace(table=SimpleNamespace(read_all=read_all))
-    server = ReplicationServer(settings, listening, keeper, Counter(), None, None)
+    reconciler = SimpleNamespace(table=SimpleNamespace(read_all=read_all))
+    server = ReplicationServer(settings, listening, reconciler, Counter(), None, None)
     await server.start()
     reader, writer = await asyncio.open_connection(*server._server.sockets[0].getsockname(), ssl=connecting)
     writer.write(encode(Kind.SEND_OURS, 4, bytes(4)))

@@ -27,9 +27,9 @@ from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, 
 from keepalive_py.sessions.replication import holdings, sender
 from keepalive_py.sessions.replication.holdings import UNKNOWN, End
 from keepalive_py.sessions.replication.journal import Journal, Report
-from keepalive_py.sessions.replication.keeper import Keeper
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
+from keepalive_py.sessions.replication.reconciler import Reconciler
 from keepalive_py.sessions.replication.rules import FORGET_TIME
 from keepalive_py.sessions.replication.sender import Sender
 
@@ -213,7 +213,9 @@ def test_a_copy_without_a_stamp_takes_the_port_of_a_half_closed_connection_only_
         await owner.stop()
         assert owner.kernel.forward(*closes_first([record]), "FIN")
         await asyncio.sleep(silence)
-        Keeper(owner.kernel, Journal(), PendingChanges(0.25), Counter(), {owner.local}).add(4, {old: UNKNOWN})
+        Reconciler(owner.kernel, Journal(), PendingChanges(0.25), Counter(), {owner.local}).add(
+            4, {old: UNKNOWN}
+        )
         assert owner.kernel.forward(*extract_ends([record])) == (record if survives else old)[:-1]
 
     simulate(0, history)
@@ -470,13 +472,13 @@ async def test_the_newer_use_of_a_port_wins_in_any_order(
     messages = [(old, 1.0), (old, End(2, 2)), (new, 3.0), (new, End(4, 4)) if both_end else (old, 1.1)]
     for order in itertools.permutations(messages):
         kernel, journal = Conntrack(), Journal()
-        keeper = Keeper(kernel, journal, PendingChanges(0.25), Counter(), {local} - {CLIENT})
+        reconciler = Reconciler(kernel, journal, PendingChanges(0.25), Counter(), {local} - {CLIENT})
         for record, time in order:
             if isinstance(time, End):
                 journal.add(Report(extract_server_ends([record]), time, is_certain))
-                keeper.forget(*journal.take(math.inf))
+                reconciler.forget(*journal.take(math.inf))
             else:
-                assert keeper.add(4, {record: time})[1] == []
+                assert reconciler.add(4, {record: time})[1] == []
         assert [(each.record, each.stamp) for each in kernel.all()] == ([] if both_end else [(new, 3.0)]), (
             order
         )

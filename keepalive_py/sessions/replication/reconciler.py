@@ -41,7 +41,7 @@ from keepalive_py.sessions.replication.table import ConnectionTable
 SYN_RETRY_TIME: Final = 5.0  # s within which a client repeats its SYN
 
 
-class Keeper:
+class Reconciler:
     """Creates, prolongs and deletes conntrack entries, and collects the corrections that the replicator has
     to send to the members."""
 
