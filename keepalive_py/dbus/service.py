@@ -58,7 +58,7 @@ class BusService:
                 if self._bus is not None:
                     self._bus.export(path, self._by_path[path])
             self._by_path[path].instance = name
-        self._by_name = {each.instance: each for each in self._by_path.values()}
+        self._by_name = {instance.instance: instance for instance in self._by_path.values()}
 
     def on_state(self, instance: str, state: str) -> None:
         if instance in self._by_name:
@@ -87,8 +87,8 @@ class BusService:
             async with asyncio.timeout(TIMEOUT):
                 await bus.connect()
                 self._bus = bus  # the objects come before the name, for clients that wait for it
-                for path, each in ((f"{ROOT}/Vrrp", self.vrrp), *self._by_path.items()):
-                    bus.export(path, each)
+                for path, interface in ((f"{ROOT}/Vrrp", self.vrrp), *self._by_path.items()):
+                    bus.export(path, interface)
                 reply = await bus.request_name(self.name, NameFlag.DO_NOT_QUEUE)
             if reply is not RequestNameReply.PRIMARY_OWNER:
                 raise KeepaliveError("another program has the name")

@@ -93,9 +93,9 @@ def eligibility(status: VipStatus) -> Eligibility:
         _modules(status.modules),
         _uplinks(status.uplinks),
     ]
-    for standing in (Tristate.NO, Tristate.UNKNOWN):
+    for answer in (Tristate.NO, Tristate.UNKNOWN):
         for result in results:
-            if result.standing is standing:
+            if result.standing is answer:
                 return result
     return results[0]
 
@@ -141,16 +141,16 @@ def _awaited(names: Sequence[str]) -> Eligibility:
 
 
 def _modules(modules: Mapping[str, Tristate]) -> Eligibility:
-    for standing in (Tristate.NO, Tristate.UNKNOWN):
-        names = [name for name, module_standing in modules.items() if module_standing is standing]
+    for answer in (Tristate.NO, Tristate.UNKNOWN):
+        names = [name for name, is_loaded in modules.items() if is_loaded is answer]
         if names:
-            return Eligibility(standing, EligibilityReason.MODULE, _names(names))
+            return Eligibility(answer, EligibilityReason.MODULE, _names(names))
     return Eligibility(Tristate.YES, EligibilityReason.FIT)
 
 
 def _uplinks(uplinks: Mapping[str, Tristate]) -> Eligibility:
     """Return NO only if every uplink is known to be down."""
-    if uplinks and all(standing is Tristate.NO for standing in uplinks.values()):
+    if uplinks and all(is_up is Tristate.NO for is_up in uplinks.values()):
         return Eligibility(Tristate.NO, EligibilityReason.UPLINKS, "all are down")
     return Eligibility(Tristate.YES, EligibilityReason.FIT)
 

@@ -125,7 +125,7 @@ def tick(service: ServiceState, now: float) -> tuple[bool, Sequence[Event]]:
         if server.ramp_since is not None and slow_start.advance(service, server, now):
             changed = True
             if server.share == FULL:
-                events.append(_slow(service, server, now))
+                events.append(_slow_start_event(service, server, now))
         if server.suppressed and damping.is_over(server, service.vs.damping_half_life, now):
             events += _unsuppress(service, server, now, Reason.DAMPING_OVER)
     if any(isinstance(event, ServerUp) for event in events):
@@ -148,7 +148,7 @@ def reapply_guards(service: ServiceState, now: float) -> list[Event]:
     events = unsuppress_spares(service, now)
     for server in service.servers:
         if server.ramp_since is not None and slow_start.advance(service, server, now):
-            events += [_slow(service, server, now)] if server.share == FULL else []
+            events += [_slow_start_event(service, server, now)] if server.share == FULL else []
         if server.suppressed and not service.vs.damping_half_life:
             events += _unsuppress(service, server, now, Reason.RELOAD)
     return [*events, *release_held(service, now), *_readmit_needed(service, now)]
@@ -194,10 +194,10 @@ def _unsuppress(service: ServiceState, server: ServerState, now: float, reason: 
 def _join(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
     server.change(suppressed=False)
     up = ServerUp(at=now, reason=reason, vs=service.vs, rs=server.rs, weight=server.weight)
-    return [up, _slow(service, server, now)] if slow_start.begin(service, server, now) else [up]
+    return [up, _slow_start_event(service, server, now)] if slow_start.begin(service, server, now) else [up]
 
 
-def _slow(service: ServiceState, server: ServerState, now: float) -> SlowStart:
+def _slow_start_event(service: ServiceState, server: ServerState, now: float) -> SlowStart:
     return SlowStart(
         at=now, reason=Reason.SLOW_START, vs=service.vs, rs=server.rs,
         weight=scaled_weight(server), over=server.share == FULL,

@@ -216,10 +216,10 @@ class Overrides:
         """Return the override that applies to the server."""
         if not self.by_key:
             return None
-        name, with_port, alone = vs_name(vs), str(endpoint), str(endpoint.address)
+        service_name, server, address = vs_name(vs), str(endpoint), str(endpoint.address)
         applying = None
         narrower: list[Override] = []
-        for key in ((name, with_port), (name, alone), ("", with_port), ("", alone)):
+        for key in ((service_name, server), (service_name, address), ("", server), ("", address)):
             overrides = self.all_of(key)
             for override in overrides:  # an exception to the prevailing one uncovers the next
                 is_stricter = applying is None or override.strictness > applying.strictness
@@ -232,14 +232,16 @@ class Overrides:
         """Return `created_at` for a new override. Their order decides which prevails, so two of the same
         millisecond get different ones."""
         taken = {override.created_at for override in self}
-        stamp = round(now, 3)
-        while stamp in taken:
-            stamp = round(stamp + 0.001, 3)
-        return stamp
+        timestamp = round(now, 3)
+        while timestamp in taken:
+            timestamp = round(timestamp + 0.001, 3)
+        return timestamp
 
     def in_grace(self, at: float) -> list[Override]:
         """Return the drains that have not ended their flows of UDP yet."""
-        return [each for each in self if each.action is Action.DRAIN and at < each.ends_flows_at]
+        return [
+            override for override in self if override.action is Action.DRAIN and at < override.ends_flows_at
+        ]
 
     def expired(self, at: float) -> list[Override]:
         return [override for override in self if not override.is_active(at)]

@@ -50,9 +50,9 @@ def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial:
     starts_sorry = initial and tier_of(service) is Tier.SORRY and service.reported_tier is not Tier.SORRY
     if has_gained(service) or has_lost(service) or (starts_sorry and not service.quorum_up):
         service.quorum_up, service.since = has_gained(service), now
-        kind = QuorumGained if service.quorum_up else QuorumLost
+        event_class = QuorumGained if service.quorum_up else QuorumLost
         events.append(
-            kind(at=now, reason=reason, vs=service.vs, weight=service.alive_weight, initial=initial)
+            event_class(at=now, reason=reason, vs=service.vs, weight=service.alive_weight, initial=initial)
         )
         reason = Reason.QUORUM
     return events + _report_tier(service, now, reason)
@@ -60,7 +60,7 @@ def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial:
 
 def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Event]:
     vs, before, tier = service.vs, service.reported_tier, tier_of(service)
-    if tier is before or (Tier.SORRY not in (before, tier) and _may_pass(service)):
+    if tier is before or (Tier.SORRY not in (before, tier) and _may_be_brief(service)):
         return []
     service.reported_tier = tier
     events: list[Event] = []
@@ -68,15 +68,15 @@ def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Even
         events.append(SorryServerOut(at=now, reason=reason, vs=vs, sorry=vs.sorry_server))
         events.append(PoolRestored(at=now, reason=reason, vs=vs))
     if tier.has_backups != before.has_backups:
-        kind = Failover if tier.has_backups else Failback
-        events.append(kind(at=now, reason=reason, vs=vs, usable=service.primaries, size=service.size))
+        event_class = Failover if tier.has_backups else Failback
+        events.append(event_class(at=now, reason=reason, vs=vs, usable=service.primaries, size=service.size))
     if vs.sorry_server is not None and tier is Tier.SORRY:
         events.append(SorryServerIn(at=now, reason=reason, vs=vs, sorry=vs.sorry_server))
         events.append(PoolEmptied(at=now, reason=reason, vs=vs))
     return events
 
 
-def _may_pass(service: ServiceState) -> bool:
+def _may_be_brief(service: ServiceState) -> bool:
     """Return whether a brief ejection may be the cause of the present tier."""
     servers = service.servers if service.ejected and service.quorum_up else ()
     return any(server.ejection is not None and server.ejection.is_brief for server in servers)

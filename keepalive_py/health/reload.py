@@ -84,16 +84,16 @@ def reload(
         else:
             lost, gains[id(service)] = _lose_and_keep(service, vs, context)
             events += lost
-    after: list[ServiceState] = []
-    for vs, partner in zip(config.virtual_servers, kept, strict=True):
-        if partner is None:
-            after.append(new_service(vs, context))
-            events += begin(after[-1], config.global_defs, now, Reason.RELOAD)
+    new_services: list[ServiceState] = []
+    for vs, kept_service in zip(config.virtual_servers, kept, strict=True):
+        if kept_service is None:
+            new_services.append(new_service(vs, context))
+            events += begin(new_services[-1], config.global_defs, now, Reason.RELOAD)
         else:
-            after.append(partner)
-            partner.suspended = is_suspended(partner, present)
-            events += _gain(partner, gains[id(partner)], config, now)
-    return after, events
+            new_services.append(kept_service)
+            kept_service.suspended = is_suspended(kept_service, present)
+            events += _gain(kept_service, gains[id(kept_service)], config, now)
+    return new_services, events
 
 
 def identity(vs: VirtualServer) -> Hashable:
@@ -134,10 +134,10 @@ def _lose_and_keep(
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
     gains = _Gains([], [], [], added_members)
-    partners = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
-    events += _drop(service, partners, now)
+    kept_servers = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
+    events += _drop(service, kept_servers, now)
     service.vs, service.members = vs, members
-    events += _keep_and_add(service, partners, gains, context)
+    events += _keep_and_add(service, kept_servers, gains, context)
     context.assign(service)
     if sorry_out is not None:
         service.reported_tier = Tier.PRIMARY
@@ -197,8 +197,8 @@ def _replaced_sorry(service: ServiceState, vs: VirtualServer) -> SorryServer | N
     return None if after is not None and after.endpoint == before.endpoint else before
 
 
-def _drop(service: ServiceState, partners: Iterable[ServerState | None], now: float) -> list[Event]:
-    kept = {id(server) for server in partners}
+def _drop(service: ServiceState, kept_servers: Iterable[ServerState | None], now: float) -> list[Event]:
+    kept = {id(server) for server in kept_servers}
     events: list[Event] = []
     for server in service.servers:
         if id(server) not in kept:
@@ -209,11 +209,11 @@ def _drop(service: ServiceState, partners: Iterable[ServerState | None], now: fl
 
 
 def _keep_and_add(
-    service: ServiceState, partners: Iterable[ServerState | None], gains: _Gains, context: StartContext
+    service: ServiceState, kept_servers: Iterable[ServerState | None], gains: _Gains, context: StartContext
 ) -> list[Event]:
     events: list[Event] = []
     servers: list[ServerState] = []
-    for rs, server in zip(service.vs.real_servers, partners, strict=True):
+    for rs, server in zip(service.vs.real_servers, kept_servers, strict=True):
         if server is None:
             server = new_server(service, rs, context)
             gains.added.append(server)
@@ -258,14 +258,14 @@ def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     """Keep known checks. A new alpha check keeps a server down that is down, but takes no server out. So does
     each new check if a failing one is gone, because it may be the edited form of that."""
     was_alive = server.alive
-    partners: Sequence[CheckerState | None] = server.checkers
+    kept_checkers: Sequence[CheckerState | None] = server.checkers
     if rs.checks != server.rs.checks:
-        partners = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
-    is_failing_gone = any(not each.up and each not in partners for each in server.checkers)
+        kept_checkers = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
+    is_failing_gone = any(not old.up and old not in kept_checkers for old in server.checkers)
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []
-    for check, known in zip(rs.checks, partners, strict=True):
+    for check, known in zip(rs.checks, kept_checkers, strict=True):
         if known is None:
             checkers.append(new_checker(rs, check, context, up=was_alive or not check.alpha))
             if is_failing_gone:

@@ -72,34 +72,36 @@ class _Consequences:
         self.events: list[Event] = []
 
     def on_success(self, transition: Transition, verdict: Passed) -> None:
-        change, about = transition.change, self._about_check(Reason.RECOVERED)
+        change, event_fields = transition.change, self._about_check(Reason.RECOVERED)
         if verdict.part and not transition.was_up:
-            self.events.append(PartPassed(verdict=verdict, **about))
+            self.events.append(PartPassed(verdict=verdict, **event_fields))
         if verdict.partial or not self.checker.up:  # more successes needed (`rise`)
             return
         if verdict.weight != self.checker.requested_weight:
             self._reweigh(verdict.weight)
         if change in (Change.CONFIRMED, Change.RECOVERED):
             recovered = change is Change.RECOVERED
-            self.events.append(CheckPassed(verdict=verdict, recovered=recovered, **about))
+            self.events.append(CheckPassed(verdict=verdict, recovered=recovered, **event_fields))
             if recovered:
                 self._recovered()
             if recovered or behaviour_of(self.checker.config).reports_first_success:
                 self._mail(verdict, Reason.RECOVERED)
 
     def on_failure(self, transition: Transition, verdict: Failed) -> None:
-        change, about = transition.change, self._about_check(verdict.reason)
-        last = change is Change.WENT_DOWN
-        if last:
+        change, event_fields = transition.change, self._about_check(verdict.reason)
+        went_down = change is Change.WENT_DOWN
+        if went_down:
             self.server.last_down_at = self.now
-        self.service.was_in_use |= last and transition.had_run
-        if (last or change is Change.ATTEMPT) and self.checker.config.log_all_failures:
-            self.events.append(AttemptFailed(verdict=verdict, attempt=transition.attempt, last=last, **about))
-        if last or change is Change.NEVER_UP:
-            self.events.append(CheckFailed(verdict=verdict, first_run=not transition.had_run, **about))
+        self.service.was_in_use |= went_down and transition.had_run
+        if (went_down or change is Change.ATTEMPT) and self.checker.config.log_all_failures:
+            self.events.append(
+                AttemptFailed(verdict=verdict, attempt=transition.attempt, last=went_down, **event_fields)
+            )
+        if went_down or change is Change.NEVER_UP:
+            self.events.append(CheckFailed(verdict=verdict, first_run=not transition.had_run, **event_fields))
         if change is Change.NEVER_UP:
             self.events.append(ServerDown(quiet=True, **self._about(verdict.reason)))
-        elif last:
+        elif went_down:
             self._went_down(verdict.reason)
             self._mail(verdict, verdict.reason)
 
@@ -133,8 +135,10 @@ class _Consequences:
         server.change(weight=server.effective_weight())
         if server.weight == before:
             return
-        about = self._about(Reason.WEIGHT)
-        self.events.append(WeightChanged(before=before, after=server.weight, active=server.serving, **about))
+        event_fields = self._about(Reason.WEIGHT)
+        self.events.append(
+            WeightChanged(before=before, after=server.weight, active=server.serving, **event_fields)
+        )
         # A weight of 0 or above 0 changes how many servers are usable, which is what the guards count.
         self.events += settle(self.service, self.now, Reason.WEIGHT)
 

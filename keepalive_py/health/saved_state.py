@@ -209,12 +209,12 @@ class SavedState:
         saved = _pop(self._services, service_key(service.vs))
         if saved is None:
             return
-        servers, restored = _by_name(saved.servers), self.servers
+        servers, count_before = _by_name(saved.servers), self.servers
         for server in service.servers:
             saved_server = _pop(servers, str(server.rs.endpoint))
             if saved_server is not None and (not self.has_booted or saved_server.was_out):
                 self._restore_server(server, saved_server, now)
-        if self.servers - restored == len(service.servers):
+        if self.servers - count_before == len(service.servers):
             self._quorums.append((service, saved.quorum_up))
         service.put(service.servers)
         reapply_guards(service, now)

@@ -229,10 +229,10 @@ class AddressPlacement(Generic[P]):
         ]
         changes = [step.change(index[step.name]) for step in steps]
         failed = self.kernel.change_addresses(changes, announced=announced)
-        for at, number in failed.items():
-            step = steps[at]
-            if number != (errno.EEXIST if step.add else errno.EADDRNOTAVAIL):
-                outcome.refused.append(f"{step}: {os.strerror(number)}")
+        for position, error_number in failed.items():
+            step = steps[position]
+            if error_number != (errno.EEXIST if step.add else errno.EADDRNOTAVAIL):
+                outcome.refused.append(f"{step}: {os.strerror(error_number)}")
                 if step.address in outcome.repaired:
                     outcome.repaired.remove(step.address)
 

@@ -94,17 +94,17 @@ def _sample(facility: Facility) -> Objects:
     match facility:
         case Facility.FIB:
             table.sets["sample"] = Set((address,), flags=objects.SET_DYNAMIC)
-            text = rule.FROM_THIS_HOST + rule.next_number(2, 0) + rule.delete_from("sample")
+            sample_rule = rule.FROM_THIS_HOST + rule.next_number(2, 0) + rule.delete_from("sample")
         case Facility.NAT:
             hook = Hooks.LOCAL_ADDRESS
-            text = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)
+            sample_rule = rule.next_number(2, 0) + rule.load(address) + rule.translate_source(Family.INET)
         case Facility.QUEUE:
-            text = rule.load(address) + rule.queue_to(0)
+            sample_rule = rule.load(address) + rule.queue_to(0)
         case Facility.FLOWTABLE:
             table.flowtables = {"sample": {"lo"}}
-            text = rule.offload_to("sample")
+            sample_rule = rule.offload_to("sample")
         case _:
             table.sets["sample"] = Set((address, rule.SOURCE_PORT), flags=objects.SET_DYNAMIC)
-            text = rule.load(address, rule.SOURCE_PORT) + rule.count_in("sample")
-    table.chains["sample"] = Chain((text,), hook)
+            sample_rule = rule.load(address, rule.SOURCE_PORT) + rule.count_in("sample")
+    table.chains["sample"] = Chain((sample_rule,), hook)
     return table

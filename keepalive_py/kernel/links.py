@@ -323,7 +323,7 @@ def execute_messages(channel: NetlinkSocket, messages: Sequence[bytes]) -> dict[
     return failed
 
 
-def _wait_announced(listener: NetlinkSocket, places: set[Place]) -> None:
+def _wait_announced(listener: NetlinkSocket, addresses: set[Place]) -> None:
     """Wait until the kernel has announced these addresses.
 
     It announces the removal of an IPv6 address at once, but an addition later, from a work queue
@@ -337,7 +337,7 @@ def _wait_announced(listener: NetlinkSocket, places: set[Place]) -> None:
             if message is None:
                 return
             if message.type == RTM_NEWADDR:
-                places.discard(decode_place(message.payload))
+                addresses.discard(decode_place(message.payload))
         left = deadline - time.monotonic()
-        if not places or left <= 0 or not poller.poll(left * 1000):
+        if not addresses or left <= 0 or not poller.poll(left * 1000):
             return

@@ -29,14 +29,14 @@ def frees_deleted_elements() -> bool | None:
     The result is None if the attempt shows nothing, as when loopback is down."""
     try:
         with (
-            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as own,
+            socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sender,
             contextlib.closing(NamedTable(DELETIONS_TABLE)) as table,
         ):
-            own.bind(("127.0.0.1", 0))
-            own.connect(own.getsockname())
+            sender.bind(("127.0.0.1", 0))
+            sender.connect(sender.getsockname())
             try:
-                table.apply(None, _rules(own.getsockname()[1]))
-                return _watch(own, table)
+                table.apply(None, _rules(sender.getsockname()[1]))
+                return _watch(sender, table)
             finally:
                 table.remove()
     except (KeepaliveError, OSError):
@@ -62,13 +62,13 @@ def _rules(port: int) -> Objects:
     return built
 
 
-def _watch(own: socket.socket, table: NamedTable) -> bool | None:
+def _watch(sender: socket.socket, table: NamedTable) -> bool | None:
     def additions(name: str) -> int:
         return sum(packets for packets, _ in table.counters(f"{name}_count").values())
 
     for _ in range(MAX_PACKETS):
         with contextlib.suppress(PermissionError):  # a firewall has dropped it, behind our rules
-            own.send(b"")
+            sender.send(b"")
         if additions("deleted") > 1:
             return True
         if additions("expired") > ENOUGH_SWEEPS:

@@ -40,8 +40,8 @@ def generation(namespace: str | None) -> int | None:
 def named(namespace: str | None) -> list[OwnTable]:
     """Return the tables that have our name. Those with an owner are left out, because they end with it."""
     with contextlib.closing(NfTables(namespace)) as kernel:
-        found = kernel.table_flags().items()
-    return [OwnTable(name) for name, flags in found if name.startswith(PREFIX) and not flags & TABLE_OWNER]
+        tables = kernel.table_flags().items()
+    return [OwnTable(name) for name, flags in tables if name.startswith(PREFIX) and not flags & TABLE_OWNER]
 
 
 def signed(chains: frozenset[str], namespace: str | None) -> Iterator[OwnTable]:

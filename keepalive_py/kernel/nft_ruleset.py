@@ -77,7 +77,7 @@ class KernelRuleset(NfTables):
 
     @cached_property
     def sets_marks(self) -> bool:
-        return Change.MARK in (change_of(_rule(each)) for each in self._list(wire.GET_RULE, wire.RULE, 0))
+        return Change.MARK in (change_of(_rule(fields)) for fields in self._list(wire.GET_RULE, wire.RULE, 0))
 
     def flowtables_for_translated(self) -> frozenset[tuple[str, str]]:
         """Return table and name of the flowtables to which a rule adds connections without excluding those
@@ -108,7 +108,7 @@ class KernelRuleset(NfTables):
         for chain in chains:  # it grows
             for rule in self.rules(base.table, chain):
                 yield chain, rule
-                chains += [each for each in jumps_of(rule) if each not in chains]
+                chains += [target for target in jumps_of(rule) if target not in chains]
 
     def set(self, table: Table, name: str) -> Set | None:
         if (table, name) not in self._sets:
@@ -116,8 +116,10 @@ class KernelRuleset(NfTables):
         return self._sets[table, name]
 
     def _read_set(self, table: Table, name: str) -> Set | None:
-        found = self._list(wire.GET_SET, wire.SET, table.family, NLM_F_ACK, table=table.name, name=name)
-        if not found or (flags := number_in(found[0], "flags")) & SET_CONCATENATION:
+        declarations = self._list(
+            wire.GET_SET, wire.SET, table.family, NLM_F_ACK, table=table.name, name=name
+        )
+        if not declarations or (flags := number_in(declarations[0], "flags")) & SET_CONCATENATION:
             return None
         elements: dict[bytes, Verdict | None] = {}
         bounds = []
@@ -132,7 +134,9 @@ class KernelRuleset(NfTables):
                     elements[key] = decode_verdict(fields.get("data", b""))
         bounds.sort()
         keys = [key for key, _ in bounds]
-        return Set(number_in(found[0], "key_len"), elements, bounds if flags & SET_INTERVAL else (), keys)
+        return Set(
+            number_in(declarations[0], "key_len"), elements, bounds if flags & SET_INTERVAL else (), keys
+        )
 
     def _list(
         self, kind: int, layout: wire.Layout, family: int, flags: int = NLM_F_DUMP, **names: Value

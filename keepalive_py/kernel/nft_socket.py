@@ -94,7 +94,7 @@ class NfTables:
         """Return the flags of all tables of a family, by their names."""
         bodies = self._dump(wire.message(wire.GET_TABLE, netlink.NLM_F_DUMP, b"", family))
         tables = map(wire.TABLE_OF.read, bodies)
-        return {wire.text_of(each["table"]): wire.number_in(each, "flags") for each in tables}
+        return {wire.text_of(table["table"]): wire.number_in(table, "flags") for table in tables}
 
     def _dump(self, request: bytes) -> list[bytes]:
         """Return the answers to a dump, or [] if the table does not exist. Raises KeepaliveError."""

@@ -85,7 +85,9 @@ class NamedTable(NfTables):
 
     def read_handle(self) -> int | None:
         """Return the kernel's number for the table, which is another each time that it is created."""
-        return next((number_in(each, "handle") for each in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None)
+        return next(
+            (number_in(table, "handle") for table in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None
+        )
 
     def _note_flush(self, handle: int | None) -> None:
         self._was_flushed |= bool(self._handle) and handle != self._handle
@@ -201,15 +203,15 @@ class NamedTable(NfTables):
         self._compared = changes
         return self.transactions > before
 
-    def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
+    def reusable(self, listing: Listing, wanted: Objects) -> Objects | None:
         """Return what the table has, or None if it must be replaced."""
-        is_whole = found.has(replace(wanted, elements={})) and found.chains.keys() == wanted.chains.keys()
+        is_whole = listing.has(replace(wanted, elements={})) and listing.chains.keys() == wanted.chains.keys()
         if (
             is_whole
-            and not found.is_loaded
+            and not listing.is_loaded
             and (not wanted.flowtables or self._flowtables() == wanted.flowtables)
         ):
-            return replace(wanted, elements=found.sets)
+            return replace(wanted, elements=listing.sets)
         return None
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
@@ -246,14 +248,14 @@ class NamedTable(NfTables):
     def lookups(self) -> dict[str, list[str]]:
         """Return for each rule, by chain, the set that it uses or "". By them a table is known whose rules
         have no digests, as those of keepalived and of earlier releases."""
-        chains = {text_of(each["name"]): list[str]() for each in self.describe(nft.GET_CHAIN, nft.CHAIN)}
+        chains = {text_of(chain["name"]): list[str]() for chain in self.describe(nft.GET_CHAIN, nft.CHAIN)}
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             lookup = dict(nft.decode_expressions(rule.get("expressions", b""))).get("lookup", {})
             chains.setdefault(text_of(rule["chain"]), []).append(text_of(lookup.get("set", b"")))
         if chains:
             self._handle = self._handle or self.read_handle()
             self._adopt_suffix(itertools.chain.from_iterable(chains.values()))
-        return {name: [each.removesuffix(PRIVATE) for each in sets] for name, sets in chains.items()}
+        return {name: [set_name.removesuffix(PRIVATE) for set_name in sets] for name, sets in chains.items()}
 
     def describe(self, kind: int, layout: nft.Layout) -> Iterator[nft.Fields]:
         """Yield the attributes of each object of one kind, such as GET_CHAIN."""
@@ -284,7 +286,9 @@ class NamedTable(NfTables):
     def ranges(self, name: str) -> Ranges:
         """The kernel may omit the end of a range with one value."""
         elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
-        return {(key, value_in(each, "key_end") or key): value_in(each, "data") for key, each in elements}
+        return {
+            (key, value_in(fields, "key_end") or key): value_in(fields, "data") for key, fields in elements
+        }
 
     def expirations(self, name: str) -> Iterator[tuple[bytes, int]]:
         """Yield the elements of a set, each with the milliseconds that it has left."""

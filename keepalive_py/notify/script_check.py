@@ -66,7 +66,11 @@ class ScriptChecker:
 
     def problems(self) -> Iterator[Problem]:
         """Yield one for each program that does not run."""
-        reasons = {script.argv[0]: each.reason for script, each in self.known.items() if each.script is None}
+        reasons = {
+            script.argv[0]: decision.reason
+            for script, decision in self.known.items()
+            if decision.script is None
+        }
         for program, reason in reasons.items():
             kind, what = "script_disabled", "the script is left out"
             if program in self.of_checks:
@@ -81,19 +85,21 @@ class ScriptChecker:
         """Return `config` with every script resolved, and without those that may not run. The `known` virtual
         servers have no scripts."""
         settings = self.settings(config.global_defs)
-        plain = known.ids if known is not None else frozenset()
-        servers = tuple(vs if id(vs) in plain else self.virtual_server(vs) for vs in config.virtual_servers)
+        without_scripts = known.ids if known is not None else frozenset()
+        servers = tuple(
+            vs if id(vs) in without_scripts else self.virtual_server(vs) for vs in config.virtual_servers
+        )
         vrrp = self.vrrp(config)
         if self.unproven:
             self.remark(f"{self.unproven} real servers with alpha stay down: their checks cannot run")
-        fates = {vetted.status for vetted in self.known.values()}
-        if fates or self.policy.unknown_user:
+        statuses = {vetted.status for vetted in self.known.values()}
+        if statuses or self.policy.unknown_user:
             for text in self.policy.remarks:
                 self.remark(text)
         self.wrong |= self.policy.unknown_user
-        if not self.policy.enforce and fates - NO_SCRIPT:
+        if not self.policy.enforce and statuses - NO_SCRIPT:
             self.remark(
-                f"{VIOLATION} There are insecure scripts." if ScriptStatus.INSECURE in fates else VIOLATION
+                f"{VIOLATION} There are insecure scripts." if ScriptStatus.INSECURE in statuses else VIOLATION
             )
         return dataclasses.replace(config, global_defs=settings, virtual_servers=servers, **vrrp)
 

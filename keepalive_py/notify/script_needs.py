@@ -105,17 +105,17 @@ def unmet_needs(config: Config) -> Iterator[Problem]:
 
 def _scripts_that_need_the_name(config: Config) -> Iterator[Problem]:
     what = "the script addresses keepalived, which does not reach a daemon named keepalive-py"
-    for program, places in find_places(all_scripts(config), addresses_keepalived).items():
-        yield Problem("script_addresses_keepalived", what, program, places, f"{NAME_REMEDY} {program}")
+    for program, locations in find_places(all_scripts(config), addresses_keepalived).items():
+        yield Problem("script_addresses_keepalived", what, program, locations, f"{NAME_REMEDY} {program}")
 
 
 def _scripts_that_need_the_init_script(config: Config) -> Iterator[Problem]:
     what = f"the script calls {INIT_SCRIPT}, which cannot be executed"
-    for program, places in find_places(all_scripts(config), lambda line: INIT_SCRIPT in line).items():
-        yield Problem("script_addresses_keepalived", what, program, places, f"use systemctl in {program}")
+    for program, locations in find_places(all_scripts(config), lambda line: INIT_SCRIPT in line).items():
+        yield Problem("script_addresses_keepalived", what, program, locations, f"use systemctl in {program}")
 
 
 def _scripts_that_need_rights(config: Config) -> Iterator[Problem]:
     what = "the script uses what the systemd unit restricts"
-    for program, places in find_places(all_scripts(config), _needs_rights).items():
-        yield Problem("script_restricted", what, program, places, f"for {program}, {RIGHTS_REMEDY}")
+    for program, locations in find_places(all_scripts(config), _needs_rights).items():
+        yield Problem("script_restricted", what, program, locations, f"for {program}, {RIGHTS_REMEDY}")

@@ -101,12 +101,12 @@ def find_places(scripts: Iterable[Script], matches: Callable[[str], bool]) -> di
         known = variants.setdefault(script.argv[0], {})
         if len(known) < MAX_VARIANTS:
             known.setdefault(script.argv, script)
-    places = {}
+    locations = {}
     for program, known in variants.items():
         origins = [origin for script in known.values() for origin, line in _lines(script) if matches(line)]
         if origins:
-            places[program] = ", ".join(dict.fromkeys(origins))
-    return places
+            locations[program] = ", ".join(dict.fromkeys(origins))
+    return locations
 
 
 def _lines(script: Script) -> Iterator[tuple[str, str]]:

@@ -123,12 +123,14 @@ def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
     """Find the script and check whether it may run. A list runs only if each of its commands may."""
     if not script.then:
         return vet_command(script, policy)
-    decisions = [vet_command(each, policy) for each in (script, *script.then)]
-    remarks = tuple(dict.fromkeys(text for each in decisions for text in each.remarks))
-    worst = max(decisions, key=lambda each: (each.script is None, each.status is ScriptStatus.INSECURE))
+    decisions = [vet_command(decision, policy) for decision in (script, *script.then)]
+    remarks = tuple(dict.fromkeys(text for decision in decisions for text in decision.remarks))
+    worst = max(
+        decisions, key=lambda decision: (decision.script is None, decision.status is ScriptStatus.INSECURE)
+    )
     if worst.script is None:
         return ScriptDecision(worst.status, None, remarks)
-    first, *then = (each.script for each in decisions if each.script is not None)
+    first, *then = (decision.script for decision in decisions if decision.script is not None)
     return ScriptDecision(worst.status, dataclasses.replace(first, then=tuple(then)), remarks)
 
 

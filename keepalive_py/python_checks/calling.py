@@ -69,9 +69,9 @@ async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
     try:
         target = Target(run.address, run.port, options)
         result = function(target) if is_async(function) else await _call_in_thread(function, target)
-        return _judge_result(await result if inspect.isawaitable(result) else result, secrets)
+        return _verdict_of_result(await result if inspect.isawaitable(result) else result, secrets)
     except BaseException as error:  # sys.exit() must not end the worker
-        return _judge_error(error, secrets, is_ours=run.function.is_ours)
+        return _verdict_of_error(error, secrets, is_ours=run.function.is_ours)
 
 
 async def _call_in_thread(function: CheckFunction, target: Target) -> object:
@@ -98,7 +98,7 @@ async def _call_in_thread(function: CheckFunction, target: Target) -> object:
     return result
 
 
-def _judge_result(result: object, secrets: list[str]) -> Verdict:
+def _verdict_of_result(result: object, secrets: list[str]) -> Verdict:
     if isinstance(result, bool):
         return PASSED if result else Failed(Reason.BAD_ANSWER, "the function returned False")
     if not isinstance(result, Result):
@@ -111,7 +111,7 @@ def _judge_result(result: object, secrets: list[str]) -> Verdict:
     return Passed(reason, weight)
 
 
-def _judge_error(error: BaseException, secrets: list[str], *, is_ours: bool) -> Verdict:
+def _verdict_of_error(error: BaseException, secrets: list[str], *, is_ours: bool) -> Verdict:
     """Libraries wrap the error of the socket, which tells whether the server or this host has failed."""
     text = describe(error, secrets)
     for cause in _causes(error):

@@ -32,20 +32,20 @@ class Importer:
 
     def load(self, function: Function) -> CheckFunction:
         """Raises whatever the module raises."""
-        place, _, name = function.name.rpartition(":")
-        module = importlib.import_module(place) if function.file is None else self._execute(place)
-        found: CheckFunction | None = getattr(module, name, None)
-        if found is None:
-            raise ImportError(f"{place} has no function `{name}`")
-        if not callable(found) or inspect.isgeneratorfunction(found) or inspect.isasyncgenfunction(found):
+        origin, _, name = function.name.rpartition(":")
+        module = importlib.import_module(origin) if function.file is None else self._execute(origin)
+        loaded: CheckFunction | None = getattr(module, name, None)
+        if loaded is None:
+            raise ImportError(f"{origin} has no function `{name}`")
+        if not callable(loaded) or inspect.isgeneratorfunction(loaded) or inspect.isasyncgenfunction(loaded):
             raise TypeError(
-                f"{_place_of(found) or place}: `{name}` must be a function that returns its result"
+                f"{_location_of(loaded) or origin}: `{name}` must be a function that returns its result"
             )
         try:
-            inspect.signature(found, follow_wrapped=False).bind(None)
+            inspect.signature(loaded, follow_wrapped=False).bind(None)
         except TypeError:
-            raise TypeError(f"{_place_of(found) or place}: `{name}` must take one argument") from None
-        return found
+            raise TypeError(f"{_location_of(loaded) or origin}: `{name}` must take one argument") from None
+        return loaded
 
     def forget(self, function: Function) -> None:
         """Have the next `load` execute the function's module again, and the modules beside its file."""
@@ -78,7 +78,7 @@ def is_async(function: CheckFunction) -> bool:
     return any(map(inspect.iscoroutinefunction, candidates))
 
 
-def _place_of(function: object) -> str:
+def _location_of(function: object) -> str:
     code = getattr(function, "__code__", None)
     return "" if code is None else f"{code.co_filename}:{code.co_firstlineno}"
 
@@ -88,11 +88,11 @@ def describe_import_error(error: BaseException) -> str:
     if isinstance(error, SyntaxError) and error.filename:
         return f"{error.filename}:{error.lineno}: {type(error).__name__}: {error.msg}"
     frames = traceback.extract_tb(error.__traceback__)
-    places = [f"{each.filename}:{each.lineno}" for each in frames if _is_the_users(each.filename)]
-    if not places:
+    locations = [f"{frame.filename}:{frame.lineno}" for frame in frames if _is_the_users(frame.filename)]
+    if not locations:
         return str(error)
-    origin = f" (raised at {places[-1]})" if places[-1] != places[0] else ""
-    return f"{places[0]}: {type(error).__name__}: {error}{origin}"
+    origin = f" (raised at {locations[-1]})" if locations[-1] != locations[0] else ""
+    return f"{locations[0]}: {type(error).__name__}: {error}{origin}"
 
 
 def _is_the_users(file: str) -> bool:

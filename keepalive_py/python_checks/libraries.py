@@ -23,7 +23,9 @@ DEBIAN_LIBRARIES: Final = "/usr/lib/python3/dist-packages"
 
 
 def named_directories() -> list[str]:
-    return [os.path.abspath(each) for each in os.environ.get("PYTHONPATH", "").split(":") if each]
+    return [
+        os.path.abspath(directory) for directory in os.environ.get("PYTHONPATH", "").split(":") if directory
+    ]
 
 
 def search_path() -> list[str]:
@@ -37,7 +39,7 @@ def search_path() -> list[str]:
 
 def find_missing(extra: str) -> str:
     """Return the command that installs an extra, or "" if it is installed. Import nothing."""
-    if all(find_module(each, [*sys.path, *search_path()]) is not None for each in EXTRAS[extra]):
+    if all(find_module(module, [*sys.path, *search_path()]) is not None for module in EXTRAS[extra]):
         return ""
     requirements = shlex.join(EXTRAS[extra].values())
     if sys.prefix == PACKAGE_PREFIX:
@@ -48,5 +50,5 @@ def find_missing(extra: str) -> str:
 def find_module(module: str, directories: list[str]) -> str | None:
     """Return the file of a module, "" for a package without one, or None. Import nothing."""
     *packages, name = module.split(".")
-    spec = PathFinder.find_spec(name, [os.path.join(each, *packages) for each in directories])
+    spec = PathFinder.find_spec(name, [os.path.join(directory, *packages) for directory in directories])
     return None if spec is None else spec.origin or ""

@@ -25,16 +25,16 @@ DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 CONSTANT_PARTS: Final = (ast.Constant, ast.Tuple, ast.BinOp, ast.UnaryOp, ast.operator, ast.unaryop, ast.Load)
 
 
-def find_groups(place: str, names: set[str]) -> list[set[str]]:
+def find_groups(origin: str, names: set[str]) -> list[set[str]]:
     """Group functions of the file or module `place`. If it cannot be read, its import will tell why."""
-    file = place if place.startswith("/") else find_module(place, [*sys.path, *search_path()])
+    file = origin if origin.startswith("/") else find_module(origin, [*sys.path, *search_path()])
     if len(names) == 1 or not file or not os.path.isfile(file):
         return [names]
     directories = [os.path.dirname(file), *named_directories()]
 
     def is_own(package: str) -> bool:
         is_beside = package != "keepalive_py" and find_module(package, directories) is not None
-        return is_beside or package == place.partition(".")[0]
+        return is_beside or package == origin.partition(".")[0]
 
     try:
         with open(file, "rb") as stream:
@@ -93,7 +93,7 @@ def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
                 names.add(name)
             case ast.Attribute(attr="modules" | "__globals__" | "__dict__"):
                 names.add("globals")
-            case ast.Import() if any(is_own(each.name.partition(".")[0]) for each in node.names):
+            case ast.Import() if any(is_own(alias.name.partition(".")[0]) for alias in node.names):
                 names.add(OWN_MODULES)
             case ast.ImportFrom() if node.level or is_own((node.module or "").partition(".")[0]):
                 names.add(OWN_MODULES)
@@ -120,7 +120,7 @@ def _assigned_later(tree: ast.Module) -> Iterator[str]:
         if isinstance(node, ast.Global):
             yield from node.names
         elif isinstance(node, ast.Attribute | ast.Subscript) and not isinstance(node.ctx, ast.Load):
-            yield from known & {each.id for each in ast.walk(node.value) if isinstance(each, ast.Name)}
+            yield from known & {part.id for part in ast.walk(node.value) if isinstance(part, ast.Name)}
 
 
 def _is_stateless(statement: ast.stmt) -> bool:

@@ -181,10 +181,10 @@ class Supervisor(WorkerProcess):
     # Messages.
 
     def _on_start(self) -> None:
-        functions = tuple(None if each in self.errors else each for each in self.setup.functions)
+        functions = tuple(None if function in self.errors else function for function in self.setup.functions)
         runs_as = self.setup.runs_as
         is_again = self._started_at or self.setup.accepted is not None
-        if is_again and not all(each is None or each.is_ours for each in functions):
+        if is_again and not all(function is None or function.is_ours for function in functions):
             runs_as = unattended(runs_as)
         self._started_at = time.time_ns()
         self.send(replace(self.setup, functions=functions, runs_as=runs_as))
@@ -224,11 +224,13 @@ class Supervisor(WorkerProcess):
             and all(changed_at(path) < self._started_at - CTIME_STEP for path in self._files)
         )
 
-    def note_attempt(self, spare: Supervisor) -> None:
+    def note_attempt(self, other: Supervisor) -> None:
         """Take over why the same imports have failed in another worker."""
-        self.errors.update({each: text for each, text in spare.errors.items() if each in self.errors})
-        self._files |= spare._files
-        self._started_at = spare._started_at if spare.is_ready else self._started_at
+        self.errors.update(
+            {function: text for function, text in other.errors.items() if function in self.errors}
+        )
+        self._files |= other._files
+        self._started_at = other._started_at if other.is_ready else self._started_at
 
     def _limit_import(self, function: Function | None) -> None:
         self._end_imports()

@@ -141,15 +141,17 @@ class _Vetting:
         """Our own functions read what servers send, so they are root only on request."""
         user, group = written or (None, None)
         try:
-            found = self._policy.account_of(Script((), "", user, group))
-            if is_ours and user is None and (found is None or found.is_root):
+            runs_as = self._policy.account_of(Script((), "", user, group))
+            if is_ours and user is None and (runs_as is None or runs_as.is_root):
                 user = UNPRIVILEGED_USER
-                found = account(user) if os.geteuid() == 0 else daemon_account()
+                runs_as = account(user) if os.geteuid() == 0 else daemon_account()
         except (LookupError, ValueError, OverflowError):
             raise CannotRun(missing_account(user or "", group)) from None
-        if found is None:
+        if runs_as is None:
             raise CannotRun("there is no user to run it as: set `user`, or script_user in global_defs")
-        return RunsAs(found.uid, found.gid, found.groups, is_strict=self._policy.enforce and found.is_root)
+        return RunsAs(
+            runs_as.uid, runs_as.gid, runs_as.groups, is_strict=self._policy.enforce and runs_as.is_root
+        )
 
     def _check_code(self, check: CalledCheck, file: str | None, runs_as: RunsAs) -> None:
         if not self._policy.enforce:

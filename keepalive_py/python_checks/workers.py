@@ -52,12 +52,12 @@ def needs_of(config: Config) -> Needs:
     return needs
 
 
-def _by_place(needs: Needs) -> dict[tuple[RunsAs, str], list[Function]]:
+def _by_origin(needs: Needs) -> dict[tuple[RunsAs, str], list[Function]]:
     """Return the functions of each user and file or module."""
-    places: dict[tuple[RunsAs, str], list[Function]] = {}
+    origins: dict[tuple[RunsAs, str], list[Function]] = {}
     for user, function in needs:
-        places.setdefault((user, function.name.rpartition(":")[0]), []).append(function)
-    return places
+        origins.setdefault((user, function.name.rpartition(":")[0]), []).append(function)
+    return origins
 
 
 @dataclass(slots=True)
@@ -141,21 +141,21 @@ class Workers:
         """Start workers for the files that have a function without one in `kept`."""
         workers: Assignment = {}
         path, environment = tuple(search_path()), script_environment()
-        for (user, place), functions in _by_place(needs).items():
-            if all((user, each) in kept for each in functions):
-                workers.update({(user, each): kept[user, each] for each in functions})
+        for (user, origin), functions in _by_origin(needs).items():
+            if all((user, function) in kept for function in functions):
+                workers.update({(user, function): kept[user, function] for function in functions})
                 continue
-            names = {each: each.name.rpartition(":")[2] for each in functions}
-            for group in find_groups(place, set(names.values())):
-                members = tuple(each for each in functions if names[each] in group)
+            names = {function: function.name.rpartition(":")[2] for function in functions}
+            for group in find_groups(origin, set(names.values())):
+                members = tuple(function for function in functions if names[function] in group)
                 name = (
                     needs[user, members[0]].KIND
                     if members[0].is_ours
-                    else f"{place}:{','.join(sorted(group))}"
+                    else f"{origin}:{','.join(sorted(group))}"
                 )
                 setup = Setup(user, members, {}, path, environment, config.ssl, self._shows_output)
                 worker = Supervisor(name, setup, self._imports.wake)
-                workers.update(dict.fromkeys(((user, each) for each in members), worker))
+                workers.update(dict.fromkeys(((user, function) for function in members), worker))
         return workers
 
     async def _import_again(self) -> list[Problem]:

@@ -71,15 +71,17 @@ class Requests:
             return agentx.response(header, (), failure, 1)
 
     async def _answer(self, header: Header, payload: Payload) -> bytes:
-        found: list[Variable] = []
+        variables: list[Variable] = []
         match header.pdu:
             case Pdu.GET_NEXT:
-                found = [await self._first(search) for search in payload.ranges()]
+                variables = [await self._first(search) for search in payload.ranges()]
             case Pdu.GET:
-                found = [(await self._tree_of(each.start)).get(each.start) for each in payload.ranges()]
+                variables = [
+                    (await self._tree_of(search.start)).get(search.start) for search in payload.ranges()
+                ]
             case Pdu.GET_BULK:
-                single, repetitions = payload.numbers("HH")
-                found = await self._bulk(payload.ranges(), single, repetitions)
+                non_repeaters, repetitions = payload.numbers("HH")
+                variables = await self._bulk(payload.ranges(), non_repeaters, repetitions)
             case Pdu.TEST_SET:
                 self._changes, self._undos = [], []
                 for index, wanted in enumerate(payload.variables(), 1):
@@ -93,7 +95,7 @@ class Requests:
                     await self._undos.pop()()
             case _:
                 return agentx.response(header, error=Error.GENERAL)
-        return agentx.response(header, found)
+        return agentx.response(header, variables)
 
     async def _tree_of(self, oid: Oid) -> Tree:
         await self._time_slice.checkpoint()
@@ -112,16 +114,18 @@ class Requests:
                     return found
         return Variable(search.start, Type.END_OF_VIEW)
 
-    async def _bulk(self, ranges: list[Range], single: int, repetitions: int) -> list[Variable]:
-        found = [await self._first(search) for search in ranges[:single]]
-        ranges = ranges[single:]
+    async def _bulk(self, ranges: list[Range], non_repeaters: int, repetitions: int) -> list[Variable]:
+        variables = [await self._first(search) for search in ranges[:non_repeaters]]
+        ranges = ranges[non_repeaters:]
         for _ in range(repetitions):
             row = [await self._first(search) for search in ranges]
-            found += row
-            if len(found) >= MAX_BULK or all(each.type == Type.END_OF_VIEW for each in row):
+            variables += row
+            if len(variables) >= MAX_BULK or all(variable.type == Type.END_OF_VIEW for variable in row):
                 break
-            ranges = [Range(each.oid, False, search.end) for each, search in zip(row, ranges, strict=True)]
-        return found
+            ranges = [
+                Range(variable.oid, False, search.end) for variable, search in zip(row, ranges, strict=True)
+            ]
+        return variables
 
     async def _test(self, wanted: Variable) -> Error:
         column, row = (await self._tree_of(wanted.oid)).find(wanted.oid)

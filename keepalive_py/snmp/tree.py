@@ -63,8 +63,8 @@ def variables(entry: Oid, columns: Columns[R], row: R, *numbers: int, index: Oid
     """Yield objects of one row, for a trap."""
     for number in numbers:
         kind, read = columns[number]
-        if found := variable((*entry, number, *index), kind, read(row)):
-            yield found
+        if result := variable((*entry, number, *index), kind, read(row)):
+            yield result
 
 
 class Tree:
@@ -74,25 +74,25 @@ class Tree:
 
     def find(self, oid: Oid) -> tuple[Column | None, Any]:
         """Return the column and the row of a name, or None for each that does not exist."""
-        place = bisect_right(self._oids, oid) - 1
-        if place < 0 or oid[: len(self._oids[place])] != self._oids[place]:
+        position = bisect_right(self._oids, oid) - 1
+        if position < 0 or oid[: len(self._oids[position])] != self._oids[position]:
             return None, None
-        column = self._columns[place]
+        column = self._columns[position]
         return column, column.rows.get(oid[len(column.oid) :])
 
     def get(self, oid: Oid) -> Variable:
         column, row = self.find(oid)
         if column is None:
             return Variable(oid, Type.NO_SUCH_OBJECT)
-        found = None if row is None else variable(oid, column.type, column.read(row))
-        return found or Variable(oid, Type.NO_SUCH_INSTANCE)
+        result = None if row is None else variable(oid, column.type, column.read(row))
+        return result or Variable(oid, Type.NO_SUCH_INSTANCE)
 
     def search(self, search: Range) -> Iterator[Variable | None]:
         """Yield the first object in a range, if there is one. Before it, yield None for each row without a
         value: there can be a million, and the caller must be able to pause."""
         start, includes_start, end = search
-        for place in range(max(bisect_right(self._oids, start) - 1, 0), len(self._oids)):
-            prefix, kind, read, rows, indexes, _ = self._columns[place]
+        for position in range(max(bisect_right(self._oids, start) - 1, 0), len(self._oids)):
+            prefix, kind, read, rows, indexes, _ = self._columns[position]
             first = 0
             if start[: len(prefix)] == prefix:
                 first = (bisect_left if includes_start else bisect_right)(indexes, start[len(prefix) :])

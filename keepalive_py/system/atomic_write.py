@@ -58,7 +58,7 @@ class ForeignFile(PermissionError):
         super().__init__(errno.EPERM, why, path)
 
 
-class Place(NamedTuple):
+class Location(NamedTuple):
     """A name in an open directory. `shared`: others can write to the directory. `magic`: the name is a
     descriptor of a process in /proc, which only the kernel can follow."""
 
@@ -76,17 +76,17 @@ def open_for_writing(path: str, flags: int = 0, mode: int = PRIVATE_MODE) -> int
     if not flags & os.O_RDWR:
         flags |= os.O_WRONLY
     open_flags = flags & ~os.O_TRUNC | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-    with _place_of(path, follow=not flags & os.O_NOFOLLOW) as place:
-        if not place.magic:
+    with _locate(path, follow=not flags & os.O_NOFOLLOW) as location:
+        if not location.magic:
             open_flags |= os.O_NOFOLLOW
         try:
-            descriptor = os.open(place.name, open_flags, mode, dir_fd=place.directory)
+            descriptor = os.open(location.name, open_flags, mode, dir_fd=location.directory)
         except OSError as error:
-            if place.shared and error.errno in FOREIGN_FILE_ERRORS:
+            if location.shared and error.errno in FOREIGN_FILE_ERRORS:
                 raise ForeignFile(path, f"{error.strerror}, {SHARED}") from None
             raise
         try:
-            if place.shared:
+            if location.shared:
                 _refuse_foreign(path, os.fstat(descriptor))
             if flags & os.O_TRUNC:  # only after the checks
                 os.ftruncate(descriptor, 0)
@@ -125,8 +125,8 @@ def open_null() -> int:
 
 def make_fifo(path: str, mode: int) -> None:
     """Create a FIFO with this mode less the umask. Raises FileExistsError, ForeignFile, OSError."""
-    with _place_of(path) as place:
-        os.mkfifo(place.name, mode, dir_fd=place.directory)
+    with _locate(path) as location:
+        os.mkfifo(location.name, mode, dir_fd=location.directory)
 
 
 def open_fifo(path: str, flags: int, owners: Collection[int] | None = None) -> int:
@@ -134,11 +134,13 @@ def open_fifo(path: str, flags: int, owners: Collection[int] | None = None) -> i
 
     Raises ForeignFile, OSError. Other kinds of file are not opened, since opening a device can have effects.
     """
-    with _place_of(path) as place:
-        if not stat.S_ISFIFO(os.stat(place.name, dir_fd=place.directory, follow_symlinks=False).st_mode):
+    with _locate(path) as location:
+        if not stat.S_ISFIFO(
+            os.stat(location.name, dir_fd=location.directory, follow_symlinks=False).st_mode
+        ):
             raise ForeignFile(path, "not a FIFO")
         open_flags = flags | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_NOCTTY | os.O_CLOEXEC
-        descriptor = os.open(place.name, open_flags, dir_fd=place.directory)
+        descriptor = os.open(location.name, open_flags, dir_fd=location.directory)
     status = os.fstat(descriptor)
     if not stat.S_ISFIFO(status.st_mode) or (owners is not None and status.st_uid not in owners):
         os.close(descriptor)
@@ -185,11 +187,11 @@ def write_atomic(
     survives a power cut. A link at `path` is replaced and not followed. After an OSError the old file is
     unchanged.
     """
-    with _place_of(path) as place:
-        draft, at = f".{place.name}.{threading.get_native_id()}", place.directory
+    with _locate(path) as location:
+        draft, directory = f".{location.name}.{threading.get_native_id()}", location.directory
         with contextlib.suppress(FileNotFoundError):  # of a process that was killed while it wrote
-            os.unlink(draft, dir_fd=at)
-        descriptor = os.open(draft, DRAFT_FLAGS, PRIVATE_MODE, dir_fd=at)
+            os.unlink(draft, dir_fd=directory)
+        descriptor = os.open(draft, DRAFT_FLAGS, PRIVATE_MODE, dir_fd=directory)
         try:
             with os.fdopen(descriptor, "wb") as stream:
                 stream.write(content)
@@ -202,13 +204,13 @@ def write_atomic(
                 if durable:
                     os.fsync(descriptor)
                 # Before the close, whose event some readers await under this name (inotify(7)).
-                os.replace(draft, place.name, src_dir_fd=at, dst_dir_fd=at)
+                os.replace(draft, location.name, src_dir_fd=directory, dst_dir_fd=directory)
         except BaseException:
             with contextlib.suppress(OSError):
-                os.unlink(draft, dir_fd=at)
+                os.unlink(draft, dir_fd=directory)
             raise
         if durable:
-            _sync_directory(at)
+            _sync_directory(directory)
 
 
 def remove_drafts(directory: str) -> None:
@@ -256,7 +258,7 @@ def _refuse_foreign(path: str, status: os.stat_result) -> None:
 
 
 @contextlib.contextmanager
-def _place_of(path: str, follow: bool = False) -> Iterator[Place]:
+def _locate(path: str, follow: bool = False) -> Iterator[Location]:
     """Find the directory and the name that `path` leads to, following a link in the last name if `follow` is
     set.
 
@@ -266,7 +268,7 @@ def _place_of(path: str, follow: bool = False) -> Iterator[Place]:
     directory = -1
     try:
         directory, name, magic = _walk(path, follow)
-        yield Place(directory, name, others_can_write(os.fstat(directory)), magic)
+        yield Location(directory, name, others_can_write(os.fstat(directory)), magic)
     except OSError as error:
         if isinstance(error, ForeignFile):
             raise

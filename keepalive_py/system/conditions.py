@@ -108,11 +108,11 @@ class Condition:
             self._hold(each for each in self.problems if each not in ended)
             _log_ends(ended)
 
-    def retain(self, places: Iterable[str]) -> None:
+    def retain(self, locations: Iterable[str]) -> None:
         """Forget the problems of all other places, which are no longer configured."""
         if self.problems:
-            kept = frozenset(places)
-            self._hold(each for each in self.problems if each.where in kept)
+            kept = frozenset(locations)
+            self._hold(problem for problem in self.problems if problem.where in kept)
 
     def retry(self, attempt: Callable[[], object]) -> None:
         """Call `attempt` after the back-off, unless the problems have ended by then."""
@@ -225,7 +225,7 @@ class Condition:
         except Exception as error:
             if not isinstance(error, (KeepaliveError, OSError)):
                 log.traceback_of(failure.kind, error)
-            problems = [each for each in self.problems if each is not self._failure]
+            problems = [problem for problem in self.problems if problem is not self._failure]
             self._failure = replace(failure, evidence=evidence_of(error))
             problems.append(self._failure)
         else:

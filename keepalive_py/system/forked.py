@@ -74,10 +74,10 @@ def confirm(namespace: str) -> None:
     os.umask(umask := os.umask(0o777))
     name = os.fsencode(namespace)
     try:
-        for process, end in _waiting.values():
+        for process, connection in _waiting.values():
             for limit in LIMITS:
                 resource.prlimit(process.pid, limit, resource.getrlimit(limit))
-            end.sendall(SETTINGS.pack(umask, len(name)) + name)
+            connection.sendall(SETTINGS.pack(umask, len(name)) + name)
     except OSError:
         dismiss()
 
@@ -85,8 +85,8 @@ def confirm(namespace: str) -> None:
 def dismiss() -> None:
     """End the processes that wait."""
     while _waiting:
-        process, end = _waiting.popitem()[1]
-        end.close()
+        process, connection = _waiting.popitem()[1]
+        connection.close()
         process.kill()
         process.wait()
 
@@ -96,20 +96,20 @@ def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket
     `descriptors` under the same numbers."""
     if module not in _waiting:
         return None
-    process, end = _waiting.pop(module)
+    process, connection = _waiting.pop(module)
     numbers = [*descriptors, *[-1] * (MAX_DESCRIPTORS - len(descriptors))]
     try:
-        socket.send_fds(end, [NUMBERS.pack(*numbers)], descriptors)
+        socket.send_fds(connection, [NUMBERS.pack(*numbers)], descriptors)
     except OSError:
-        end.close()
+        connection.close()
         process.kill()
         process.wait()
         return None
-    return process, end
+    return process, connection
 
 
 def _run(
-    end: socket.socket, module: str, name: str, enter: Callable[[str], None], has_stderr: bool
+    connection: socket.socket, module: str, name: str, enter: Callable[[str], None], has_stderr: bool
 ) -> NoReturn:
     """Become what `subprocesses.start_python` starts. Never return into the code of the main process."""
     status = 1
@@ -126,14 +126,14 @@ def _run(
         for number in (0, 1) if has_stderr else (0, 1, 2):
             os.dup2(null, number)
         for number in map(int, os.listdir("/proc/self/fd")):  # such as those of an upgrade
-            if number > 2 and number != end.fileno():
+            if number > 2 and number != connection.fileno():
                 with contextlib.suppress(OSError):
                     os.close(number)
         reset_signals(keep=upgrade.IGNORED_SIGNALS)
-        if not _follow_settings(end, enter):
+        if not _follow_settings(connection, enter):
             os._exit(0)
         main = importlib.import_module(module).main
-        channel = _receive_descriptors(end)
+        channel = _receive_descriptors(connection)
         sys.argv = [name, *words, str(channel)]
         gc.collect()
         gc.freeze()
@@ -145,26 +145,26 @@ def _run(
         os._exit(status)
 
 
-def _follow_settings(end: socket.socket, enter: Callable[[str], None]) -> bool:
+def _follow_settings(connection: socket.socket, enter: Callable[[str], None]) -> bool:
     """Return False if the main process has ended."""
-    content = end.recv(SETTINGS.size, socket.MSG_WAITALL)
+    content = connection.recv(SETTINGS.size, socket.MSG_WAITALL)
     if not content:
         return False
     umask, length = SETTINGS.unpack(content)
     os.umask(umask)
     if length:
-        enter(os.fsdecode(end.recv(length, socket.MSG_WAITALL)))
+        enter(os.fsdecode(connection.recv(length, socket.MSG_WAITALL)))
     return True
 
 
-def _receive_descriptors(end: socket.socket) -> int | None:
+def _receive_descriptors(connection: socket.socket) -> int | None:
     """Return the new number of `end`, or None if the main process has closed it."""
-    content, received, _, _ = socket.recv_fds(end, NUMBERS.size, MAX_DESCRIPTORS)
+    content, received, _, _ = socket.recv_fds(connection, NUMBERS.size, MAX_DESCRIPTORS)
     if not content:
         return None
     numbers = NUMBERS.unpack(content)
     moved: list[int] = []
-    for descriptor in (end.detach(), *received):
+    for descriptor in (connection.detach(), *received):
         moved.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(numbers) + 1))
         os.close(descriptor)
     for descriptor, number in zip(moved[1:], numbers, strict=False):

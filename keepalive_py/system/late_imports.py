@@ -92,7 +92,7 @@ def guard() -> None:
 
 def obstacle() -> str:
     """Return why a process that is started now would not have this version, or ""."""
-    is_replaced = any(each.is_replaced() for each in sys.meta_path if isinstance(each, VersionGuard))
+    is_replaced = any(finder.is_replaced() for finder in sys.meta_path if isinstance(finder, VersionGuard))
     return str(ProgramReplaced()) if is_replaced else ""
 
 

@@ -387,9 +387,9 @@ class Syslog:
         self.writer = SyslogSocket(address, self.header(time.time(), "warning").encode())
 
     def header(self, when: float, level: str, tag: str = "") -> str:
-        stamp = time.strftime("%b %e %H:%M:%S", time.localtime(when))
+        timestamp = time.strftime("%b %e %H:%M:%S", time.localtime(when))
         tag = tag or f"{self.ident}[{os.getpid()}]"
-        return f"<{self.facility * 8 + SEVERITIES[level]}>{stamp} {tag}: "
+        return f"<{self.facility * 8 + SEVERITIES[level]}>{timestamp} {tag}: "
 
     def write(self, line: LogLine) -> None:
         tag = self._tag_of_keepalived(line) if identity.command_line() else ""

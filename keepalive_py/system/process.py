@@ -85,7 +85,7 @@ class OwnProcess:
     def apply(self, settings: GlobalDefs) -> None:
         """Change what differs from the last call."""
         self.umask = next(
-            each for each in (self._options.umask, settings.umask, DEFAULT_UMASK) if each is not None
+            umask for umask in (self._options.umask, settings.umask, DEFAULT_UMASK) if umask is not None
         )
         os.umask(self.umask)
         set_name(settings, self._warn)
@@ -128,8 +128,8 @@ def refused_setting(keyword: str, error: Exception) -> Problem:
 
 def threads() -> list[int]:
     """Linux has a priority and CPUs for each thread. After a fork, Python has a wrong id for the caller."""
-    others = (each for each in threading.enumerate() if each is not threading.current_thread())
-    return [0, *(each.native_id for each in others if each.native_id is not None)]
+    others = (thread for thread in threading.enumerate() if thread is not threading.current_thread())
+    return [0, *(thread.native_id for thread in others if thread.native_id is not None)]
 
 
 def set_nice(value: int) -> None:

@@ -100,7 +100,9 @@ class WithSavedPools:
         if not is_pool_file(pattern, self._state.path):
             return paths
         directory, name = os.path.split(pattern)
-        return sorted({*paths, *(f"{directory}/{each}" for each in fnmatch.filter(self._files, name))})
+        return sorted(
+            {*paths, *(f"{directory}/{file_name}" for file_name in fnmatch.filter(self._files, name))}
+        )
 
 
 def write_texts(state: StateDirectory, pools: PoolTexts) -> None:

@@ -94,9 +94,9 @@ def ask(
         if not descriptors:
             raise ConnectionError("its sockets did not arrive")
         sockets += (socket.socket(fileno=descriptor) for descriptor in descriptors)
-    for each in sockets:
-        each.set_inheritable(False)
-        each.setblocking(False)
+    for received in sockets:
+        received.set_inheritable(False)
+        received.setblocking(False)
     try:
         return STATE.decode(content, dict), sockets
     except Unreadable as error:
@@ -128,7 +128,7 @@ def answer(end: socket.socket, state: Json, sockets: Sequence[socket.socket] = (
         end.settimeout(TIMEOUT)
         end.sendall(HEADER.pack(len(content), len(sockets)) + content)
         for start in range(0, len(sockets), MAX_SOCKETS):
-            socket.send_fds(end, [b"."], [each.fileno() for each in sockets[start : start + MAX_SOCKETS]])
+            socket.send_fds(end, [b"."], [sent.fileno() for sent in sockets[start : start + MAX_SOCKETS]])
     except OSError:
         return False
     return True

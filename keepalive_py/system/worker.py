@@ -72,13 +72,13 @@ class _Unpickler(pickle.Unpickler):
     process call a function."""
 
     def find_class(self, module: str, name: str) -> Any:
-        found = super().find_class(module, name)
+        loaded = super().find_class(module, name)
         if module == "builtins" and name in BUILTIN_VALUES:
-            return _get_member if name == "getattr" else found
-        if isinstance(found, type) and (
-            module in VALUE_MODULES or dataclasses.is_dataclass(found) or issubclass(found, enum.Enum)
+            return _get_member if name == "getattr" else loaded
+        if isinstance(loaded, type) and (
+            module in VALUE_MODULES or dataclasses.is_dataclass(loaded) or issubclass(loaded, enum.Enum)
         ):
-            return found
+            return loaded
         raise pickle.UnpicklingError(f"{module}.{name} is not a value")
 
 
@@ -113,9 +113,9 @@ class Channel(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._closed = asyncio.Event()
 
-    async def open(self, end: socket.socket) -> None:
-        end.setblocking(False)
-        await asyncio.get_running_loop().create_connection(lambda: self, sock=end)
+    async def open(self, connection: socket.socket) -> None:
+        connection.setblocking(False)
+        await asyncio.get_running_loop().create_connection(lambda: self, sock=connection)
 
     def send(self, message: object) -> None:
         """Queue a message. It is dropped if the channel is closed."""
@@ -131,10 +131,10 @@ class Channel(asyncio.Protocol):
         """Close, but keep the connection and return it; None if it has ended."""
         if self._transport is None or self._transport.is_closing():
             return None
-        end: socket.socket = self._transport.get_extra_info("socket").dup()
+        connection: socket.socket = self._transport.get_extra_info("socket").dup()
         self.close()
         await self.wait_closed()
-        return end
+        return connection
 
     async def wait_closed(self) -> None:
         await self._closed.wait()
@@ -338,10 +338,10 @@ def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoo
             signal.signal(
                 number, lambda number, _: os.kill(parent, number) if os.getppid() == parent else None
             )
-    end = socket.socket(fileno=int(sys.argv[-1]))
-    end.set_inheritable(False)
+    connection = socket.socket(fileno=int(sys.argv[-1]))
+    connection.set_inheritable(False)
     with asyncio.Runner(loop_factory=loop_factory) as runner:
-        runner.run(_serve(serve, end))
+        runner.run(_serve(serve, connection))
     disk.flush()
     return 0
 
@@ -368,12 +368,12 @@ def _as_record(_logger: object, level: str, fields: EventDict) -> tuple[tuple[Lo
 
 def _pass_on_problems(channel: Channel) -> None:
     """Send one message for all changes of a turn of the loop."""
-    loop, own, is_due = asyncio.get_running_loop(), keeper.current(), False
+    loop, registry, is_due = asyncio.get_running_loop(), keeper.current(), False
 
     def send() -> None:
         nonlocal is_due
         is_due = False
-        channel.send(HeldProblems(tuple(own.held())))
+        channel.send(HeldProblems(tuple(registry.held())))
 
     def on_change() -> None:
         nonlocal is_due
@@ -381,16 +381,16 @@ def _pass_on_problems(channel: Channel) -> None:
             is_due = True
             loop.call_soon_threadsafe(send)
 
-    own.forget_all()  # a forked worker has those of the main process
-    own.on_change = on_change
+    registry.forget_all()  # a forked worker has those of the main process
+    registry.on_change = on_change
 
 
-async def _serve(serve: Serve, end: socket.socket) -> None:
+async def _serve(serve: Serve, connection: socket.socket) -> None:
     loop = asyncio.get_running_loop()
     loop.set_exception_handler(log.on_loop_exception)
     messages: asyncio.Queue[Any] = asyncio.Queue()
     channel = Channel(messages.put_nowait, lambda: messages.put_nowait(None))
-    await channel.open(end)
+    await channel.open(connection)
     structlog.configure(
         processors=[structlog.contextvars.merge_contextvars, _as_record],
         wrapper_class=structlog.make_filtering_bound_logger(DEBUG),

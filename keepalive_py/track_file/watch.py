@@ -112,7 +112,7 @@ class Watch:
 
         The content of a file that was tracked before, by whatever name, is live state and stays. Without
         `overwrites` that of all files does."""
-        tracked = {each.file.path for each in self._files.values()}
+        tracked = {watched.file.path for watched in self._files.values()}
         for name in [name for name in self._files if name not in files]:
             del self._files[name]
             self._polled.discard(name)

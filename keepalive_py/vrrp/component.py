@@ -168,7 +168,9 @@ class VrrpComponent(Component):
 
     def adjust(self, name: str, **changes: Any) -> None:
         """Change fields of the RouterSettings of an instance until the next reload."""
-        routers = (replace(each, **changes) if each.name == name else each for each in self._settings.routers)
+        routers = (
+            replace(router, **changes) if router.name == name else router for router in self._settings.routers
+        )
         self._settings = replace(self._settings, routers=tuple(routers))
         if self._worker is not None:
             self._worker.send(self._configuration())
@@ -214,7 +216,7 @@ class VrrpComponent(Component):
             "restarts": self._worker.process.restarts,
             "warnings": [str(problem) for problem in self._worker.problems()],
             "drained": str(self._node.drains.of(None, time.time()) or ""),
-            "instances": [self._explained(each) for each in self._instances.values()],
+            "instances": [self._explained(status) for status in self._instances.values()],
             "has_all_services": self._has_all_services,
             "groups": dict(self._groups),
         }
@@ -323,12 +325,12 @@ class VrrpComponent(Component):
         fitness = self._node.fitness
         if not fitness.obstacles or fitness.lacks_dataplane:
             return {}
-        every, tracked = self._addresses_by_instance(), self._addresses_by_instance(only_tracked=True)
+        addresses_of, tracked = self._addresses_by_instance(), self._addresses_by_instance(only_tracked=True)
         groups = {name: group.members for group in self._settings.groups for name in group.members}
         unfit = {}
-        for members in dict.fromkeys(groups.get(name, (name,)) for name in every):
+        for members in dict.fromkeys(groups.get(name, (name,)) for name in addresses_of):
             reason = self._node.obstacle_of([address for name in members for address in tracked[name]])
-            if reason and all(fitness.in_use.isdisjoint(every[name]) for name in members):
+            if reason and all(fitness.in_use.isdisjoint(addresses_of[name]) for name in members):
                 unfit.update(dict.fromkeys(members, reason))
         return unfit
 
@@ -344,10 +346,10 @@ class VrrpComponent(Component):
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")
         values: dict[TrackedObject, int | None] = {
-            (each.kind, each.name): None
+            (tracker.kind, tracker.name): None
             for router in routers
             if router.name in masters
-            for each in router.trackers
+            for tracker in router.trackers
         }
         if saved := await worker.look_at_predecessor():
             states = {name: router["state"] for name, router in match_saved(saved, routers).items()}

@@ -238,7 +238,7 @@ class Notifications:
         if instance is None or change.state == "INIT":
             return
         groups = (group for group in self.config.vrrp_groups.values() if change.instance in group.members)
-        choices = (each.notify_priority_changes for each in (instance, *groups))
+        choices = (block.notify_priority_changes for block in (instance, *groups))
         if first_set(*choices, self.config.global_defs.vrrp_notify_priority_changes):
             word = "MASTER_PRIORITY" if change.state == "MASTER" else "BACKUP_PRIORITY"
             self._write("INSTANCE", change.instance, word, change.priority)

@@ -14,7 +14,7 @@ from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 __all__ = ["VrrpProblems"]
 
 REFUSAL_TIME: Final = 30.0  # s for which a refused or foreign advert is a problem
-RETURNS: Final = "mend the cause; the instance returns by itself"
+FIX_CAUSE: Final = "mend the cause; the instance returns by itself"
 ANOTHER_ID: Final = "choose another virtual_router_id on all nodes"
 
 
@@ -35,7 +35,11 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
     status = view.status
     failed = status.get("failed_trackers", {})
     faults = {key: failed.get(key, text) for key, text in status.get("faults", {}).items()}
-    if status.get("other_master") is False and status["state"] != "MASTER" and not _follows_stranger(status):
+    if (
+        status.get("other_master") is False
+        and status["state"] != "MASTER"
+        and not _follows_foreign_master(status)
+    ):
         what = "no node is master, so its addresses are nowhere"
         waits = f"it waits for its group {status['group']}" if status["group"] else "it waits for a tracker"
         evidence = f"no advert arrives, and on this node: {'; '.join(faults.values()) or waits}"
@@ -43,10 +47,10 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         yield Problem("vrrp_no_master", what, where, evidence, remedy, Severity.CRITICAL)
     if view.unfit:
         yield Problem(
-            "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, RETURNS
+            "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, FIX_CAUSE
         )
     if causes := [text for key, text in faults.items() if key != "yield" or not view.is_drained]:
-        yield Problem("vrrp_fault", "cannot become master", where, "; ".join(causes), RETURNS)
+        yield Problem("vrrp_fault", "cannot become master", where, "; ".join(causes), FIX_CAUSE)
     if weighted := [text for key, text in failed.items() if key not in faults]:
         what = "a tracker has failed"
         what += ", and this node is master all the same" if status["state"] == "MASTER" else ""
@@ -55,7 +59,7 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         yield Problem("vrrp_tracker_failed", what, where, evidence, remedy)
 
 
-def _follows_stranger(status: Mapping[str, Any]) -> bool:
+def _follows_foreign_master(status: Mapping[str, Any]) -> bool:
     foreign = status.get("foreign_advert")
     return bool(foreign and status["state"] == "BACKUP" and foreign["address"] == status["master"])
 
@@ -91,7 +95,7 @@ def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
     if foreign and _is_recent(foreign["at"]):
         what = "another cluster uses its virtual_router_id, so only one of both has a master"
         evidence = f"{foreign['address']} advertises {foreign['virtual_address']}, and none of our addresses"
-        severity = Severity.CRITICAL if _follows_stranger(status) else Severity.WARNING
+        severity = Severity.CRITICAL if _follows_foreign_master(status) else Severity.WARNING
         yield Problem("vrrp_foreign_router", what, where, evidence, ANOTHER_ID, severity)
     if errors := status.get("send_errors"):
         what = "cannot send adverts, so there may be two masters"

@@ -102,8 +102,8 @@ class VrrpProcess(VrrpCore):
 
     def _take_state(self, descriptor: int) -> Saved | None:
         try:
-            with socket.socket(fileno=descriptor) as end:
-                saved, _ = succession.ask(end, succession.TAKE)
+            with socket.socket(fileno=descriptor) as connection:
+                saved, _ = succession.ask(connection, succession.TAKE)
         except OSError as error:
             log.event(f"Cannot continue the previous VRRP process: {error}; only its masters go on")
             return None
@@ -129,8 +129,8 @@ class VrrpProcess(VrrpCore):
         self.watch.start()
         self.spare.unhandled.clear()
         self.channel.send(messages.Stopped())
-        end = await self.channel.detach()
-        while end is not None and (request := await succession.next_request(end)):
+        connection = await self.channel.detach()
+        while connection is not None and (request := await succession.next_request(connection)):
             if request == succession.TAKE:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self.interfaces.wait_idle(), MAX_WRITER_WAIT)
@@ -141,7 +141,7 @@ class VrrpProcess(VrrpCore):
                 "sysctls": dict(self.kernel.record.originals),
                 "unreported": list(self.spare.unhandled),
             }
-            if succession.answer(end, state) and request == succession.TAKE:
+            if succession.answer(connection, state) and request == succession.TAKE:
                 os._exit(0)  # no further advert, and no further change of the host
 
 

@@ -84,7 +84,9 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
         track_groups=tuple((group.name, tuple(group.members)) for group in config.track_groups.values()),
         default_interface=defs.default_interface,
         garp_intervals=tuple(arp),
-        garp_repeats=tuple((each.name, _gratuitous(each, defs)["garp_repeat"]) for each in instances),
+        garp_repeats=tuple(
+            (instance.name, _gratuitous(instance, defs)["garp_repeat"]) for instance in instances
+        ),
         na_intervals=tuple(neighbours),
         nftables_table=defs.nftables,
         vmac_prefix=defs.vmac_prefix,
@@ -203,25 +205,25 @@ def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> Hm
 
 
 def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
-    def general(name: str, least: int) -> int:
+    def global_value(name: str, minimal: int) -> int:
         """`vrrp_min_garp` only replaces the defaults."""
         value: int = getattr(defs, name)
-        return least if defs.vrrp_min_garp and value == getattr(GlobalDefs(), name) else value
+        return minimal if defs.vrrp_min_garp and value == getattr(GlobalDefs(), name) else value
 
-    delay, repeat = general("vrrp_garp_master_delay", 0), general("vrrp_garp_master_repeat", 1)
-    after_split = 0 if is_strict(instance, defs) else None
+    delay, repeat = global_value("vrrp_garp_master_delay", 0), global_value("vrrp_garp_master_repeat", 1)
+    strict_value = 0 if is_strict(instance, defs) else None
     return {
         "garp_delay": float(first_set(instance.garp_master_delay, delay)),
         "garp_repeat": first_set(instance.garp_master_repeat, repeat),
         "garp_refresh": float(first_set(instance.garp_master_refresh, defs.vrrp_garp_master_refresh)),
         "garp_refresh_repeat": first_set(
-            instance.garp_master_refresh_repeat, general("vrrp_garp_master_refresh_repeat", 0)
+            instance.garp_master_refresh_repeat, global_value("vrrp_garp_master_refresh_repeat", 0)
         ),
         "garp_lower_prio_delay": float(
-            first_set(after_split, instance.garp_lower_prio_delay, defs.vrrp_garp_lower_prio_delay, delay)
+            first_set(strict_value, instance.garp_lower_prio_delay, defs.vrrp_garp_lower_prio_delay, delay)
         ),
         "garp_lower_prio_repeat": first_set(
-            after_split, instance.garp_lower_prio_repeat, defs.vrrp_garp_lower_prio_repeat, repeat
+            strict_value, instance.garp_lower_prio_repeat, defs.vrrp_garp_lower_prio_repeat, repeat
         ),
     }
 

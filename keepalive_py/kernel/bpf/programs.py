@@ -65,8 +65,8 @@ class LoadedPrograms:
     def close(self) -> None:
         for descriptor in self.programs.values():
             os.close(descriptor)
-        for each in self.maps.values():
-            each.close()
+        for bpf_map in self.maps.values():
+            bpf_map.close()
 
 
 @functools.cache
@@ -107,10 +107,10 @@ def load(
     return LoadedPrograms(programs, maps)
 
 
-def _with_maps(code: bytes, places: list[tuple[int, str]], maps: Mapping[str, Map]) -> bytes:
+def _with_maps(code: bytes, references: list[tuple[int, str]], maps: Mapping[str, Map]) -> bytes:
     """Insert the descriptors of the maps into the instructions that load their addresses."""
     patched = bytearray(code)
-    for index, name in places:
+    for index, name in references:
         patched[index * 8 + 1] |= PSEUDO_MAP_DESCRIPTOR
         struct.pack_into("<I", patched, index * 8 + 4, maps[name].descriptor)
     return bytes(patched)
@@ -190,17 +190,17 @@ def detach_all(programs: list[AttachedProgram], cgroup: str) -> None:
 def find_attached(file: str, cgroup: str) -> Iterator[list[AttachedProgram]]:
     """Find the programs of a source file that are attached to a control group, also by another process.
     Their descriptors are closed at the end of the block. Raises OSError."""
-    found: list[AttachedProgram] = []
+    programs: list[AttachedProgram] = []
     try:
         with _opened(cgroup) as group:
             for name in compiled()[file]["programs"]:
                 for number in syscall.attached(group, KINDS[name].attach):
                     descriptor = syscall.program_by_id(number)
-                    found_name, tag, map_ids = syscall.program_info(descriptor)
-                    found.append(AttachedProgram(found_name, tag, descriptor, map_ids))
-                    if found_name != name:
-                        os.close(found.pop().descriptor)
-        yield found
+                    actual_name, tag, map_ids = syscall.program_info(descriptor)
+                    programs.append(AttachedProgram(actual_name, tag, descriptor, map_ids))
+                    if actual_name != name:
+                        os.close(programs.pop().descriptor)
+        yield programs
     finally:
-        for program in found:
+        for program in programs:
             os.close(program.descriptor)

@@ -76,7 +76,7 @@ def decode_ends(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[En
 def decode_sequences(datagrams: Iterable[bytes]) -> dict[Ends, int]:
     """Return the sequence numbers of segments of TCP by their ends."""
     segments = _decode(datagrams, partial(_find_layout, reverse=False, more=4))
-    return {each[:-4]: int.from_bytes(each[-4:], "big") for each in segments}
+    return {row[:-4]: int.from_bytes(row[-4:], "big") for row in segments}
 
 
 def decode_segments(datagrams: Iterable[bytes]) -> list[Segment]:

@@ -294,8 +294,8 @@ def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
 def _encode_hook(hook: Hook | None) -> bytes:
     if hook is None:
         return b""
-    place = nft.HOOK(number=hook.number, priority=hook.priority, device=hook.device or None)
-    return nft.CHAIN(hook=place, type=hook.type)
+    encoded = nft.HOOK(number=hook.number, priority=hook.priority, device=hook.device or None)
+    return nft.CHAIN(hook=encoded, type=hook.type)
 
 
 def _encode_timeouts(name: str, timeouts: Timeouts) -> bytes:
@@ -306,7 +306,7 @@ def _encode_timeouts(name: str, timeouts: Timeouts) -> bytes:
 
 def _encode_set(definition: Set) -> bytes:
     key, value, has_verdicts, flags, size, sweep_interval, capacity, has_counters = definition
-    lengths = (nft.SET_FIELD(len=each.length) for each in key)
+    lengths = (nft.SET_FIELD(len=field.length) for field in key)
     description = nft.SET_DESCRIPTION(
         size=capacity or (size if flags & SET_DYNAMIC else None),
         concat=list_of(lengths) if flags & SET_CONCATENATION else None,
@@ -344,7 +344,7 @@ def _typeof(fields: tuple[Field, ...]) -> bytes:
     """Encode a text such as `numgen inc mod 2` or `ip daddr . th dport`."""
     parts: tuple[bytes | int, ...] = TYPEOF.get(fields[0]) or _raw_payload(fields[0])
     if len(fields) > 1:
-        parts = (CONCATENATION, *(_typeof((each,)) for each in fields))
+        parts = (CONCATENATION, *(_typeof((part,)) for part in fields))
     kind, *arguments = parts
     return _user_data(0, kind) + _user_data(1, *(_user_data(*pair) for pair in enumerate(arguments)))
 
@@ -361,9 +361,9 @@ def decode_hook(chain: Fields) -> Hook | None:
     """Return the hook of a chain, without its device."""
     if "hook" not in chain:
         return None
-    place = nft.HOOK.read(chain["hook"])
-    priority = int.from_bytes(place["priority"], signed=True)
-    return Hook(text_of(chain["type"]), nft.number_in(place, "number"), priority)
+    hook = nft.HOOK.read(chain["hook"])
+    priority = int.from_bytes(hook["priority"], signed=True)
+    return Hook(text_of(chain["type"]), nft.number_in(hook, "number"), priority)
 
 
 def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:

@@ -124,8 +124,12 @@ def change_of(rule: Rule) -> Change | None:
 
 def sets_value(rule: Rule, value: bytes) -> bool:
     """Return whether a rule has the value in an `immediate`, or in the options of a target of iptables."""
-    places = {"immediate": "data", "target": "info"}
-    return any(value in fields.get(places[name], b"") for name, fields in rule.expressions if name in places)
+    value_fields = {"immediate": "data", "target": "info"}
+    return any(
+        value in fields.get(value_fields[name], b"")
+        for name, fields in rule.expressions
+        if name in value_fields
+    )
 
 
 def keeps_port(rule: Rule) -> bool:
@@ -134,7 +138,7 @@ def keeps_port(rule: Rule) -> bool:
 
 def jumps_of(rule: Rule) -> list[str]:
     verdicts = (decode_verdict(fields["data"]) for name, fields in rule.expressions if name == "immediate")
-    return [each.chain for each in verdicts if each and each.chain]
+    return [verdict.chain for verdict in verdicts if verdict and verdict.chain]
 
 
 def offload_of(rule: Rule) -> str:

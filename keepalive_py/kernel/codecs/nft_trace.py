@@ -238,7 +238,7 @@ class Trace:
     @property
     def incoming(self) -> int:
         """The interface on which IP has received it, which can be above the one on which it came in."""
-        return next((each.incoming for each in reversed(self.events) if each.incoming), 0)
+        return next((event.incoming for event in reversed(self.events) if event.incoming), 0)
 
     @property
     def is_ended_by_rule(self) -> bool:
@@ -277,7 +277,7 @@ class Traces:
             self.all += [trace] if may_begin else []
         elif is_own and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
             # The number changes with the interface, from a port to its bridge, bond or VLAN.
-            trace = next((each for each in self._recent() if each.last == event.header), None)
+            trace = next((recent for recent in self._recent() if recent.last == event.header), None)
         elif is_own and event.header and event.chain == "first_output":
             trace = trace if trace and trace.is_taken_at_input else self._copied()
         if trace is None:
@@ -286,10 +286,10 @@ class Traces:
         self._by_packet[event.packet] = trace
         trace.events.append(event)
         trace.last = event.header or trace.last
-        place = "_".join(event.chain.split("_")[:2])
-        if is_own and place.startswith(("first_", "last_")) and trace.places[-1:] != [place]:
-            trace.places.append(place)
-            if place == "last_prerouting":
+        position = "_".join(event.chain.split("_")[:2])
+        if is_own and position.startswith(("first_", "last_")) and trace.places[-1:] != [position]:
+            trace.places.append(position)
+            if position == "last_prerouting":
                 trace.routed, trace.mark = trace.last, event.mark
 
     def _recent(self) -> Iterator[Trace]:

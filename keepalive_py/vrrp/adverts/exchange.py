@@ -64,7 +64,11 @@ class AdvertExchange:
             self._open(port)
         self._transport.keep(set(self._by_endpoint))
         for endpoint, routers in self._by_endpoint.items():
-            interval = min(port.router.settings.advert_interval for same in routers.values() for port in same)
+            interval = min(
+                port.router.settings.advert_interval
+                for ports_of_vrid in routers.values()
+                for port in ports_of_vrid
+            )
             self._transport.set_pace(endpoint, interval * READ_SHARE if len(routers) >= MANY_ROUTERS else 0.0)
 
     def read_before_timer(self, state: RouterState, late: float) -> None:
@@ -118,7 +122,7 @@ class AdvertExchange:
                 text = f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}"
                 log.info(text, peer=str(packet.source), interface=endpoint.interface)
             return None
-        port = ports[0] if len(ports) == 1 else max(ports, key=lambda each: _likeness(each, packet))
+        port = ports[0] if len(ports) == 1 else max(ports, key=lambda candidate: _likeness(candidate, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
             _note_master(port, packet.content[AH_LENGTH * (endpoint.protocol == PROTOCOL_AH) :], now)
             return None
@@ -173,8 +177,8 @@ class AdvertExchange:
                     )
                 )
             return None
-        own = router.settings.addresses
-        if own and advert.addresses and set(own).isdisjoint(advert.addresses):
+        own_addresses = router.settings.addresses
+        if own_addresses and advert.addresses and set(own_addresses).isdisjoint(advert.addresses):
             first = str(advert.addresses[0])
             port.stranger = {
                 "address": str(packet.source),
@@ -183,9 +187,9 @@ class AdvertExchange:
             }
         elif port.stranger.get("address") == str(packet.source):
             port.stranger = {}
-        for remark in port.reader.remarks:
-            if self._logged.is_new((router.settings.name, remark)):
-                router.host.log(router, remark)
+        for note in port.reader.remarks:
+            if self._logged.is_new((router.settings.name, note)):
+                router.host.log(router, note)
         if port.writer is not None and port.reader.uses_old_checksum != port.writer.uses_old_checksum:
             port.writer = AdvertWriter(port.writer.settings, port.writer.source)
             port.writer.uses_old_checksum = port.reader.uses_old_checksum

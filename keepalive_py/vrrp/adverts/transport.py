@@ -72,12 +72,14 @@ class AdvertWriter:
             authentication=int(settings.authentication),
             password=settings.password if settings.authentication is Authentication.PASS else b"",
         )
-        plain = settings.version == 2 or settings.checksum_without_pseudo_header
-        if plain or settings.family is not Family.INET:
+        has_no_pseudo_header = settings.version == 2 or settings.checksum_without_pseudo_header
+        if has_no_pseudo_header or settings.family is not Family.INET:
             return vrrp.encode(advert)
-        counted = (settings.old_checksum_group or vrrp.GROUP_IPV4) if self.uses_old_checksum else destination
+        summed_destination = (
+            (settings.old_checksum_group or vrrp.GROUP_IPV4) if self.uses_old_checksum else destination
+        )
         length = vrrp.length_of(advert, 4)
-        return vrrp.encode(advert, vrrp.pseudo_header(self.source, counted, length))
+        return vrrp.encode(advert, vrrp.pseudo_header(self.source, summed_destination, length))
 
     def _with_header(self, content: bytes, destination: Address, sequence: int) -> bytes:
         uses_ah = self.settings.authentication is Authentication.AH

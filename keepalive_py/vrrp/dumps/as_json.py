@@ -13,14 +13,15 @@ STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3}
 
 def json_document(state: State) -> Any:
     entries = [
-        {"data": _data(each, state), "stats": dict(each.status["statistics"])} for each in instances(state)
+        {"data": _data(instance, state), "stats": dict(instance.status["statistics"])}
+        for instance in instances(state)
     ]
     return {"vrrp": entries} if state.config.global_defs.json_version == 2 else entries
 
 
 def _data(instance: Instance, state: State) -> dict[str, Any]:
     block, router, status, defs = instance.block, instance.router, instance.status, instance.defs
-    own, number = status["own_interface"], STATES.get(status["state"], 0)
+    own_interface, state_number = status["own_interface"], STATES.get(status["state"], 0)
     addresses, excluded = instance.addresses()
     scripts = state.config.vrrp_scripts
     return {
@@ -28,8 +29,8 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
         "dont_track_primary": int(block.dont_track_primary),
         "skip_check_adv_addr": int(first_set(block.skip_check_adv_addr, defs.vrrp_skip_check_adv_addr)),
         "strict_mode": int(is_strict(block, defs)),
-        "vmac_ifname": "" if own == block.interface else own,
-        "ifp_ifname": own,
+        "vmac_ifname": "" if own_interface == block.interface else own_interface,
+        "ifp_ifname": own_interface,
         "master_priority": status["master_priority"],
         "last_transition": status["changed_at"],
         "garp_delay": int(router.garp_delay),
@@ -44,14 +45,14 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
         "base_priority": router.priority,
         "effective_priority": status["effective_priority"],
         "vipset": instance.is_master,
-        "promote_secondaries": block.promote_secondaries and own == block.interface,
+        "promote_secondaries": block.promote_secondaries and own_interface == block.interface,
         "adver_int": _short(router.advert_interval),
         "master_adver_int": _short(status["master_interval_seconds"]),
         "accept": int(block.accept),
         "nopreempt": not router.preempt,
         "preempt_delay": int(router.preempt_delay),
-        "state": number,
-        "wantstate": number,
+        "state": state_number,
+        "wantstate": state_number,
         "version": router.version,
         "smtp_alert": instance.sends_mail,
         "notify_deleted": block.notify_deleted is not None,
@@ -60,11 +61,13 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
         "evips": excluded,
         "vroutes": [route_text(route) for route in block.virtual_routes],
         "vrules": [rule.text for rule in block.virtual_rules],
-        "track_ifp": [each.name for each in instance.tracked("interface")],
+        "track_ifp": [tracker.name for tracker in instance.tracked("interface")],
         "track_script": [
-            quoted(scripts[each.name].script) for each in instance.tracked("script") if each.name in scripts
+            quoted(scripts[tracker.name].script)
+            for tracker in instance.tracked("script")
+            if tracker.name in scripts
         ],
-        "track_process": [each.name for each in instance.tracked("process")],
+        "track_process": [tracker.name for tracker in instance.tracked("process")],
         "auth_type": int(router.authentication),
     }
 

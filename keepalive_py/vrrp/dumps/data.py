@@ -31,14 +31,18 @@ LINK_FLAGS: Final = {0x1: "UP", 0x40: "RUNNING"}  # linux/if.h
 
 
 def data_lines(state: State) -> Lines:
-    every = list(instances(state))
-    yield from _section("Static Routes", (f"     {route_text(each)}" for each in state.config.static_routes))
-    yield from _section("Static Rules", (f"     {each.text}" for each in state.config.static_rules))
-    yield from _section("VRRP Topology", (line for each in every for line in _instance(each, state)))
-    yield from _section("VRRP Sync groups", _groups(state, every))
-    yield from _section("VRRP Scripts", _scripts(state, every))
-    yield from _section("VRRP Track files", _files(state, every))
-    yield from _section("VRRP Track processes", _processes(state, every))
+    all_instances = list(instances(state))
+    yield from _section(
+        "Static Routes", (f"     {route_text(route)}" for route in state.config.static_routes)
+    )
+    yield from _section("Static Rules", (f"     {rule.text}" for rule in state.config.static_rules))
+    yield from _section(
+        "VRRP Topology", (line for instance in all_instances for line in _instance(instance, state))
+    )
+    yield from _section("VRRP Sync groups", _groups(state, all_instances))
+    yield from _section("VRRP Scripts", _scripts(state, all_instances))
+    yield from _section("VRRP Track files", _files(state, all_instances))
+    yield from _section("VRRP Track processes", _processes(state, all_instances))
     yield from _section("Interfaces", _links(state))
 
 
@@ -59,28 +63,33 @@ def _moment(seconds: float) -> str:
     return f"{seconds:.6f} ({date})"
 
 
-def _words(value: object, yes: str, no: str) -> str:
+def _choose(value: object, yes: str, no: str) -> str:
     return yes if value else no
 
 
 def _instance(instance: Instance, state: State) -> Lines:
     yield f" VRRP Instance = {instance.router.name}"
-    for part in (_state(instance), _link(instance, state), _settings(instance), _holdings(instance)):
+    for part in (
+        _state(instance),
+        _link(instance, state),
+        _settings(instance),
+        _addresses_and_routes(instance),
+    ):
         yield from (f"   {line}" for line in part)
     for kind, title in TRACKED.items():
         comma = "," if kind in ("file", "process") else ""
         texts = (
-            f"{each.name}{comma} weight {each.weight}{_words(each.reverse, ' reverse', '')}"
-            for each in instance.tracked(kind)
+            f"{tracker.name}{comma} weight {tracker.weight}{_choose(tracker.reverse, ' reverse', '')}"
+            for tracker in instance.tracked(kind)
         )
         yield from _titled(f"   Tracked {title} :", texts)
     block, defs = instance.block, instance.defs
-    yield f"   Using smtp notification = {_words(instance.sends_mail, 'yes', 'no')}"
-    yield f"   Notify deleted = {_words(block.notify_deleted, 'Deleted', 'Fault')}"
+    yield f"   Using smtp notification = {_choose(instance.sends_mail, 'yes', 'no')}"
+    yield f"   Notify deleted = {_choose(block.notify_deleted, 'Deleted', 'Fault')}"
     for word, script in instance.scripts():
         yield f"   {SCRIPT_TITLES.get(word, word.capitalize())} state transition script = {quoted(script)}"
     notifies = first_set(block.notify_priority_changes, defs.vrrp_notify_priority_changes)
-    yield f"   Notify priority changes = {_words(notifies, 'true', 'false')}"
+    yield f"   Notify priority changes = {_choose(notifies, 'true', 'false')}"
 
 
 def _state(instance: Instance) -> Lines:
@@ -109,12 +118,12 @@ def _link(instance: Instance, state: State) -> Lines:
         yield f"Interface = {own}"
     else:
         if block.virtual_mac:
-            is_up = _words(
+            is_up = _choose(
                 any(each["name"] == own and each["flags"] & 1 for each in state.dump.links), "true", "false"
             )
-            from_base = _words(block.transmit_from_base, "true", "false")
+            from_base = _choose(block.transmit_from_base, "true", "false")
             yield f"Use VMAC, i/f name {own}, is_up = {is_up}, xmit_base = {from_base}"
-        yield f"Interface = {own}, {_words(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
+        yield f"Interface = {own}, {_choose(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
     yield f"Using src_ip = {instance.status['source'] or '0.0.0.0'}"
     if instance.router.group is not None:
         yield f"Multicast address {instance.router.group}"
@@ -133,7 +142,7 @@ def _settings(instance: Instance) -> Lines:
         ("lower", not router.lower_prio_no_advert),
         ("higher", router.higher_prio_send_advert),
     ):
-        yield f"Send advert after receive {word} priority advert = {_words(sends, 'true', 'false')}"
+        yield f"Send advert after receive {word} priority advert = {_choose(sends, 'true', 'false')}"
     yield f"Virtual Router ID = {router.virtual_router_id}"
     yield f"Priority = {router.priority}"
     yield f"Effective priority = {status['effective_priority']}"
@@ -142,25 +151,25 @@ def _settings(instance: Instance) -> Lines:
     yield "Advert interval = " + (
         f"{interval:g} sec" if router.version == 2 else f"{interval * 1000:g} milli-sec"
     )
-    yield f"Accept = {_words(block.accept, 'enabled', 'disabled')}"
-    yield f"Preempt = {_words(router.preempt, 'enabled', 'disabled')}"
+    yield f"Accept = {_choose(block.accept, 'enabled', 'disabled')}"
+    yield f"Preempt = {_choose(router.preempt, 'enabled', 'disabled')}"
     if router.preempt_delay:
         yield f"Preempt delay = {router.preempt_delay:g} secs"
-    yield f"Promote_secondaries = {_words(block.promote_secondaries, 'enabled', 'disabled')}"
+    yield f"Promote_secondaries = {_choose(block.promote_secondaries, 'enabled', 'disabled')}"
     if router.version == 2:
         yield f"Authentication type = {AUTHENTICATION[router.authentication]}"
     if block.hmac is not None:
         yield "Authentication extension = HMAC-SHA256-128"
 
 
-def _holdings(instance: Instance) -> Lines:
+def _addresses_and_routes(instance: Instance) -> Lines:
     block, router = instance.block, instance.router
     addresses, excluded = instance.addresses()
     yield from _titled(f"Virtual IP ({len(addresses)}):", addresses, "  ")
     yield from _titled("Virtual IP Excluded :", excluded, "  ")
     if router.peers:
         yield f"Unicast TTL = {255 if router.ttl is None else router.ttl}"
-        yield f"Check unicast src : {_words(router.checks_source, 'yes', 'no')}"
+        yield f"Check unicast src : {_choose(router.checks_source, 'yes', 'no')}"
         peers = (f"{peer.address} min_ttl {peer.min_ttl} max_ttl {peer.max_ttl}" for peer in router.peers)
         yield from _titled("Unicast Peer :", peers, "  ")
         compatibility = {None: "no", True: "config", False: "never"}[router.old_unicast_checksum]
@@ -169,60 +178,60 @@ def _holdings(instance: Instance) -> Lines:
     yield from _titled("Virtual Rules :", (rule.text for rule in block.virtual_rules), "  ")
 
 
-def _groups(state: State, every: list[Instance]) -> Lines:
+def _groups(state: State, all_instances: list[Instance]) -> Lines:
     for group in state.settings.groups:
-        members = [each.status for each in every if each.router.name in group.members]
+        members = [each.status for each in all_instances if each.router.name in group.members]
         faults, waiting = (sum(bool(each[key]) for each in members) for key in ("faults", "awaited"))
         yield f" VRRP Sync Group = {group.name}, {state.dump.status.groups.get(group.name, 'INIT')}"
         yield f"   Num member fault {faults}, num member init {waiting}"
         yield from _titled("   VRRP member instances :", group.members)
         defs, own = state.config.global_defs, state.config.vrrp_groups[group.name].smtp_alert
         sends_mail = first_set(own, defs.smtp_alert_vrrp, defs.smtp_alert, False)
-        yield f"   Using smtp notification = {_words(sends_mail, 'yes', 'no')}"
+        yield f"   Using smtp notification = {_choose(sends_mail, 'yes', 'no')}"
 
 
-def _users(every: list[Instance], kind: str, name: str) -> Lines:
+def _tracking_instances(all_instances: list[Instance], kind: str, name: str) -> Lines:
     users = (
-        f"{each.router.name}, weight {tracked.weight}"
-        for each in every
-        for tracked in each.tracked(kind)
+        f"{instance.router.name}, weight {tracked.weight}"
+        for instance in all_instances
+        for tracked in instance.tracked(kind)
         if tracked.name == name
     )
     return _titled("   Tracking instances :", users)
 
 
-def _scripts(state: State, every: list[Instance]) -> Lines:
+def _scripts(state: State, all_instances: list[Instance]) -> Lines:
     for name, script in state.config.vrrp_scripts.items():
         yield f" VRRP Script = {name}"
         yield f"   Command = {quoted(script.script)}"
         yield f"   Interval = {script.interval:g} sec"
         yield f"   Timeout = {script.timeout or 0:g} sec"
-        yield f"   Weight = {script.weight}{_words(script.reverse, ' reverse', '')}"
+        yield f"   Weight = {script.weight}{_choose(script.reverse, ' reverse', '')}"
         yield f"   Rise = {script.rise}"
         yield f"   Fall = {script.fall}"
         yield f"   Status = {SCRIPT_STATUS[state.values.get(('script', name))]}"
-        yield from _users(every, "script", name)
-        yield f"   State = {_words(name in state.running, 'running', 'idle')}"
+        yield from _tracking_instances(all_instances, "script", name)
+        yield f"   State = {_choose(name in state.running, 'running', 'idle')}"
 
 
-def _files(state: State, every: list[Instance]) -> Lines:
+def _files(state: State, all_instances: list[Instance]) -> Lines:
     for name, file in state.config.track_files.items():
         if ("file", name) in state.values:
             yield f" Track file = {name}"
             yield f"   File = {file.path}"
             yield f"   Status = {state.values['file', name]}"
-            yield f"   Weight = {file.weight}{_words(file.reverse, ' reverse', '')}"
-            yield from _users(every, "file", name)
+            yield f"   Weight = {file.weight}{_choose(file.reverse, ' reverse', '')}"
+            yield from _tracking_instances(all_instances, "file", name)
 
 
-def _processes(state: State, every: list[Instance]) -> Lines:
+def _processes(state: State, all_instances: list[Instance]) -> Lines:
     for name, process in state.config.vrrp_processes.items():
         yield f" VRRP Track process = {name}"
         yield f"   Process = {process.process}"
         yield f"   Min processes = {process.quorum}"
-        yield f"   Have quorum = {_words(state.values.get(('process', name)), 'true', 'false')}"
-        yield f"   Weight = {process.weight}{_words(process.reverse, ' reverse', '')}"
-        yield from _users(every, "process", name)
+        yield f"   Have quorum = {_choose(state.values.get(('process', name)), 'true', 'false')}"
+        yield f"   Weight = {process.weight}{_choose(process.reverse, ' reverse', '')}"
+        yield from _tracking_instances(all_instances, "process", name)
 
 
 def _links(state: State) -> Lines:
@@ -230,10 +239,10 @@ def _links(state: State) -> Lines:
         yield f" Name = {link['name']}"
         yield f"   index = {link['ifindex']}"
         for version in (4, 6):
-            addresses = (each for each in link["addresses"] if (":" in each) == (version == 6))
+            addresses = (address for address in link["addresses"] if (":" in address) == (version == 6))
             yield f"   IPv{version} address = {next(addresses, '(none)')}"
         yield f"   MAC = {link['hardware_address']}"
         yield "   State = " + ", ".join(
-            _words(link["flags"] & bit, "", "not ") + word for bit, word in LINK_FLAGS.items()
+            _choose(link["flags"] & bit, "", "not ") + word for bit, word in LINK_FLAGS.items()
         )
         yield f"   MTU = {link['mtu']}"

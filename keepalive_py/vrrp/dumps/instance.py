@@ -36,11 +36,11 @@ class Instance:
 
     def tracked(self, kind: str) -> list[Tracked]:
         """Return what its configuration names: the interfaces of addresses are tracked without that."""
-        found = [each for each in self.router.trackers if each.kind == kind]
+        trackers = [tracker for tracker in self.router.trackers if tracker.kind == kind]
         if kind != "interface":
-            return found
-        named = {each.name for each in self.block.track_interface}
-        return list({each.name: each for each in found if each.name in named}.values())
+            return trackers
+        named = {tracker.name for tracker in self.block.track_interface}
+        return list({tracker.name: tracker for tracker in trackers if tracker.name in named}.values())
 
     def addresses(self) -> tuple[list[str], list[str]]:
         """Return the texts of the addresses in adverts, and of the excluded ones."""

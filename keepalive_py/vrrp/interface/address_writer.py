@@ -60,13 +60,13 @@ class AddressWriter:
         table, held = self._kernel.table, self.held
         entries = []
         for place, entry in table.places.items():
-            goal, options = wanted.get(place), held.get(place)
-            if goal is not None and options == goal.options:
+            desired, options = wanted.get(place), held.get(place)
+            if desired is not None and options == desired.options:
                 continue
             if not self.is_ours(place, layout, claimed):
                 continue
-            if goal is not None and options is None:
-                held[place] = goal.options
+            if desired is not None and options is None:
+                held[place] = desired.options
                 continue
             entries.append(entry)
             if place not in held and place not in self.stuck:
@@ -83,7 +83,7 @@ class AddressWriter:
         leaving = set(map(place_of, entries))
         shared = _subnets(leaving) & _subnets(wanted.keys() & table.places.keys() - leaving)
         errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
-        stuck = {place for place, number in errors.items() if number not in ABSENT}
+        stuck = {place for place, error_number in errors.items() if error_number not in ABSENT}
         for place in stuck - self.stuck:
             address = str(ip_address(place[1]))
             log.condition(
@@ -98,21 +98,21 @@ class AddressWriter:
 
     async def add(self, wanted: Addresses) -> None:
         present = self._kernel.table.places
-        missing = {place: goal for place, goal in wanted.items() if place not in present}
+        missing = {place: desired for place, desired in wanted.items() if place not in present}
         errors = await self._kernel.add_addresses(missing) if missing else {}
-        for place, goal in missing.items():
-            number = errors.get(place)
-            if number is None:
-                self.held[place] = goal.options
+        for place, desired in missing.items():
+            error_number = errors.get(place)
+            if error_number is None:
+                self.held[place] = desired.options
                 self._announced.pop(place, None)
-            elif number != self.refused.get(place):
+            elif error_number != self.refused.get(place):
                 log.condition(
                     "vrrp_host_refused",
-                    f"Cannot add {goal}: {os.strerror(number)}; retrying",
-                    address=str(goal.value.address),
+                    f"Cannot add {desired}: {os.strerror(error_number)}; retrying",
+                    address=str(desired.value.address),
                 )
         self.refused = {
-            place: number for place, number in self.refused.items() if place not in wanted
+            place: error_number for place, error_number in self.refused.items() if place not in wanted
         } | errors
 
     async def retry_refused(self, wanted: Addresses, configured: Addresses) -> None:
@@ -124,7 +124,9 @@ class AddressWriter:
             place: configured[place] for place in sorted(idle) if place in configured and place not in present
         }
         errors = await self._kernel.try_addresses(tried) if tried else {}
-        self.refused = {place: number for place, number in self.refused.items() if place in wanted} | errors
+        self.refused = {
+            place: error_number for place, error_number in self.refused.items() if place in wanted
+        } | errors
 
     def fault_of(self, addresses: Addresses) -> str:
         """Return why an instance cannot be master: the kernel takes none of its addresses."""
@@ -139,9 +141,9 @@ class AddressWriter:
         partner refuses the address too, so a fault would take the other addresses from both nodes. A partner
         that can add all of them takes over, and a wrong guess about that costs one change of the master."""
         if self.refused:
-            for place, goal in addresses.items():
-                if self._is_refused(place) and goal.value.is_tracked:
-                    return f"cannot add {goal}: {os.strerror(self.refused[place])}"
+            for place, desired in addresses.items():
+                if self._is_refused(place) and desired.value.is_tracked:
+                    return f"cannot add {desired}: {os.strerror(self.refused[place])}"
         return ""
 
     def _is_refused(self, place: Place) -> bool:
@@ -156,12 +158,12 @@ class AddressWriter:
         for owner in (STATIC, *owners):
             requested = self.requests.pop(owner, 0)
             due: dict[str, list[Address]] = {}
-            for place, goal in layout.holdings.get(owner, NOTHING).addresses.items():
+            for place, desired in layout.holdings.get(owner, NOTHING).addresses.items():
                 mac = macs.get(place[0])
                 if mac is not None and (place in self.held or place in table.places):
                     announced[place] = mac
                     if requested or self._announced.get(place) != mac:
-                        due.setdefault(goal.interface, []).append(goal.value.address)
+                        due.setdefault(desired.interface, []).append(desired.value.address)
             for interface, addresses in due.items():
                 rounds = requested or repeats.get(owner, 1)
                 self._kernel.send_gratuitous(owner, interface, addresses * rounds)

@@ -58,13 +58,13 @@ class AnnouncementReader:
             self._loop.add_reader(channel, self._read)
 
     def _read(self) -> None:
-        found: set[Announcement] = set()
+        announcements: set[Announcement] = set()
         for channel in self._sockets:
             self._loop.remove_reader(channel)
             with contextlib.suppress(OSError):  # there are no more, or the link is gone
-                found.update(_announcements(channel))
+                announcements.update(_announcements(channel))
         self._timer = self._loop.call_later(PAUSE, self._listen)
-        self._on_announcements(found)
+        self._on_announcements(announcements)
 
 
 def _announcements(channel: socket.socket) -> Iterator[Announcement]:

@@ -52,13 +52,13 @@ class Firewall:
         """Make the tables of this name have exactly these filters, whatever they had."""
         for family in Family:
             plain, vmacs = (
-                _dropping(family, filters),
+                _no_accept_table(family, filters),
                 filters.vmacs if family is Family.INET else filters.vmacs6,
             )
             is_needed = any(plain.elements.values())
             self._reduced.discard((name, family))
             if not vmacs or not self._keep(
-                name, family, _silent(family, filters), "switches may learn a VMAC"
+                name, family, _table_with_vmac_rules(family, filters), "switches may learn a VMAC"
             ):
                 self._reduced.update([(name, family)] if vmacs else ())
                 effect = "no_accept has no effect" if is_needed else "a table may stay"
@@ -73,7 +73,9 @@ class Firewall:
                 contextlib.closing(NamedTable(name, family=NFPROTO[family])) as table,
             ):
                 dropped = {
-                    key[: LENGTH[family]] for each in (VIPS, LINK_LOCAL) for key in table.elements(each)
+                    key[: LENGTH[family]]
+                    for set_name in (VIPS, LINK_LOCAL)
+                    for key in table.elements(set_name)
                 }
                 if not dropped.isdisjoint(addresses):
                     self._keep(name, family, Objects(), "a table may stay")
@@ -84,7 +86,7 @@ class Firewall:
             try:
                 table.repair()
             except (KeepaliveError, OSError) as error:
-                if all(each.where != _title(*key) for each in self._condition.problems):
+                if all(problem.where != _title(*key) for problem in self._condition.problems):
                     self._report(*key, error, "its filters are not repaired")
             else:
                 self._clear(*key)
@@ -124,12 +126,12 @@ def _title(name: str, family: Family) -> str:
     return f"nftables table {'ip' if family is Family.INET else 'ip6'} {name}"
 
 
-def _dropping(family: Family, filters: Filters) -> Objects:
+def _no_accept_table(family: Family, filters: Filters) -> Objects:
     table = Objects(sets={VIPS: Set((rule.SOURCE[family],))})
     for index, packed, _ in filters.dropped:
         if len(packed) == LENGTH[family]:
             is_scoped = family is Family.INET6 and ip_address(packed).is_link_local
-            name, key = (LINK_LOCAL, packed + _name(index)) if is_scoped else (VIPS, packed)
+            name, key = (LINK_LOCAL, packed + _interface_name(index)) if is_scoped else (VIPS, packed)
             table.elements.setdefault(name, {})[key] = MEMBER
     for name, hook, address, interface in (
         ("in", Hooks.NO_ACCEPT_IN, rule.DESTINATION[family], rule.INPUT_NAME),
@@ -145,17 +147,17 @@ def _dropping(family: Family, filters: Filters) -> Objects:
     return table
 
 
-def _silent(family: Family, filters: Filters) -> Objects:
+def _table_with_vmac_rules(family: Family, filters: Filters) -> Objects:
     """Add rules that send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements
     for the addresses of that. Switches would otherwise learn the virtual MAC address from a backup."""
-    table, redirect = _dropping(family, filters), rule.jump(REDIRECT)
+    table, redirect = _no_accept_table(family, filters), rule.jump(REDIRECT)
     vmacs, rules = filters.vmacs, [rule.of_protocol(IGMP) + redirect]
     if family is Family.INET6:
         vmacs, rules = filters.vmacs6, [_icmpv6(kind) + redirect for kind in MLD]
         for index, packed, _ in sorted(filters.copies):
             is_copy = _leaves_by(index) + rule.load(rule.SOURCE[family]) + rule.compare(packed)
             rules.append(_icmpv6(ADVERTISEMENT) + is_copy + rule.DROP)
-    by_name = sorted(vmacs, key=lambda pair: _name(pair[0]))
+    by_name = sorted(vmacs, key=lambda pair: _interface_name(pair[0]))
     table.chains[REDIRECT] = Chain(
         tuple(_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in by_name)
     )
@@ -164,10 +166,10 @@ def _silent(family: Family, filters: Filters) -> Objects:
 
 
 def _leaves_by(index: int) -> bytes:
-    return rule.load(rule.OUTPUT_NAME) + rule.compare(_name(index))
+    return rule.load(rule.OUTPUT_NAME) + rule.compare(_interface_name(index))
 
 
-def _name(index: int) -> bytes:
+def _interface_name(index: int) -> bytes:
     try:
         return rule.encode_name(socket.if_indextoname(index))
     except OSError:  # it has just been deleted, which causes another pass

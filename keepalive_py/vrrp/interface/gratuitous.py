@@ -37,7 +37,7 @@ class GratuitousSender:
     def __init__(self, table: InterfaceTable) -> None:
         self.table = table
         self.intervals: Intervals = {}
-        self._lanes: dict[str, _Lane] = {}
+        self._lanes: dict[str, _InterfaceQueue] = {}
         self._socket: socket.socket | None = None
 
     @property
@@ -51,32 +51,32 @@ class GratuitousSender:
     def send(self, owner: str, interface: str, addresses: Iterable[Address]) -> None:
         """Queue a frame for each address, which may be there several times. Frames that are still queued
         count towards that, so the queue is never longer than one request. `owner` is for `cancel`."""
-        lane = self._lanes.get(interface)
-        if lane is None:
-            lane = self._lanes[interface] = _Lane(self, interface)
+        pending = self._lanes.get(interface)
+        if pending is None:
+            pending = self._lanes[interface] = _InterfaceQueue(self, interface)
         for address, count in Counter(addresses).items():
-            lane.queue[owner, address] = max(count, lane.queue.get((owner, address), 0))
-        lane.start()
+            pending.queue[owner, address] = max(count, pending.queue.get((owner, address), 0))
+        pending.start()
 
     def cancel(self, owner: str) -> None:
         """Forget the frames of an owner that are not sent yet: its addresses go to another host."""
-        for lane in self._lanes.values():
-            for entry in [entry for entry in lane.queue if entry[0] == owner]:
-                del lane.queue[entry]
+        for pending in self._lanes.values():
+            for entry in [entry for entry in pending.queue if entry[0] == owner]:
+                del pending.queue[entry]
 
     def interval(self, interface: str, family: Family) -> float:
         intervals = self.intervals.get(family, {})
         return intervals.get(interface, intervals.get("", 0.0))
 
     def close(self) -> None:
-        for lane in self._lanes.values():
-            lane.close()
+        for pending in self._lanes.values():
+            pending.close()
         self._lanes.clear()
         if self._socket is not None:
             self._socket.close()
 
 
-class _Lane:
+class _InterfaceQueue:
     """The queue of one interface: the frames that are left for each address. The addresses take turns."""
 
     def __init__(self, sender: GratuitousSender, interface: str) -> None:

@@ -105,13 +105,13 @@ def _parse(record: Json) -> tuple[dict[str, str], Claims]:
 
 
 def _reverse_path_filters(
-    excepted: Collection[str], keeper: sysctls.SysctlKeeper
+    excepted: Collection[str], settings: sysctls.SysctlKeeper
 ) -> Iterator[tuple[str, int]]:
     """Move the value of `all` to each interface: the kernel uses the maximum of both, so `all` would apply to
     the macvlans, too."""
 
     def original(interface: str) -> int:
-        return int(keeper.original(f"ipv4/conf/{interface}/rp_filter") or 0)
+        return int(settings.original(f"ipv4/conf/{interface}/rp_filter") or 0)
 
     if original("all"):
         yield "ipv4/conf/all/rp_filter", 0
@@ -123,9 +123,9 @@ def _reverse_path_filters(
 @contextlib.contextmanager
 def promoting_secondaries(interfaces: Collection[str]) -> Iterator[None]:
     """Keep the kernel from deleting all IPv4 addresses of a subnet with its first one."""
-    with contextlib.closing(sysctls.SysctlKeeper()) as keeper:
-        keeper.switch_on(*(f"ipv4/conf/{interface}/promote_secondaries" for interface in interfaces))
+    with contextlib.closing(sysctls.SysctlKeeper()) as settings:
+        settings.switch_on(*(f"ipv4/conf/{interface}/promote_secondaries" for interface in interfaces))
         try:
             yield
         finally:
-            keeper.switch_on()
+            settings.switch_on()

@@ -84,7 +84,7 @@ class LinuxKernel:
         }
         routes = (
             *settings.static_routes,
-            *(route for each in settings.instances for route in each.virtual_routes),
+            *(route for instance in settings.instances for route in instance.virtual_routes),
         )
         self._protocols = {dict(route.attributes).get("proto") for route in routes}
         if self._routes is None and has_routes(settings):
@@ -156,8 +156,8 @@ class LinuxKernel:
                 await asyncio.sleep(0)
 
     async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
-        def on_result(place: Place, number: int) -> None:
-            if number == 0 and len(place[1]) > 4:  # the notification of an IPv6 address comes later
+        def on_result(place: Place, error_number: int) -> None:
+            if error_number == 0 and len(place[1]) > 4:  # the notification of an IPv6 address comes later
                 self.table.put_address(_entry(place, addresses[place]))
 
         if len(addresses) > BATCH:
@@ -178,8 +178,8 @@ class LinuxKernel:
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[Place, int]:
-        def on_result(place: Place, number: int) -> None:
-            if number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
+        def on_result(place: Place, error_number: int) -> None:
+            if error_number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
                 self.table.drop_address(place)
 
         with promoting_secondaries([self.table.names.get(index, "") for index in promoting]):
@@ -198,7 +198,7 @@ class LinuxKernel:
         errors: dict[Place, int] = {}
         while batch := list(islice(steps, BATCH)):
             failed = self._execute([message for _, message in batch])
-            errors.update((batch[position][0], number) for position, number in failed.items())
+            errors.update((batch[position][0], error_number) for position, error_number in failed.items())
             for position, (place, _) in enumerate(batch):
                 on_result(place, failed.get(position, 0))
             if len(batch) == BATCH:
@@ -253,7 +253,7 @@ class LinuxKernel:
 
 
 def has_routes(settings: InterfaceSettings) -> bool:
-    virtual = any(each.virtual_routes or each.virtual_rules for each in settings.instances)
+    virtual = any(instance.virtual_routes or instance.virtual_rules for instance in settings.instances)
     return bool(virtual or settings.static_routes or settings.static_rules)
 
 

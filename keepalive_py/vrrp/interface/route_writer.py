@@ -43,19 +43,21 @@ class RouteWriter:
         self.possible.update(dict.fromkeys(sorted(routes)))
 
     async def remove(self, wanted: Mapping[Route, Item]) -> None:
-        self.failed = {route: number for route, number in self.failed.items() if route in self.possible}
+        self.failed = {
+            route: error_number for route, error_number in self.failed.items() if route in self.possible
+        }
         routes = [route for route in reversed(self.possible) if route not in wanted]
         if not routes:
             return
         errors = await self._kernel.remove_routes(routes)
         self.doubt()  # a request also matches routes with further attributes
         for route in routes:
-            number = errors.get(route, 0)
-            if number in (0, *ABSENT):
+            error_number = errors.get(route, 0)
+            if error_number in (0, *ABSENT):
                 del self.possible[route]
                 self.failed.pop(route, None)
             else:
-                self._fail(route, number, f"remove the route or rule {route.arguments}")
+                self._fail(route, error_number, f"remove the route or rule {route.arguments}")
 
     async def add(self, wanted: Mapping[Route, Item], must_pause: Callable[[], bool]) -> list[Route]:
         """Add what may be missing. Return the routes that another program had deleted."""
@@ -70,12 +72,12 @@ class RouteWriter:
             errors = await self._kernel.add_routes(batch)
             await self._kernel.refresh()
             for route in batch:
-                number = errors.get(route, 0)
-                if number not in (0, errno.EEXIST):
+                error_number = errors.get(route, 0)
+                if error_number not in (0, errno.EEXIST):
                     expected.discard(route)
-                    self._fail(route, number, f"add {describe(wanted[route])}")
+                    self._fail(route, error_number, f"add {describe(wanted[route])}")
                     continue
-                if number == 0 and route in self._expected:
+                if error_number == 0 and route in self._expected:
                     lost.append(route)
                 confirmed.add(route)
                 expected.add(route)
@@ -87,9 +89,11 @@ class RouteWriter:
         self._texts = {route: self._texts[route] for route in self.failed}
         return self._texts.values()
 
-    def _fail(self, route: Route, number: int, action: str) -> None:
-        if self.failed.get(route) != number:
-            reason = "no such interface or table" if number == errno.ENODEV else os.strerror(number)
+    def _fail(self, route: Route, error_number: int, action: str) -> None:
+        if self.failed.get(route) != error_number:
+            reason = (
+                "no such interface or table" if error_number == errno.ENODEV else os.strerror(error_number)
+            )
             self._texts[route] = f"cannot {action}", reason
             log.condition("vrrp_host_refused", f"Cannot {action}: {reason}; retrying")
-        self.failed[route] = number
+        self.failed[route] = error_number

@@ -69,7 +69,9 @@ class LinkPlan:
         self.by_place: dict[tuple[str, str, Family], VirtualLink] = {}
         self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
         needed = [
-            (each, _virtual_link(each, *place)) for each in settings.instances for place in _places(each)
+            (each, _virtual_link(each, *attachment))
+            for each in settings.instances
+            for attachment in _attachments(each)
         ]
         if needed:
             self._choose_names(needed, links)
@@ -100,7 +102,7 @@ class LinkPlan:
 
     def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
         settings, number = self.settings, instance.virtual_router_id
-        is_own = (link.base, link.family) == _place_of(instance)
+        is_own = (link.base, link.family) == _attachment_of(instance)
         prefix = settings.vmac_prefix if is_own else settings.vmac_address_prefix
         if link.name:
             yield link.name
@@ -113,29 +115,29 @@ class LinkPlan:
 
     def changes(self, links: Links) -> LinkChanges:
         """Return what makes the links of the host those of the plan."""
-        right = {
+        correct = {
             name for name, link in self.by_name.items() if name in links and link.matches(links[name], links)
         }
-        possible = [link for link in self.by_name.values() if link.base in links]
+        with_base = [link for link in self.by_name.values() if link.base in links]
         vrfs = {entry.ifindex for entry in links.values() if entry.kind == "vrf"}
         set_up = []
-        for link in possible:
-            entry = links[link.name] if link.name in right else None
+        for link in with_base:
+            entry = links[link.name] if link.name in correct else None
             vrf = links[link.base].master if links[link.base].master in vrfs else 0
-            moves = vrf != (entry.master if entry is not None and entry.master in vrfs else 0)
-            if entry is None or moves or not entry.flags & IFF_UP:
-                set_up.append((link.name, vrf if moves else None))
+            changes_vrf = vrf != (entry.master if entry is not None and entry.master in vrfs else 0)
+            if entry is None or changes_vrf or not entry.flags & IFF_UP:
+                set_up.append((link.name, vrf if changes_vrf else None))
         return LinkChanges(
-            [links[name] for name in sorted(self._ours - right) if name in links],
-            [(link, links[link.base].ifindex) for link in possible if link.name not in right],
-            dict(_sysctls(possible, self.settings)),
+            [links[name] for name in sorted(self._ours - correct) if name in links],
+            [(link, links[link.base].ifindex) for link in with_base if link.name not in correct],
+            dict(_sysctls(with_base, self.settings)),
             set_up,
-            {name: group for name in right if (group := self.by_name[name].group) != links[name].group},
+            {name: group for name in correct if (group := self.by_name[name].group) != links[name].group},
         )
 
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:
         """Return the interface of an address, or that of the instance (None)."""
-        base, family = _place_of(instance, address)
+        base, family = _attachment_of(instance, address)
         link = self.by_place.get((instance.name, base, family))
         if link is None or not _has_link(instance, address):
             return base
@@ -147,8 +149,8 @@ class LinkPlan:
     ) -> Iterator[tuple[str, VirtualAddress]]:
         """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
         by default the link-local address of its base. An ipvlan interface has that of its line."""
-        for place in _places(instance):
-            link, is_own = self.by_place[instance.name, *place], place == _place_of(instance)
+        for attachment in _attachments(instance):
+            link, is_own = self.by_place[instance.name, *attachment], attachment == _attachment_of(instance)
             if link.hardware_address and link.family is Family.INET6:
                 address = (instance.source if is_own else None) or link_locals.get(link.base)
                 if address and not (is_own and instance.transmit_from_base):
@@ -166,7 +168,7 @@ class LinkPlan:
         }
 
 
-def _place_of(instance: VrrpInstance, address: VirtualAddress | None = None) -> tuple[str, Family]:
+def _attachment_of(instance: VrrpInstance, address: VirtualAddress | None = None) -> tuple[str, Family]:
     """Return the base and the family of an address, or those of the instance (None)."""
     if address is None:
         return instance.interface, instance.family
@@ -175,22 +177,24 @@ def _place_of(instance: VrrpInstance, address: VirtualAddress | None = None) -> 
 
 def _has_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
     """Tell whether an address, or the instance (None), is on an interface above its base."""
-    if address is None or _place_of(instance, address) == _place_of(instance):
+    if address is None or _attachment_of(instance, address) == _attachment_of(instance):
         return bool(instance.virtual_mac or instance.ipvlan)
     return (address.use_vmac and address.interface is not None) or instance.use_vmac_addr
 
 
-def _places(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
+def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
     """Return where the instance needs an interface of its own."""
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
-    users = (None, *(each for each in addresses if each.use_vmac or instance.use_vmac_addr))
-    return dict.fromkeys(_place_of(instance, each) for each in users if _has_link(instance, each))
+    users = (None, *(address for address in addresses if address.use_vmac or instance.use_vmac_addr))
+    return dict.fromkeys(
+        _attachment_of(instance, address) for address in users if _has_link(instance, address)
+    )
 
 
 def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualLink:
     """Return the interface with the name that the configuration gives it, or with ""."""
     vmac, ipvlan = instance.virtual_mac or VirtualMac(), instance.ipvlan
-    is_own = (base, family) == _place_of(instance)
+    is_own = (base, family) == _attachment_of(instance)
     if is_own and instance.virtual_mac is None and ipvlan is not None:
         return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)
     written = vmac.address if is_own or base != instance.interface else None  # a base takes a MAC only once

@@ -112,13 +112,13 @@ class Layout:
             addresses = ((plan.interface_of(each, value), value) for value in values)
             self._add(each.name, addresses, (*each.virtual_routes, *each.virtual_rules))
         self.everything = self.wanted(self.holdings)
-        sources = {each.source.packed for each in settings.instances if each.source is not None}
+        sources = {instance.source.packed for instance in settings.instances if instance.source is not None}
         self._virtual = {
             place[:2]
             for place, wanted in self.everything.addresses.items()
             if wanted.owner not in (STATIC, LINKS) and place[1] not in sources
         }
-        self._refusing = [each.name for each in settings.instances if not each.accept]
+        self._refusing = [instance.name for instance in settings.instances if not instance.accept]
         vmacs, vmacs6 = (plan.vmac_indexes(indexes, family) for family in (Family.INET, Family.INET6))
         self._silence = Filters(
             vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),

@@ -134,18 +134,18 @@ class Writer:
 
     def _find_problems(self, layout: Layout) -> Iterator[Problem]:
         """Each was logged when it began. What is the fault of an instance is reported as that."""
-        own = {each.interface for each in self.settings.instances}.union(self.plan.by_name)
+        own = {instance.interface for instance in self.settings.instances}.union(self.plan.by_name)
         for name in sorted(layout.missing - own):
             what, remedy = "its addresses and routes are not set", "create the interface, or correct its name"
             yield Problem("vrrp_interface_missing", what, name, "there is no such interface", remedy)
         failures = list(self.routes.failures())
         failures += ((f"cannot remove {ip_address(place[1])}", "") for place in sorted(self.addresses.stuck))
-        for place, number in self.addresses.refused.items():
-            goal = layout.everything.addresses.get(place)
-            if goal and (goal.owner in (STATIC, LINKS) or goal.owner not in self.faults):
-                is_ipv6_off = number == errno.EACCES and goal.value.address.version == 6
-                cause = f": `disable_ipv6` is set for {goal.interface}" if is_ipv6_off else ""
-                failures.append((f"cannot add {goal}", os.strerror(number) + cause))
+        for place, error_number in self.addresses.refused.items():
+            desired = layout.everything.addresses.get(place)
+            if desired and (desired.owner in (STATIC, LINKS) or desired.owner not in self.faults):
+                is_ipv6_off = error_number == errno.EACCES and desired.value.address.version == 6
+                cause = f": `disable_ipv6` is set for {desired.interface}" if is_ipv6_off else ""
+                failures.append((f"cannot add {desired}", os.strerror(error_number) + cause))
         for name in sorted(self._link_errors.keys() - own):
             failures.append((f"cannot remove the interface {name}", os.strerror(self._link_errors[name])))
         for what, reason in failures:
@@ -164,10 +164,10 @@ class Writer:
         changes = self.plan.changes(links)
         await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
         errors = await self._change_links(changes)
-        for name, number in errors.items() - self._link_errors.items():
+        for name, error_number in errors.items() - self._link_errors.items():
             log.condition(
                 "vrrp_host_refused",
-                f"Cannot set up the interface {name}: {os.strerror(number)}; retrying",
+                f"Cannot set up the interface {name}: {os.strerror(error_number)}; retrying",
                 interface=name,
             )
         self._link_errors = errors
@@ -227,8 +227,8 @@ class Writer:
             if holding.addresses or holding.routes
         }
         for (name, *_), link in self.plan.by_place.items():
-            if number := self._link_errors.get(link.name):
-                faults[name] = f"cannot set up the interface {link.name}: {os.strerror(number)}"
+            if error_number := self._link_errors.get(link.name):
+                faults[name] = f"cannot set up the interface {link.name}: {os.strerror(error_number)}"
         return {name: text for name, text in faults.items() if text}
 
     def _report_lost_addresses(self) -> None:
@@ -237,8 +237,10 @@ class Writer:
         for place in self.addresses.take_missing():
             if is_up(table.links.get(table.names.get(place[0], ""))):
                 for owner, holding in self.layout.holdings.items():
-                    if (goal := holding.addresses.get(place)) is not None:
-                        self._report_lost(owner, goal.value, f"IP {goal.value.address}", goal.interface)
+                    if (desired := holding.addresses.get(place)) is not None:
+                        self._report_lost(
+                            owner, desired.value, f"IP {desired.value.address}", desired.interface
+                        )
 
     def _report_lost(self, owner: str, value: VirtualAddress | Item, what: str, interface: str = "") -> None:
         if self.layout.settings is not self.settings:

@@ -78,9 +78,9 @@ class MasterRole:
         router, settings = self.router, self.router.settings
         late, self.missed_at = now - self.missed_at, NEVER
         router.host.log(router, "this host sent no adverts for some time: another node may be master")
-        other = settings.yields_after_pause_to
+        other_priority = settings.yields_after_pause_to
         skew_unit = 1.0 if settings.version == 2 else settings.advert_interval
-        if other is not None and late >= skew_unit * (256 - other) / 256:
+        if other_priority is not None and late >= skew_unit * (256 - other_priority) / 256:
             router.become_backup(now, Reason.PAUSED, "")
         else:
             self.repeat_gratuitous_after_split(now)
@@ -154,8 +154,8 @@ class MasterRole:
         is_due = self._second_burst is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
         if is_due or not settings.garp_lower_prio_repeat:
             return
-        goes_on = now < self._claimed_at + 3 * MAX_CLAIM_DELAY
-        self._claim_delay = min(2 * self._claim_delay, MAX_CLAIM_DELAY) if goes_on else FIRST_CLAIM_DELAY
+        is_repeated = now < self._claimed_at + 3 * MAX_CLAIM_DELAY
+        self._claim_delay = min(2 * self._claim_delay, MAX_CLAIM_DELAY) if is_repeated else FIRST_CLAIM_DELAY
         self._claimed_at, self._second_burst = now, settings.garp_lower_prio_repeat
         self.gratuitous_at = min(self.gratuitous_at, now + self._claim_delay)
         self.router.host.log(self.router, f"{mac} has claimed {address}: repeating the gratuitous ARP")

@@ -19,10 +19,10 @@ class Rival:
 
     def note(self, evidence: str, now: float, interval: float, lasts: float, *, is_heard: bool) -> None:
         """Take a sign. `lasts`: the time within which a rival would give the next one."""
-        goes_on = now < self._until
-        if goes_on and self.is_heard and not is_heard:
+        is_in_series = now < self._until
+        if is_in_series and self.is_heard and not is_heard:
             return  # adverts tell sooner when it is over
-        if not goes_on or is_heard != self.is_heard:
+        if not is_in_series or is_heard != self.is_heard:
             self._since = now
         self._until, self.is_heard = now + lasts, is_heard
         self._evidence = evidence if now - self._since >= max(MIN_DURATION, 2 * interval) else ""

@@ -133,4 +133,4 @@ def match_identities(before: Iterable[Identity], after: Sequence[Identity]) -> d
 
 
 def match_routers(before: Sequence[RouterSettings], after: Sequence[RouterSettings]) -> dict[str, str]:
-    return match_identities((each.identity for each in before), [each.identity for each in after])
+    return match_identities((router.identity for router in before), [router.identity for router in after])

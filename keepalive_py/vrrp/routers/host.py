@@ -66,10 +66,10 @@ class RouterHost:
         with port.attempt("gratuitous ARP"):
             self._interfaces.send_gratuitous(instance, repeat)
         if self.logs_details:
-            for each in (*instance.virtual_addresses, *instance.excluded_addresses):
-                kind = "gratuitous ARP" if each.address.version == 4 else "unsolicited Neighbour Advert"
-                text = f"Sending {kind} on {each.interface or instance.interface} for {each.address}"
-                log.info(text, instance=router.settings.name, address=str(each.address))
+            for line in (*instance.virtual_addresses, *instance.excluded_addresses):
+                kind = "gratuitous ARP" if line.address.version == 4 else "unsolicited Neighbour Advert"
+                text = f"Sending {kind} on {line.interface or instance.interface} for {line.address}"
+                log.info(text, instance=router.settings.name, address=str(line.address))
 
     def on_state(self, router: VirtualRouter, reason: Reason, detail: str) -> None:
         port = self._ports[router.settings.name]

@@ -62,7 +62,7 @@ def resume_port(port: Port, saved: Saved, now: float) -> None:
 
 def match_saved(state: Saved, routers: Iterable[RouterSettings]) -> dict[str, Saved]:
     """Return the saved routers that go on, by their present name: an upgrade also loads the files."""
-    saved = {each["name"]: each for each in state.get("routers", ())}
-    before = (Identity(name, *each["identity"].rsplit(" ", 1)) for name, each in saved.items())
+    saved = {entry["name"]: entry for entry in state.get("routers", ())}
+    before = (Identity(name, *entry["identity"].rsplit(" ", 1)) for name, entry in saved.items())
     former = match_identities(before, [router.identity for router in routers])
     return {name: saved[old] for name, old in former.items()}

@@ -174,8 +174,8 @@ def names_of(settings: VrrpSettings) -> frozenset[TrackedObject]:
 
 
 def _of_kind(values: Mapping[TrackedObject, T], kind: str) -> dict[str, T]:
-    return {name: value for (each, name), value in values.items() if each == kind}
+    return {name: value for (object_kind, name), value in values.items() if object_kind == kind}
 
 
 def _select(blocks: Mapping[str, T], names: Iterable[TrackedObject], kind: str) -> dict[str, T]:
-    return {name: blocks[name] for each, name in names if each == kind and name in blocks}
+    return {name: blocks[name] for object_kind, name in names if object_kind == kind and name in blocks}
