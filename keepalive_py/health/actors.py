@@ -1,6 +1,7 @@
-"""How the overrides or drains of several actors share one target. Pure.
+"""Rules for the case that several people or programs ("actors") drain or override the same target. Pure.
 
-People and programs often use one account, so the reason tells them apart, and not the author.
+A target is a real server or a virtual address. People and programs often use one account, so entries are told
+apart by their `reason` text, and not by their author.
 """
 
 from __future__ import annotations
@@ -26,19 +27,26 @@ class Entry(Protocol):
 
 
 def replaces(new: Entry, present: Entry, *, keep_others: bool) -> bool:
-    """Tell whether a new entry ends a present one for the same target."""
+    """Tell whether a new entry replaces a present one for the same target.
+
+    It does if both have the same reason. Unless `keep_others` is set, it also does if either has no reason.
+    """
     if new.reason == present.reason:
         return True
     return not keep_others and not (new.reason and present.reason)
 
 
 def end_of(entry: Entry) -> float:
+    """Return the Unix time at which the entry expires; infinity if it never does."""
     return entry.expires_at or math.inf
 
 
 def reason_to_end(entries: Iterable[Entry], caller: str) -> str:
-    """Return the reason that an `undrain` means if it names none: that of the caller's own entry, then of
-    the one that ends first, then of the newest. `entries` must not be empty."""
+    """Return the reason of the entry that an `undrain` without a reason removes.
+
+    The caller's own entry is preferred, then the entry that expires first, then the newest. `entries` must
+    not be empty.
+    """
 
     def rank(entry: Entry) -> tuple[bool, float, float]:
         is_own = entry.by == caller or entry.by.startswith(f"{caller} for ")

@@ -37,6 +37,8 @@ class CheckState(enum.Enum):
 
 
 class CheckInput(enum.Enum):
+    """The input of the state machine: a verdict, combined with the counters for `retry` and `rise`."""
+
     PASSED = "passed"
     RISING = "passed while down, not often enough yet"
     PARTIAL = "one part passed, more to come"
@@ -45,6 +47,8 @@ class CheckInput(enum.Enum):
 
 
 class Change(enum.Enum):
+    """What a transition has to report; `report` turns it into events."""
+
     NONE = "nothing to report"
     PART = "a part passed while down"
     CONFIRMED = "first success of a check that started up"
@@ -71,6 +75,8 @@ class Wait(enum.Enum):
 
 
 class Rule(NamedTuple):
+    """One row of the state table: the next state, and the effects of the transition."""
+
     state: CheckState
     change: Change
     failures: Count
@@ -79,50 +85,52 @@ class Rule(NamedTuple):
 
 Rules = Mapping[tuple[CheckState, CheckInput], Rule]
 
-_NU, _ND, _UP, _DN = CheckState.NEW_UP, CheckState.NEW_DOWN, CheckState.UP, CheckState.DOWN
-_PASSED, _PARTIAL, _FAILED, _DECIDED = (
-    CheckInput.PASSED,
-    CheckInput.PARTIAL,
-    CheckInput.FAILED,
-    CheckInput.DECIDED,
-)
+# Short names, so that each rule fits on a line.
+_NEW_UP = CheckState.NEW_UP
+_NEW_DOWN = CheckState.NEW_DOWN
+_UP = CheckState.UP
+_DOWN = CheckState.DOWN
+_PASSED = CheckInput.PASSED
+_PARTIAL = CheckInput.PARTIAL
+_FAILED = CheckInput.FAILED
+_DECIDED = CheckInput.DECIDED
 _RISING = CheckInput.RISING
 
 RULES: Final[Rules] = {
-    (_NU, _PASSED): Rule(_UP, Change.CONFIRMED, Count.ZERO, Wait.LOOP),
-    (_NU, _RISING): Rule(_UP, Change.CONFIRMED, Count.ZERO, Wait.LOOP),
-    (_NU, _PARTIAL): Rule(_NU, Change.NONE, Count.ZERO, Wait.LOOP),
-    (_NU, _FAILED): Rule(_UP, Change.ATTEMPT, Count.ONE_MORE, Wait.RETRY),
-    (_NU, _DECIDED): Rule(_DN, Change.WENT_DOWN, Count.ZERO, Wait.DOWN),
-    (_ND, _PASSED): Rule(_UP, Change.RECOVERED, Count.ZERO, Wait.LOOP),
-    (_ND, _RISING): Rule(_ND, Change.NONE, Count.ZERO, Wait.LOOP),
-    (_ND, _PARTIAL): Rule(_ND, Change.PART, Count.ZERO, Wait.PART),
-    (_ND, _FAILED): Rule(_DN, Change.NONE, Count.ZERO, Wait.DOWN),
-    (_ND, _DECIDED): Rule(_DN, Change.NEVER_UP, Count.ZERO, Wait.DOWN),
+    (_NEW_UP, _PASSED): Rule(_UP, Change.CONFIRMED, Count.ZERO, Wait.LOOP),
+    (_NEW_UP, _RISING): Rule(_UP, Change.CONFIRMED, Count.ZERO, Wait.LOOP),
+    (_NEW_UP, _PARTIAL): Rule(_NEW_UP, Change.NONE, Count.ZERO, Wait.LOOP),
+    (_NEW_UP, _FAILED): Rule(_UP, Change.ATTEMPT, Count.ONE_MORE, Wait.RETRY),
+    (_NEW_UP, _DECIDED): Rule(_DOWN, Change.WENT_DOWN, Count.ZERO, Wait.DOWN),
+    (_NEW_DOWN, _PASSED): Rule(_UP, Change.RECOVERED, Count.ZERO, Wait.LOOP),
+    (_NEW_DOWN, _RISING): Rule(_NEW_DOWN, Change.NONE, Count.ZERO, Wait.LOOP),
+    (_NEW_DOWN, _PARTIAL): Rule(_NEW_DOWN, Change.PART, Count.ZERO, Wait.PART),
+    (_NEW_DOWN, _FAILED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
+    (_NEW_DOWN, _DECIDED): Rule(_DOWN, Change.NEVER_UP, Count.ZERO, Wait.DOWN),
     (_UP, _PASSED): Rule(_UP, Change.NONE, Count.ZERO, Wait.LOOP),
     (_UP, _RISING): Rule(_UP, Change.NONE, Count.ZERO, Wait.LOOP),
     (_UP, _PARTIAL): Rule(_UP, Change.NONE, Count.ZERO, Wait.LOOP),
     (_UP, _FAILED): Rule(_UP, Change.ATTEMPT, Count.ONE_MORE, Wait.RETRY),
-    (_UP, _DECIDED): Rule(_DN, Change.WENT_DOWN, Count.ZERO, Wait.DOWN),
-    (_DN, _PASSED): Rule(_UP, Change.RECOVERED, Count.ZERO, Wait.LOOP),
-    (_DN, _RISING): Rule(_DN, Change.NONE, Count.ZERO, Wait.LOOP),
-    (_DN, _PARTIAL): Rule(_DN, Change.PART, Count.ZERO, Wait.PART),
-    (_DN, _FAILED): Rule(_DN, Change.NONE, Count.ZERO, Wait.DOWN),
-    (_DN, _DECIDED): Rule(_DN, Change.NONE, Count.ZERO, Wait.DOWN),
+    (_UP, _DECIDED): Rule(_DOWN, Change.WENT_DOWN, Count.ZERO, Wait.DOWN),
+    (_DOWN, _PASSED): Rule(_UP, Change.RECOVERED, Count.ZERO, Wait.LOOP),
+    (_DOWN, _RISING): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.LOOP),
+    (_DOWN, _PARTIAL): Rule(_DOWN, Change.PART, Count.ZERO, Wait.PART),
+    (_DOWN, _FAILED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
+    (_DOWN, _DECIDED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
 }
 
 # SMTP_CHECK: retry + 1 attempts in each cycle while down too.
 RETRYING_WHILE_DOWN: Final[Rules] = {
     **RULES,
-    (_ND, _FAILED): Rule(_ND, Change.NONE, Count.ONE_MORE, Wait.RETRY),
-    (_DN, _FAILED): Rule(_DN, Change.NONE, Count.ONE_MORE, Wait.RETRY),
+    (_NEW_DOWN, _FAILED): Rule(_NEW_DOWN, Change.NONE, Count.ONE_MORE, Wait.RETRY),
+    (_DOWN, _FAILED): Rule(_DOWN, Change.NONE, Count.ONE_MORE, Wait.RETRY),
 }
 
 # HTTP_GET and SSL_GET: no event for the first failure of a check that starts down.
 QUIET_UNTIL_UP: Final[Rules] = {
     **RULES,
-    (_ND, _FAILED): Rule(_DN, Change.NONE, Count.ZERO, Wait.DOWN),
-    (_ND, _DECIDED): Rule(_DN, Change.NONE, Count.ZERO, Wait.DOWN),
+    (_NEW_DOWN, _FAILED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
+    (_NEW_DOWN, _DECIDED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
 }
 
 
@@ -184,21 +192,21 @@ class CheckerState:
         self.state = CheckState.NEW_UP if up else CheckState.NEW_DOWN
         self.failures = config.retry if fresh and behaviour_of(config).retries_used_at_start else 0
         self.successes = 0
-        self.silent_runs = 0  # in a row, in which the host has not answered at all
+        self.silent_runs = 0  # consecutive runs in which the host has not answered at all
         self.requested_weight: int | None = None
         self.last: Verdict | None = None
-        self.replaces_failing = False  # its server waits for its first run
-        self.saved_name = ""  # `saved_state` computes it once
+        self.replaces_failing = False  # see `replace_failing`: the server stays down until this check has run
+        self.saved_name = ""  # cache for the key under which `saved_state` stores this check
         self.history: History | None = None
         self.server: ServerState | None = None
 
     @property
     def up(self) -> bool:
-        return self.state in (_UP, _NU)
+        return self.state in (_UP, _NEW_UP)
 
     @property
     def has_run(self) -> bool:
-        return self.state in (_UP, _DN)
+        return self.state in (_UP, _DOWN)
 
     def begin_with(self, verdict: Passed | Failed) -> None:
         """Start with a known result, without an event."""
@@ -208,9 +216,12 @@ class CheckerState:
         self.requested_weight = verdict.weight if isinstance(verdict, Passed) else None
 
     def replace_failing(self) -> None:
-        """Start down in the place of a check that was failing, because an edit repairs no server.
+        """Start in the down state, because this check replaces one that was failing.
 
-        A known result is better. A FILE_CHECK without one has no file, and might never get a result."""
+        Editing a check must not make a broken server count as healthy. A check whose result is already known
+        keeps that result. A FILE_CHECK without a result has no file and might never get one, so it is left
+        alone too.
+        """
         if self.last is None and self.config.KIND != "FILE_CHECK":
             self.state = CheckState.NEW_DOWN
             self.replaces_failing = True
@@ -223,7 +234,9 @@ class CheckerState:
 
     def take(self, verdict: Passed | Failed) -> Transition:
         """Apply one verdict."""
-        was_up, had_run, attempt = self.up, self.has_run, self.failures
+        was_up = self.up
+        had_run = self.has_run
+        attempt = self.failures
         check_input = self._input(verdict)
         is_silent = isinstance(verdict, Failed) and verdict.reason in HOST_IS_GONE
         self.silent_runs = self.silent_runs + 1 if is_silent else 0
@@ -243,7 +256,8 @@ class CheckerState:
         """Continue with a changed configuration of the same check."""
         if self.requested_weight is not None:
             self.requested_weight = config.carry_weight(self.config, self.requested_weight)
-        self.config, self.saved_name = config, ""
+        self.config = config
+        self.saved_name = ""
         self.failures = min(self.failures, config.retry)
         self.successes = min(self.successes, config.rise - 1)
 

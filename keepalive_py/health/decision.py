@@ -1,13 +1,16 @@
 """Decide who serves: the weight of each server in the table, and the reason. Pure.
 
-1. Exclusions. A server can serve unless its access list, an override, its departure from a pool, its
-   checks, damping, an ejection or a weight of 0 excludes it. Each cause is one attribute, with one owner.
-2. The floor. depool_threshold keeps some failed primaries (`ServerState.held`).
-3. The tier. Primaries serve first, then backups, then the kept primaries, then the sorry server.
-4. The weight: that of an override, or that of the file and the agent, reduced during a slow start.
+1. Exclusions. A server can serve unless one of these excludes it: its access list, an override, its removal
+   from a dynamic pool, its checks, damping, an ejection, or a weight of 0. Each cause is one attribute, which
+   one module sets.
+2. The minimum. depool_threshold keeps some failed primary servers in the pool (`ServerState.held`).
+3. The tier, which is the group of servers that gets new connections: first the primaries, then the backups,
+   then the failed primaries that were kept, then the sorry server.
+4. The weight: that of an override, or that of the file and the agent check, reduced during a slow start.
 
-The table and every display read these functions. They take constant time for a server, because the service
-keeps the sums.
+A weight of 0 leaves a server in the kernel's table with its connections; a weight of None removes it. The
+table and every display use these functions. They take constant time for a server, because `ServiceState`
+maintains the counts of usable servers.
 """
 
 from __future__ import annotations
@@ -42,9 +45,14 @@ Standing = tuple[State, int | None]  # the weight is None for a server that is n
 
 
 class Decision(NamedTuple):
-    """The pool of a virtual server, for `plan`. `weights` are parallel to its real servers. `diverts`: the
-    scheduler must pass over servers with weight 0. `ends_persistence`: so must persistent clients.
-    `ejects`: they should, for observe_clients. `keeps_persistence`: a server with weight 0 keeps them."""
+    """The pool of one virtual server, from which `plan` builds the kernel's table.
+
+    - `weights`: one for each real server, in the order of the configuration.
+    - `diverts`: the scheduler must skip servers with weight 0.
+    - `ends_persistence`: persistent clients must leave servers with weight 0 too.
+    - `ejects`: persistent clients should leave a server with weight 0 that has failed (observe_clients).
+    - `keeps_persistence`: some server with weight 0 keeps its persistent clients.
+    """
 
     weights: list[int | None]
     sorry_weight: int | None = None
@@ -57,8 +65,8 @@ class Decision(NamedTuple):
 def tier_of(service: ServiceState) -> Tier:
     """Return which servers get the new connections."""
     vs = service.vs
-    is_short = not service.quorum_up or not service.primaries + service.kept
-    wants_sorry = is_short and _has_sorry_server(service)
+    lacks_primaries = not service.quorum_up or service.primaries + service.kept == 0
+    wants_sorry = lacks_primaries and _has_sorry_server(service)
     if service.backups:
         if (service.size - service.primaries) * 100 >= vs.failover_threshold * service.size:
             return Tier.BACKUP
@@ -70,10 +78,13 @@ def tier_of(service: ServiceState) -> Tier:
 def standing(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
-    return state, None if weight == 0 and service.removes_idle else weight
+    if weight == 0 and service.removes_idle:
+        return state, None
+    return state, weight
 
 
 def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
+    """Return the state and the weight after the access list, a removal and an override are applied."""
     if service.closed:
         return State.CLOSED, None
     if server.rs.is_leaving:
@@ -85,8 +96,12 @@ def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     if override.action is Action.DISABLE:
         return State.DISABLED, None
     if override.action is Action.DRAIN:
-        return State.DRAINED, None if weight is None or loses_clients(service, server) else 0
-    return state, override.weight if state in (State.UP, State.KEPT) else weight
+        if weight is None or loses_clients(service, server):
+            return State.DRAINED, None
+        return State.DRAINED, 0
+    if state in (State.UP, State.KEPT):
+        return state, override.weight
+    return state, weight
 
 
 def before_override(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
@@ -107,23 +122,30 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     elif server.ejection is not None:
         return State.EJECTED, 0
     elif tier is (Tier.PRIMARY if rs.is_backup else Tier.BACKUP):
-        return State.STANDBY, None if service.is_udp else 0  # it keeps its connections, but flows never end
+        # A server on standby keeps its TCP connections. UDP flows would never end, so it leaves the table.
+        return State.STANDBY, None if service.is_udp else 0
     else:
         return State.KEPT if server.failed else State.UP, scaled_weight(server)
     return state, _idle_weight(service, inhibits=rs.inhibit_on_failure)
 
 
 def scaled_weight(server: ServerState) -> int:
-    """Return its share of the weight: at least 1, unless the weight itself is 0."""
+    """Return the weight as reduced by a slow start: at least 1, unless the weight itself is 0."""
     weight = server.weight
-    return weight if server.share == FULL else weight and max(1, weight * server.share // FULL)
+    if server.share == FULL or weight == 0:
+        return weight
+    return max(1, weight * server.share // FULL)
 
 
 def decide(service: ServiceState) -> Decision:
     """Return the whole pool."""
-    tier, vs = tier_of(service), service.vs
+    tier = tier_of(service)
+    vs = service.vs
     weights: list[int | None] = []
-    diverts, ends_persistence, ejects, keeps_persistence = vs.moves_flows, False, False, False
+    diverts = vs.moves_flows
+    ends_persistence = False
+    ejects = False
+    keeps_persistence = False
     for server in service.servers:
         state, weight = standing(service, server, tier)
         weights.append(weight)
@@ -140,7 +162,7 @@ def decide(service: ServiceState) -> Decision:
 
 
 def shown(service: ServiceState, server: ServerState) -> Standing:
-    """Return the standing as the table has it: a real server can also be the sorry server."""
+    """Return the state and the weight to display. A real server can also be the sorry server."""
     state, weight = standing(service, server, tier_of(service))
     if server is service.sorry_twin and not weight and sorry_weight(service) is not None:
         return state, sorry_weight(service)
@@ -155,8 +177,10 @@ def sorry_weight(service: ServiceState) -> int | None:
 
 
 def loses_clients(service: ServiceState, server: ServerState) -> bool:
-    """Return whether an override or a departure ends the server's connections. A drain ends flows of UDP,
-    once they can go elsewhere."""
+    """Return whether an override or the removal from its pool ends the server's connections.
+
+    A drain ends UDP flows only after the grace time, and only if another server can take them.
+    """
     if server.rs.departure is Departure.ENDED:
         return True
     # A server that shuts down fails its checks while it still finishes its connections by TCP.
@@ -174,13 +198,17 @@ def is_served(service: ServiceState) -> bool:
 
 
 def _has_sorry_server(service: ServiceState) -> bool:
+    """Return whether a sorry server is configured, and no override has taken it out as a real server."""
     twin = service.sorry_twin
     is_taken_out = twin is not None and twin.override is not None and not twin.permitted_weight
     return service.vs.sorry_server is not None and not is_taken_out
 
 
 def _idle_weight(service: ServiceState, *, inhibits: bool) -> int | None:
-    """With lvs_move_flows a server of UDP leaves the table in spite of inhibit_on_failure: its flows would
-    never end."""
+    """Return the weight of a server that gets no new connections: 0 if it `inhibits`, otherwise None.
+
+    With lvs_move_flows a UDP server leaves the table in spite of inhibit_on_failure: its flows would never
+    end.
+    """
     must_leave = service.removes_idle or (service.vs.moves_flows and service.is_udp)
     return 0 if inhibits and not must_leave else None

@@ -60,10 +60,14 @@ class ServiceStatus:
 
 @dataclass(frozen=True, slots=True)
 class VipStatus:
-    """The conditions for one address. `at_least`: how many of its services must be up (0: all; None: all
-    of one owner). `uplinks`: whether each is up; empty: not required. `modules`: whether each required one is
-    loaded. `obstacle`: why none of its services can be forwarded. `awaited` are the services whose
-    first checks have not ended since the address was configured."""
+    """The conditions for announcing one address.
+
+    - `at_least`: how many of its services must be up. 0: all. None: all services of any one owner.
+    - `uplinks`: whether each uplink is up; empty if none is required.
+    - `modules`: whether each required kernel module is loaded.
+    - `obstacle`: why none of its services can be forwarded, or "".
+    - `awaited`: the services whose first checks have not ended since the address was configured.
+    """
 
     services: Sequence[ServiceStatus]
     at_least: int | None = 0
@@ -75,6 +79,8 @@ class VipStatus:
 
 @dataclass(frozen=True, slots=True)
 class Eligibility:
+    """Whether an address may be announced (`standing`), and the condition that decides this."""
+
     standing: Tristate
     why: EligibilityReason
     detail: str = ""
@@ -101,6 +107,7 @@ def eligibility(status: VipStatus) -> Eligibility:
 
 
 def _services(status: VipStatus) -> Eligibility:
+    """Apply the rule `VipStatus.at_least` to the services of the address."""
     services = status.services
     if not services:
         return Eligibility(Tristate.NO, EligibilityReason.NO_SERVICE)
@@ -118,23 +125,34 @@ def _services(status: VipStatus) -> Eligibility:
 
 
 def _at_least(services: Sequence[ServiceStatus], needed: int) -> Eligibility:
-    results = [(service.name, *service.standing()) for service in services]
-    up = sum(standing is Tristate.YES for _, standing, _ in results)
-    unknown = [(name, why) for name, standing, why in results if standing is Tristate.UNKNOWN]
+    """Return whether `needed` services are up; UNKNOWN if that depends on services that are unknown."""
+    up = 0
+    reasons: dict[Tristate, EligibilityReason] = {}  # of the first service with that answer
+    unknown: list[str] = []
+    down: list[str] = []
+    for service in services:
+        answer, why = service.standing()
+        if answer is Tristate.YES:
+            up += 1
+            continue
+        reasons.setdefault(answer, why)
+        if answer is Tristate.UNKNOWN:
+            unknown.append(service.name)
+        else:
+            down.append(service.name)
     if up >= needed:
         return Eligibility(Tristate.YES, EligibilityReason.FIT, f"{up} of {len(services)} services")
     if up + len(unknown) >= needed:
-        return Eligibility(Tristate.UNKNOWN, unknown[0][1], _names(name for name, _ in unknown))
-    down = [(name, why) for name, standing, why in results if standing is Tristate.NO]
-    why = down[0][1] if down else EligibilityReason.NO_SERVICE
-    return Eligibility(
-        Tristate.NO, why, _names(name for name, _ in down) or f"{len(services)} of {needed} exist"
-    )
+        return Eligibility(Tristate.UNKNOWN, reasons[Tristate.UNKNOWN], _names(unknown))
+    why = reasons.get(Tristate.NO, EligibilityReason.NO_SERVICE)
+    return Eligibility(Tristate.NO, why, _names(down) or f"{len(services)} of {needed} exist")
 
 
 def _awaited(names: Sequence[str]) -> Eligibility:
-    """A starting node waits under every rule, or it would attract the clients of services that are not
-    ready."""
+    """Return UNKNOWN while first checks are outstanding, whatever `at_least` says.
+
+    Otherwise a starting node would attract the clients of services that are not ready.
+    """
     if names:
         return Eligibility(Tristate.UNKNOWN, EligibilityReason.INITIAL_CHECKS, _names(names))
     return Eligibility(Tristate.YES, EligibilityReason.FIT)

@@ -39,7 +39,10 @@ from keepalive_py.health.verdict import Failed, Passed, Reason
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Event:
-    """`at` is the monotonic time in seconds, as passed in by the caller."""
+    """The base of all events.
+
+    `at` is the monotonic time in seconds, as passed in by the caller.
+    """
 
     at: float
     reason: Reason
@@ -58,7 +61,10 @@ class CheckEvent(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckPassed(CheckEvent):
-    """`recovered`: it was down; otherwise this was its first run."""
+    """A check passed for the first time, or after it was down.
+
+    `recovered`: it was down; otherwise this was its first run.
+    """
 
     verdict: Passed
     recovered: bool
@@ -82,7 +88,10 @@ class AttemptFailed(CheckEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckFailed(CheckEvent):
-    """`first_run`: it never ran before, so no retries were made."""
+    """A check is down now.
+
+    `first_run`: it never ran before, so no retries were made.
+    """
 
     verdict: Failed
     first_run: bool
@@ -100,15 +109,20 @@ class CheckReported(CheckEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckArmed(CheckEvent):
-    """`active` False: suspended. `reason`: START, RELOAD or SUSPENDED."""
+    """A check was activated or deactivated.
+
+    `active` False: suspended. `reason`: START, RELOAD or SUSPENDED.
+    """
 
     active: bool
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerUp(ServerEvent):
-    """It joined the pool and counts for the quorum. `quiet`: notifications only, no log line
-    (rs_init_notifies)."""
+    """A server joined the pool and counts for the quorum.
+
+    `quiet`: notifications only, no log line (rs_init_notifies).
+    """
 
     weight: int
     quiet: bool = False
@@ -116,7 +130,10 @@ class ServerUp(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerDown(ServerEvent):
-    """`quiet`: notifications only, no log line (an alpha server that failed its first check)."""
+    """A server left the pool.
+
+    `quiet`: notifications only, no log line (an alpha server that failed its first check).
+    """
 
     quiet: bool = False
 
@@ -138,7 +155,7 @@ class ServerKeptDespiteFailure(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReleased(ServerEvent):
-    """It was kept although down, and is alive again. (Leaving the pool is a ServerDown.)"""
+    """A server that was kept although down is alive again. (Leaving the pool is a ServerDown.)"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -150,7 +167,7 @@ class ServerSuppressed(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerEjected(ServerEvent):
-    """It gets no new connections for `pause` seconds or more."""
+    """A server gets no new connections for `pause` seconds or more, because its clients fail."""
 
     evidence: str
     pause: float
@@ -158,7 +175,7 @@ class ServerEjected(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerReadmitted(ServerEvent):
-    """It was ejected, and gets connections again."""
+    """A server that was ejected gets connections again."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -171,7 +188,7 @@ class SlowStart(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerRemoved(ServerEvent):
-    """It is not in the new configuration."""
+    """A server is not in the new configuration."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -185,7 +202,10 @@ class ServerWithdrawn(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class QuorumGained(Event):
-    """`weight` is the alive weight; `initial`: found at a start or reload."""
+    """A virtual server has gained its quorum.
+
+    `weight` is the alive weight; `initial`: found at a start or reload.
+    """
 
     weight: int
     initial: bool = False
@@ -199,7 +219,7 @@ class QuorumLost(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Failover(Event):
-    """`usable` of the `size` primaries can serve."""
+    """The backup servers begin to serve. `usable` of the `size` primaries can serve."""
 
     usable: int
     size: int
@@ -248,9 +268,9 @@ class ServiceRemoved(Event):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceWithdrawn(Event):
-    """All its real servers were removed: quorum_down, FIFO and mail are due."""
+    """All real servers of a virtual server were removed: quorum_down, FIFO and mail are due."""
 
 
 def is_health_of_leaver(event: Event) -> bool:
-    """Return whether it is about the health of a server that has left its pool, and is expected to stop."""
+    """Return whether the event is about the health of a server that has left its pool, and may stop."""
     return isinstance(event, (CheckEvent, ServerUp, ServerDown)) and event.rs.is_leaving

@@ -11,11 +11,14 @@ from keepalive_py.health.verdict import Failed, Passed, Verdict
 
 SIZE: Final = 16  # runs
 RECORD: Final = Struct("=df")  # end and duration
-KEPT: Final = slice(-(SIZE - 1) * RECORD.size, None)
+KEPT: Final = slice(-(SIZE - 1) * RECORD.size, None)  # the records that stay when one is added
 
 
 class Run(NamedTuple):
-    """`ended` on the caller's clock; `took` in seconds. Unknown verdicts have neither duration nor result."""
+    """One run of a check. `ended` is on the caller's clock, and `took` in seconds.
+
+    A run with an unknown verdict has neither duration nor result.
+    """
 
     ended: float
     took: float | None
@@ -23,7 +26,10 @@ class Run(NamedTuple):
 
 
 class History:
-    """The sign of a duration is the verdict: positive passed, negative failed, NaN unknown."""
+    """The latest runs of one check, packed into bytes.
+
+    The sign of a record's duration stores the verdict: positive passed, negative failed, NaN unknown.
+    """
 
     __slots__ = ("_records",)
 

@@ -26,9 +26,10 @@ from keepalive_py.health.twins import Twins, inherit
 from keepalive_py.health.verdict import Failed, Passed, Reason, Verdict
 from keepalive_py.net import Address
 
-Known = Callable[[RealServer, CheckConfig], Verdict | None]
-Recall = Callable[[ServiceState, float], None]
-Assign = Callable[[ServiceState], None]
+# The callbacks of `start`.
+Known = Callable[[RealServer, CheckConfig], Verdict | None]  # returns a result that needs no run
+Recall = Callable[[ServiceState, float], None]  # restores saved state
+Assign = Callable[[ServiceState], None]  # applies overrides
 
 
 def no_overrides(service: ServiceState) -> None:
@@ -109,7 +110,8 @@ def new_server(
     service: ServiceState, rs: RealServer, context: StartContext, *, is_trusted: bool = False
 ) -> ServerState:
     server = ServerState(service, rs, context.now)
-    # A server that joins a pool has to pass its checks first, if they run. A start has only known servers.
+    # A server that joins a dynamic pool has to pass its checks first, unless they are suspended. At a start
+    # no server counts as joining.
     is_joining = bool(rs.source) and not (is_trusted or context.fresh or service.suspended)
     checkers = [new_checker(rs, check, context, up=not check.alpha and not is_joining) for check in rs.checks]
     if context.twins:
@@ -151,7 +153,8 @@ def initial_notices(
 
 def remove(service: ServiceState, now: float) -> list[Event]:
     """Remove a virtual server that a reload does not configure any more; ignore its later verdicts."""
-    vs, reason = service.vs, Reason.RELOAD
+    vs = service.vs
+    reason = Reason.RELOAD
     events: list[Event] = [ServiceRemoved(at=now, reason=reason, vs=vs)]
     for server in service.servers:
         events += withdraw(service, server, now)
@@ -163,7 +166,8 @@ def remove(service: ServiceState, now: float) -> list[Event]:
 
 def withdraw(service: ServiceState, server: ServerState, now: float) -> list[Event]:
     """Return the event of a reload that removes the server from the pool, if it is in the pool."""
-    if before_override(service, server, service.reported_tier)[1] is None:
+    _, weight = before_override(service, server, service.reported_tier)
+    if weight is None:
         return []
     return [
         ServerWithdrawn(
@@ -178,14 +182,17 @@ def withdraw(service: ServiceState, server: ServerState, now: float) -> list[Eve
 
 
 def _stop(service: ServiceState, now: float, *, one_by_one: bool) -> list[Event]:
-    vs, reason = service.vs, Reason.STOP
+    vs = service.vs
+    reason = Reason.STOP
     events: list[Event] = []
-    for server in service.servers if one_by_one else ():
-        inhibited = not server.serving and server.rs.inhibit_on_failure
-        notify = vs.omega and server.serving
-        events.append(
-            ServerWithdrawn(at=now, reason=reason, vs=vs, rs=server.rs, inhibited=inhibited, notify=notify)
-        )
+    if one_by_one:
+        for server in service.servers:
+            inhibited = not server.serving and server.rs.inhibit_on_failure
+            notify = vs.omega and server.serving
+            withdrawn = ServerWithdrawn(
+                at=now, reason=reason, vs=vs, rs=server.rs, inhibited=inhibited, notify=notify
+            )
+            events.append(withdrawn)
     if vs.omega:
         events.append(ServiceWithdrawn(at=now, reason=reason, vs=vs))
     return events

@@ -43,20 +43,25 @@ def on_down(service: ServiceState, server: ServerState, now: float, reason: Reas
 
 
 def begin_finishing(service: ServiceState, server: ServerState, now: float) -> None:
-    """Let a failed server of a pool keep its connections: it may be shutting down before its source knows."""
+    """Let a failed server of a dynamic pool keep its connections, with weight 0.
+
+    The server may be shutting down gracefully before the pool's source has removed it.
+    """
     if server.rs.source and service.vs.protocol is not Protocol.UDP and not server.rs.inhibit_on_failure:
         server.finishing_since = now
 
 
 def has_fallen_silent(server: ServerState) -> bool:
-    """Return whether the host of a failed server has gone since, so that its clients would only hang. One
-    lost packet must not end connections, so that takes two runs even without retries."""
+    """Return whether the host of a failed server no longer answers at all, so that its clients would hang.
+
+    One lost packet must not end connections, so this takes two runs even without retries.
+    """
     failing = [checker for checker in server.checkers if not checker.up]
     return bool(failing) and all(checker.silent_runs > max(1, checker.config.retry) for checker in failing)
 
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
-    """Replace `server`, which does not serve any more, by suppressed ones, or hold it."""
+    """Handle a server that stops serving: use suppressed servers instead, or else hold it in the pool."""
     server.set_ejection(None)  # its checks decide from here on
     events = unsuppress_spares(service, now)
     if depool.must_hold(service, server):
@@ -113,14 +118,15 @@ def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -
 
 
 def settle(service: ServiceState, now: float, reason: Reason) -> list[Event]:
-    """Let guards, quorum and tier follow a change in the number of usable servers."""
+    """Update the guards, the quorum and the tier after the number of usable servers has changed."""
     events = [*unsuppress_spares(service, now), *release_held(service, now), *_readmit_needed(service, now)]
     return events + update_quorum(service, now, reason)
 
 
 def tick(service: ServiceState, now: float) -> tuple[bool, Sequence[Event]]:
     """Advance slow starts and end suppressions. Return whether the pool changed, and the events."""
-    changed, events = False, list[Event]()
+    changed = False
+    events: list[Event] = []
     for server in service.servers:
         if server.ramp_since is not None and slow_start.advance(service, server, now):
             changed = True
@@ -147,8 +153,9 @@ def reapply_guards(service: ServiceState, now: float) -> list[Event]:
     were not reported to anyone either."""
     events = unsuppress_spares(service, now)
     for server in service.servers:
-        if server.ramp_since is not None and slow_start.advance(service, server, now):
-            events += [_slow_start_event(service, server, now)] if server.share == FULL else []
+        has_advanced = server.ramp_since is not None and slow_start.advance(service, server, now)
+        if has_advanced and server.share == FULL:
+            events.append(_slow_start_event(service, server, now))
         if server.suppressed and not service.vs.damping_half_life:
             events += _unsuppress(service, server, now, Reason.RELOAD)
     return [*events, *release_held(service, now), *_readmit_needed(service, now)]
@@ -160,15 +167,17 @@ def release_held(service: ServiceState, now: float) -> list[Event]:
     for server in depool.releasable(service):
         server.change(held=False)
         if server.finishing_since is not None:
-            server.finishing_since = now  # it has got clients until now
+            server.finishing_since = now  # it received new connections until now
         events.append(ServerDown(at=now, reason=Reason.RELEASED, vs=service.vs, rs=server.rs))
     return events
 
 
 def _readmit_needed(service: ServiceState, now: float) -> list[Event]:
-    """End ejections while no server is left, or observing has ended."""
+    """End ejections if no other server is left, or observe_clients was switched off."""
     events: list[Event] = []
-    for server in service.servers if service.ejected else ():
+    if not service.ejected:
+        return events
+    for server in service.servers:
         if server.ejection is not None and not (service.usable and service.vs.observe_clients):
             server.set_ejection(None)
             events.append(ServerReadmitted(at=now, reason=Reason.NEEDED, vs=service.vs, rs=server.rs))
@@ -176,7 +185,7 @@ def _readmit_needed(service: ServiceState, now: float) -> list[Event]:
 
 
 def _suppress(service: ServiceState, server: ServerState, now: float) -> list[Event]:
-    """Report it once, however often the server goes up and down meanwhile."""
+    """Suppress a server. The event comes once, however often the server goes up and down meanwhile."""
     if server.suppressed:
         return []
     server.change(suppressed=True)
@@ -206,7 +215,8 @@ def _slow_start_event(service: ServiceState, server: ServerState, now: float) ->
 
 def _is_needed(service: ServiceState, spare: ServerState) -> bool:
     """Return whether a suppressed server has to serve: without held servers the pool is empty or below its
-    depool_threshold, and no backups stand in."""
+    depool_threshold, and no backups serve."""
     if not spare.permitted_weight or tier_of(service).has_backups:
         return False
-    return service.primaries < (1 if spare.rs.is_backup else max(1, depool.needed(service.vs)))
+    needed = 1 if spare.rs.is_backup else max(1, depool.needed(service.vs))
+    return service.primaries < needed

@@ -11,11 +11,12 @@ no notifications. An override never adds a server to the pool that is down.
 
 An override is for one virtual server or all of them, and for one port or every port. Of several, the
 strictest applies: DISABLE, DRAIN, weight 0, another weight. Among equals it is the most specific: virtual
-server and port, virtual server, port, address alone. A more specific one that is set later makes an
-exception, but not a team's to an operator's, nor a drain to an override with another reason.
+server and port, virtual server, port, address alone. A more specific override that is set later is an
+exception to a broader one, and applies even if it is less strict. But a team (a token that is limited to some
+services) cannot make an exception to an operator's override, nor a drain to an override with another reason.
 
-One target can have an override for each reason (`actors`). The strictest of them prevails, and covers the
-others until it ends.
+A target (service and server) can have one override for each reason; see `actors`. The strictest of them
+applies, and the others wait until it ends.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.net import Endpoint
 from keepalive_py.printable import printable
 
-Key = tuple[str, str]
+Key = tuple[str, str]  # the target: `Override.service` and `Override.server`
 
 
 class Action(enum.Enum):
@@ -42,17 +43,20 @@ class Action(enum.Enum):
     WEIGHT = "weight"
 
 
-# A flow of UDP lasts as long as its client sends, so a drain ends it, once pending replies had this time.
+# A UDP flow lasts as long as its client sends, so a drain has to end it. Pending replies get this much time.
 UDP_GRACE: Final = 2.0  # seconds
 MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot format
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Override:
-    """`service` is a virtual server's name, "" for all; `server` an address or ADDRESS:PORT. Times are
-    seconds since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster.
-    `by_team`: a token that is limited to some services has set it. `keep_others`: it replaces only an
-    override with the same reason."""
+    """One drain, disable or weight that a person or program has set.
+
+    `service` is a virtual server's name, "" for all; `server` an address or ADDRESS:PORT. Times are seconds
+    since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster. `by_team`: a
+    token that is limited to some services has set it. `keep_others`: it replaces only an override with the
+    same reason.
+    """
 
     action: Action
     server: str
@@ -72,13 +76,16 @@ class Override:
 
     @property
     def strictness(self) -> int:
-        """It is above 0 if the override takes its server out."""
+        """The rank: 3 for disable, 2 for drain, 1 for weight 0, and 0 if the server is not taken out."""
         if self.action is Action.WEIGHT:
             return 0 if self.weight else 1
         return 2 if self.action is Action.DRAIN else 3
 
     def is_locked_for_team(self, token: str) -> bool:
-        """Tell whether an operator has taken the server out. Earlier releases stored only the name."""
+        """Tell whether an operator has taken the server out, so that the team of `token` may not undo it.
+
+        Earlier releases stored only `by`, and not `by_team`, so the name is compared too.
+        """
         return bool(self.strictness) and not self.by_team and self.by != token
 
     def replaces(self, present: Override) -> bool:
@@ -88,6 +95,7 @@ class Override:
         return replaces(self, present, keep_others=self.keep_others)
 
     def is_exception_to(self, broader: Override) -> bool:
+        """Tell whether this more specific override applies instead of `broader`."""
         if self.by_team and not broader.by_team:
             return False
         if (self.action is Action.DRAIN or broader.keep_others) and not self.replaces(broader):
@@ -117,9 +125,11 @@ class Override:
         }
 
     def wants(self) -> str:
+        """Return the action as text for messages."""
         return f"weight {self.weight}" if self.action is Action.WEIGHT else self.action.value
 
     def whom(self) -> str:
+        """Return the target as text for messages."""
         return f"{self.server} of {self.service}" if self.service else self.server
 
 
@@ -162,8 +172,11 @@ def with_override(present: Iterable[Override], new: Override) -> list[Override]:
 
 
 def by_precedence(overrides: Iterable[Override]) -> list[Override]:
-    """Sort the overrides of one target, with the prevailing one first. Among equally strict ones that is
-    the longest, so that no other has to take over. Among weights it is the newest."""
+    """Sort the overrides of one target, beginning with the one that applies.
+
+    Among equally strict overrides that is the one which lasts longest, so that no other has to take over.
+    Among weights it is the newest.
+    """
 
     def rank(override: Override) -> tuple[int, float, float]:
         end = end_of(override) if override.strictness else 0.0
@@ -177,7 +190,7 @@ class Overrides:
 
     def __init__(self) -> None:
         self.by_key: dict[Key, Override] = {}
-        self._covered: dict[Key, list[Override]] = {}
+        self._covered: dict[Key, list[Override]] = {}  # the other overrides of each target, by precedence
 
     def __iter__(self) -> Iterator[Override]:
         for key in self.by_key:
@@ -216,12 +229,14 @@ class Overrides:
         """Return the override that applies to the server."""
         if not self.by_key:
             return None
-        service_name, server, address = vs_name(vs), str(endpoint), str(endpoint.address)
+        service_name = vs_name(vs)
+        server = str(endpoint)
+        address = str(endpoint.address)
         applying = None
         narrower: list[Override] = []
         for key in ((service_name, server), (service_name, address), ("", server), ("", address)):
             overrides = self.all_of(key)
-            for override in overrides:  # an exception to the prevailing one uncovers the next
+            for override in overrides:  # if the first has an exception, the next may apply
                 is_stricter = applying is None or override.strictness > applying.strictness
                 if is_stricter and not any(other.is_exception_to(override) for other in narrower):
                     applying = override

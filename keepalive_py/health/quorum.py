@@ -28,7 +28,8 @@ from keepalive_py.health.verdict import Reason
 
 
 def has_lost(service: ServiceState) -> bool:
-    vs, weight = service.vs, service.alive_weight
+    vs = service.vs
+    weight = service.alive_weight
     return service.quorum_up and (weight == 0 or weight < vs.quorum - vs.hysteresis)
 
 
@@ -49,7 +50,8 @@ def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial:
     events: list[Event] = []
     starts_sorry = initial and tier_of(service) is Tier.SORRY and service.reported_tier is not Tier.SORRY
     if has_gained(service) or has_lost(service) or (starts_sorry and not service.quorum_up):
-        service.quorum_up, service.since = has_gained(service), now
+        service.quorum_up = has_gained(service)
+        service.since = now
         event_class = QuorumGained if service.quorum_up else QuorumLost
         events.append(
             event_class(at=now, reason=reason, vs=service.vs, weight=service.alive_weight, initial=initial)
@@ -59,7 +61,9 @@ def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial:
 
 
 def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Event]:
-    vs, before, tier = service.vs, service.reported_tier, tier_of(service)
+    vs = service.vs
+    before = service.reported_tier
+    tier = tier_of(service)
     if tier is before or (Tier.SORRY not in (before, tier) and _may_be_brief(service)):
         return []
     service.reported_tier = tier
@@ -77,6 +81,7 @@ def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Even
 
 
 def _may_be_brief(service: ServiceState) -> bool:
-    """Return whether a brief ejection may be the cause of the present tier."""
-    servers = service.servers if service.ejected and service.quorum_up else ()
-    return any(server.ejection is not None and server.ejection.is_brief for server in servers)
+    """Return whether a brief ejection may have caused the present tier, which is then not reported yet."""
+    if not service.ejected or not service.quorum_up:
+        return False
+    return any(server.ejection is not None and server.ejection.is_brief for server in service.servers)

@@ -74,6 +74,7 @@ def reload(
         config, now, present, known, fresh=False, assign=assign, twins=twins, is_pool_change=is_pool_change
     )
     kept = paired(services, lambda service: identity(service.vs), map(identity, config.virtual_servers))
+    # The new configuration of each virtual server that is kept, by the `id` of its state.
     successors = dict(zip(map(id, kept), config.virtual_servers, strict=True))
     events: list[Event] = []
     gains: dict[int, _Gains] = {}
@@ -82,7 +83,8 @@ def reload(
         if vs is None:
             events += remove(service, now)
         else:
-            lost, gains[id(service)] = _lose_and_keep(service, vs, context)
+            lost, service_gains = _lose_and_keep(service, vs, context)
+            gains[id(service)] = service_gains
             events += lost
     new_services: list[ServiceState] = []
     for vs, kept_service in zip(config.virtual_servers, kept, strict=True):
@@ -133,10 +135,11 @@ def _lose_and_keep(
     members = members_of(vs, context.config)
     events, added_members = _compare_members(service, members, now)
     sorry_out = _replaced_sorry(service, vs)
-    gains = _Gains([], [], [], added_members)
+    gains = _Gains(kept=[], added=[], down=[], members=added_members)
     kept_servers = paired(service.servers, _endpoint, (rs.endpoint for rs in vs.real_servers))
     events += _drop(service, kept_servers, now)
-    service.vs, service.members = vs, members
+    service.vs = vs
+    service.members = members
     events += _keep_and_add(service, kept_servers, gains, context)
     context.assign(service)
     if sorry_out is not None:
@@ -151,7 +154,8 @@ def _has_passed_all_checks(server: ServerState) -> bool:
 
 def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> list[Event]:
     """Run the second pass for a virtual server that is kept."""
-    vs, reason = service.vs, Reason.RELOAD
+    vs = service.vs
+    reason = Reason.RELOAD
     events: list[Event] = [
         WeightChanged(
             at=now,
@@ -180,7 +184,8 @@ def _compare_members(
     """Return the events of removed group lines, and the new lines; only for the group's first user."""
     if service.vs.group_index > 0:
         return [], []
-    before, after = set(service.members), set(members)
+    before = set(service.members)
+    after = set(members)
     removed: list[Event] = [
         GroupMemberRemoved(at=now, reason=Reason.RELOAD, vs=service.vs, member=member)
         for member in service.members
@@ -191,13 +196,15 @@ def _compare_members(
 
 def _replaced_sorry(service: ServiceState, vs: VirtualServer) -> SorryServer | None:
     """Return the sorry server that was serving and is not configured in `vs` any more."""
-    before, after = service.vs.sorry_server, vs.sorry_server
+    before = service.vs.sorry_server
+    after = vs.sorry_server
     if before is None or service.reported_tier is not Tier.SORRY:
         return None
     return None if after is not None and after.endpoint == before.endpoint else before
 
 
 def _drop(service: ServiceState, kept_servers: Iterable[ServerState | None], now: float) -> list[Event]:
+    """Remove the servers that are not in the new configuration."""
     kept = {id(server) for server in kept_servers}
     events: list[Event] = []
     for server in service.servers:
@@ -211,6 +218,7 @@ def _drop(service: ServiceState, kept_servers: Iterable[ServerState | None], now
 def _keep_and_add(
     service: ServiceState, kept_servers: Iterable[ServerState | None], gains: _Gains, context: StartContext
 ) -> list[Event]:
+    """Give the service its new list of servers. `kept_servers` has None for each server that is new."""
     events: list[Event] = []
     servers: list[ServerState] = []
     for rs, server in zip(service.vs.real_servers, kept_servers, strict=True):
@@ -231,7 +239,9 @@ def _keep(
     down at once if a new check is known to fail."""
     if rs is server.rs:
         return []
-    was_alive, was_serving, weight = server.alive, server.serving, server.weight
+    was_alive = server.alive
+    was_serving = server.serving
+    weight = server.weight
     has_returned = server.rs.departure is Departure.DRAINING and rs.departure is Departure.NONE
     _adopt(server, rs, context)
     if server.alive or not rs.source:
@@ -241,7 +251,9 @@ def _keep(
     gains.kept.append((server, weight))
     if server.alive == was_alive:
         return []
-    now, reason, vs = context.now, Reason.RELOAD, service.vs
+    now = context.now
+    reason = Reason.RELOAD
+    vs = service.vs
     server.since = now
     server.change(held=False)
     if server.serving == was_serving:
@@ -255,8 +267,11 @@ def _keep(
 
 
 def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
-    """Keep known checks. A new alpha check keeps a server down that is down, but takes no server out. So does
-    each new check if a failing one is gone, because it may be the edited form of that."""
+    """Give a server its new checks. Checks that it had before keep their state.
+
+    A new alpha check starts down only if the server is down, so it takes no server out. If a failing check is
+    gone, every new check starts down, because it may be the edited form of the failing one.
+    """
     was_alive = server.alive
     kept_checkers: Sequence[CheckerState | None] = server.checkers
     if rs.checks != server.rs.checks:

@@ -49,7 +49,7 @@ def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, 
         return checker.config.delay_loop, NO_EVENTS
     checker.last = verdict
     if isinstance(verdict, Unknown):
-        if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):
+        if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):  # see `Unknown.ends_alpha`
             return checker.config.delay_loop, NO_EVENTS
         verdict = Passed(verdict.detail)
     consequences = _Consequences(service, server, checker, now)
@@ -67,12 +67,16 @@ class _Consequences:
     __slots__ = ("checker", "events", "now", "server", "service", "was_alive")
 
     def __init__(self, service: ServiceState, server: ServerState, checker: CheckerState, now: float) -> None:
-        self.service, self.server, self.checker, self.now = service, server, checker, now
+        self.service = service
+        self.server = server
+        self.checker = checker
+        self.now = now
         self.was_alive = server.alive
         self.events: list[Event] = []
 
     def on_success(self, transition: Transition, verdict: Passed) -> None:
-        change, event_fields = transition.change, self._about_check(Reason.RECOVERED)
+        change = transition.change
+        event_fields = self._about_check(Reason.RECOVERED)
         if verdict.part and not transition.was_up:
             self.events.append(PartPassed(verdict=verdict, **event_fields))
         if verdict.partial or not self.checker.up:  # more successes needed (`rise`)
@@ -88,7 +92,8 @@ class _Consequences:
                 self._mail(verdict, Reason.RECOVERED)
 
     def on_failure(self, transition: Transition, verdict: Failed) -> None:
-        change, event_fields = transition.change, self._about_check(verdict.reason)
+        change = transition.change
+        event_fields = self._about_check(verdict.reason)
         went_down = change is Change.WENT_DOWN
         if went_down:
             self.server.last_down_at = self.now
@@ -130,7 +135,9 @@ class _Consequences:
             self.events += update_quorum(self.service, self.now, reason)
 
     def _reweigh(self, requested: int | None) -> None:
-        server, before = self.server, self.server.weight
+        """Apply the weight that a dynamic check requests."""
+        server = self.server
+        before = self.server.weight
         self.checker.requested_weight = requested
         server.change(weight=server.effective_weight())
         if server.weight == before:
@@ -154,6 +161,7 @@ class _Consequences:
         )
 
     def _about(self, reason: Reason) -> dict[str, Any]:
+        """Return the fields that all events about the server have."""
         return {"at": self.now, "reason": reason, "vs": self.service.vs, "rs": self.server.rs}
 
     def _about_check(self, reason: Reason) -> dict[str, Any]:

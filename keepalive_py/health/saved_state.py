@@ -48,6 +48,7 @@ def remembered(service: ServiceState, now: float, wall: float, due: Due) -> Json
 
 
 def _server(server: ServerState, offset: float, due: Due) -> Json:
+    """Return the state of a real server as JSON values. `offset` converts monotonic time to Unix time."""
     saved: Json = {"name": str(server.rs.endpoint), "since": round(server.since + offset, 3)}
     if server.held:
         saved["held"] = True
@@ -117,7 +118,8 @@ def _digest(identity: tuple[object, ...]) -> str:
 def _canonical(value: object) -> str:
     """Return a text that is the same in every process; the order of sets is not."""
     if isinstance(value, (tuple, list)):
-        return f"({','.join([repr(each) if type(each) in SCALARS else _canonical(each) for each in value])})"
+        items = [repr(item) if type(item) in SCALARS else _canonical(item) for item in value]
+        return f"({','.join(items)})"
     if isinstance(value, (frozenset, set)):
         return "{" + ",".join(sorted(map(_canonical, value))) + "}"
     if type(value) is Endpoint:  # as below; nearly every check has one
@@ -197,7 +199,8 @@ class SavedState:
         self.servers = 0
         self.down = 0
         self.due: dict[CheckerState, float] = {}
-        self._quorums: list[tuple[ServiceState, bool]] = []  # of those without a new server
+        # The services whose servers were all restored, each with its saved `quorum_up`.
+        self._quorums: list[tuple[ServiceState, bool]] = []
 
     def without_repetitions(self, events: Iterable[Event]) -> list[Event]:
         """Leave out the events of a start that the former process has reported already."""
@@ -209,14 +212,15 @@ class SavedState:
         saved = _pop(self._services, service_key(service.vs))
         if saved is None:
             return
-        servers, count_before = _by_name(saved.servers), self.servers
+        servers = _by_name(saved.servers)
+        count_before = self.servers
         for server in service.servers:
             saved_server = _pop(servers, str(server.rs.endpoint))
             if saved_server is not None and (not self.has_booted or saved_server.was_out):
                 self._restore_server(server, saved_server, now)
         if self.servers - count_before == len(service.servers):
             self._quorums.append((service, saved.quorum_up))
-        service.put(service.servers)
+        service.put(service.servers)  # counts the servers again
         reapply_guards(service, now)
         service.since = min(now, saved.since)
         # If the weight is enough to gain the quorum, `update_quorum` reports it as at any start.
@@ -226,7 +230,8 @@ class SavedState:
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
         checks = _by_name(saved.checks)
         pairs = [(checker, _pop(checks, _name_of(checker))) for checker in server.checkers]
-        is_failing_gone = any(each.is_down for replaced in checks.values() for each in replaced)
+        # What is left in `checks` was saved, but is no longer configured.
+        is_failing_gone = any(check.is_down for removed in checks.values() for check in removed)
         for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
@@ -237,7 +242,8 @@ class SavedState:
         server.held = saved.held and not server.alive
         server.suppressed = saved.suppressed
         server.ramp_since = None if saved.ramp_since is None else min(now, saved.ramp_since)
-        server.penalty, server.penalty_at = saved.penalty, min(now, saved.penalty_at)
+        server.penalty = saved.penalty
+        server.penalty_at = min(now, saved.penalty_at)
         if saved.finishing_since is not None and server.rs.source and not server.alive:
             server.finishing_since = min(now, saved.finishing_since)
         if saved.last_down_at is not None:
@@ -289,7 +295,9 @@ def _read_server(saved: Json, offset: float) -> _SavedServer:
 
 
 def _read_check(saved: Json, offset: float) -> _SavedCheck:
-    requested, due, last = saved.get("asked"), saved.get("due"), saved.get("last")
+    requested = saved.get("asked")
+    due = saved.get("due")
+    last = saved.get("last")
     return _SavedCheck(
         _text(saved["name"]),
         CheckState[saved["position"]],

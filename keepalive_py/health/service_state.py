@@ -23,7 +23,7 @@ FULL: Final = 100  # percent of the weight
 
 
 class Tier(enum.Enum):
-    """The servers that get new connections. BOTH: backups stand in beside the remaining primaries."""
+    """The servers that get new connections. BOTH: the backups serve beside the remaining primaries."""
 
     PRIMARY = "primary"
     BOTH = "both"
@@ -36,8 +36,11 @@ class Tier(enum.Enum):
 
 
 class Ejection(NamedTuple):
-    """`failed` handshakes of clients took the server out at `since`. It is tried again from `trial_at` on.
-    `is_brief`: the fault has not lasted long enough for a script."""
+    """The record of a server that is out of the pool because the connections of its clients fail.
+
+    `failed` handshakes in a row took the server out at `since`. It gets connections again from `trial_at` on.
+    `is_brief`: the fault has not lasted long enough to run a script.
+    """
 
     reason: Reason
     failed: int
@@ -60,16 +63,18 @@ class ServerState:
     alive. `share`: percentage of its weight, below 100 during a slow start, which began at
     `ramp_since`. `penalty`: the damping penalty as of `penalty_at`.
 
-    `override` is the operator's; `is_grace_over`: as a drain it may end flows of UDP. `ejection`: clients
-    fail at the server.
+    `override` is the operator's drain, disable or weight. `is_grace_over`: the override is old enough to end
+    UDP flows, if it is a drain. `ejection` is set while the server is out because its clients fail.
 
-    For the servers of pools: `finishing_since`: it has failed then, and stays in the table with weight 0
-    until its roster finds it drained. `last_down_at`: when it last went down or recovered from that; None
-    if it has not failed since it was first up.
-    `starts_full_until`: it needs no slow start if it is up by then.
+    For members of dynamic pools:
 
-    Only the methods may assign `failed`, `weight`, `held`, `suppressed`, `override` and `ejection` of a
-    server in service: they keep its sums.
+    - `finishing_since`: when the server failed. It stays in the table with weight 0 until the pool finds that
+      its connections have ended.
+    - `last_down_at`: when it last went down or recovered; None if it has not failed since it was first up.
+    - `starts_full_until`: it needs no slow start if it is up by then.
+
+    While the server belongs to a service, only the methods may assign `failed`, `weight`, `held`,
+    `suppressed`, `override` and `ejection`: they update the counts in `ServiceState`.
     """
 
     __slots__ = (
@@ -159,7 +164,8 @@ class ServerState:
 
     def set_override(self, override: Override | None, *, is_grace_over: bool = False) -> None:
         self.count(-1)
-        self.override, self.is_grace_over = override, is_grace_over
+        self.override = override
+        self.is_grace_over = is_grace_over
         self.count(1)
 
     def set_ejection(self, ejection: Ejection | None) -> None:
@@ -206,19 +212,28 @@ class ServerState:
 
 
 class ServiceState:
-    """One virtual server.
+    """The state of one virtual server.
 
-    `vs` is its current configuration, `servers` are parallel to `vs.real_servers`, `members` are the
-    lines of its group. `suspended`: ha_suspend is set, none of its addresses is on this host, and
-    verdicts are ignored. `since` is the time of the last quorum change. `closed`: its access list cannot
-    be installed. `reported_tier` is the tier of the last events. `sorry_twin` is the real server that is
-    also the sorry server. `was_in_use`: a check that had passed has failed since the start, or a server
-    worked before a reload or a change of the pool. `removes_idle`: its dataplane would lock out the clients
-    of a server with weight 0, so such a server leaves the table.
+    - `vs`: its current configuration. `servers` has one entry for each of `vs.real_servers`, and `members`
+      are the lines of its group.
+    - `suspended`: ha_suspend is set, none of its addresses is on this host, and verdicts are ignored.
+    - `since`: the time of the last quorum change.
+    - `closed`: its access list cannot be installed.
+    - `reported_tier`: the tier that the last events have reported.
+    - `sorry_twin`: the real server that is also the sorry server.
+    - `was_in_use`: a check that had passed has failed since the start, or a server worked before a reload or
+      a change of the pool.
+    - `removes_idle`: its dataplane would lock out the clients of a server with weight 0, so such a server
+      leaves the table.
 
-    The servers keep the sums, since adding up 10,000 takes 1 ms at each event. `alive_weight` is that of the
-    serving primaries. `primaries`, `kept` and `backups` count the usable servers: healthy primaries, held
-    ones, and backups. `size` counts the primaries that have a weight in the file, `ejected` such servers.
+    Each server updates the following counts when it changes, since adding up 10,000 servers takes 1 ms at
+    each event.
+
+    - `alive_weight`: the total weight of the serving primaries.
+    - `primaries`, `kept`, `backups`: the usable servers that are healthy primaries, held primaries and
+      backups.
+    - `size`: the primaries that have a weight in the file.
+    - `ejected`: the serving servers that are ejected.
     """
 
     __slots__ = (
@@ -247,7 +262,7 @@ class ServiceState:
 
     @property
     def is_up(self) -> bool:
-        """Return whether the service deserves its address: it has its quorum, or backups serve."""
+        """Return whether the service's address should be announced: it has its quorum, or backups serve."""
         return self.quorum_up or self.reported_tier.has_backups
 
     @property
@@ -259,7 +274,8 @@ class ServiceState:
         self.servers = tuple(servers)
         self.had_servers |= bool(self.servers)
         self.alive_weight = self.primaries = self.kept = self.backups = self.ejected = self.size = 0
-        self.sorry_twin, sorry = None, self.vs.sorry_server
+        self.sorry_twin = None
+        sorry = self.vs.sorry_server
         for server in self.servers:
             server.count(1)
             self.size += server.rs.fills_a_place
@@ -273,7 +289,7 @@ class ServiceState:
 
     @property
     def has_first_verdicts(self) -> bool:
-        """Whether its quorum rests on knowledge: it has its servers, and all their checks have run."""
+        """Whether its quorum is based on real results: it has its servers, and all their checks have run."""
         return not self.awaits_first_servers and all(checker.has_run for checker in self.checkers())
 
     def virtual_addresses(self) -> Iterator[Address]:

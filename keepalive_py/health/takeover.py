@@ -1,4 +1,4 @@
-"""Start with the health that another program has written into the table. Pure."""
+"""Derive the first health state from the IPVS table that another program (keepalived) has left. Pure."""
 
 from __future__ import annotations
 
@@ -18,11 +18,12 @@ def continue_from_table(service: ServiceState, weight_of: Callable[[RealServer],
     for server in service.servers:
         if not server.rs.is_backup:  # the other program had no backups
             _continue(server, weight_of(server.rs))
-    service.put(service.servers)
+    service.put(service.servers)  # counts the servers again
     service.quorum_up = still_has(service) and not has_gained(service)  # as after a restart
 
 
 def _continue(server: ServerState, weight: int | None) -> None:
+    """Set the checks of a server to the state that its `weight` in the table implies."""
     rs = server.rs
     if weight == 0 == rs.weight and rs.inhibit_on_failure:
         return  # the table is the same whether it is up or down
@@ -33,5 +34,6 @@ def _continue(server: ServerState, weight: int | None) -> None:
     server.put(server.checkers)
     dynamic = next((checker for checker in unknown if getattr(checker.config, "dynamic", False)), None)
     if dynamic is not None and weight is not None and is_up and weight != server.weight:
+        # The other program's dynamic check must have requested the difference.
         dynamic.requested_weight = rs.weight + weight - server.weight
         server.put(server.checkers)

@@ -1,4 +1,8 @@
-"""A real server that several definitions of one virtual server have keeps one health over a reload. Pure."""
+"""Share the health of a real server between duplicate definitions of one virtual server. Pure.
+
+Definitions with the same `twin_key` are called twins. If a reload adds a real server to one twin that another
+twin has already, the new checks start with the state of the existing ones.
+"""
 
 from __future__ import annotations
 
@@ -13,23 +17,24 @@ from keepalive_py.net import Endpoint
 
 __all__ = ["Twins", "find_twins", "inherit"]
 
-Twins = Mapping[tuple[Hashable, Endpoint], Sequence[CheckerState]]
+Twins = Mapping[tuple[Hashable, Endpoint], Sequence[CheckerState]]  # by `twin_key` and real server
 
 
 def find_twins(services: Sequence[ServiceState], config: Config) -> Twins:
     """Return the present checks of the virtual servers that are, or will be, defined more than once."""
     counts = Counter(twin_key(service.vs) for service in services)
     counts |= Counter(map(twin_key, config.virtual_servers))
-    return {
-        (key, server.rs.endpoint): server.checkers
-        for service in services
-        if counts[key := twin_key(service.vs)] > 1
-        for server in service.servers
-    }
+    twins: dict[tuple[Hashable, Endpoint], Sequence[CheckerState]] = {}
+    for service in services:
+        key = twin_key(service.vs)
+        if counts[key] > 1:
+            for server in service.servers:
+                twins[key, server.rs.endpoint] = server.checkers
+    return twins
 
 
 def inherit(checker: CheckerState, others: Sequence[CheckerState]) -> None:
-    """Let a new check continue where the same one of another definition is."""
+    """Copy the state of the same check of a twin, if `others` has one, to a new check."""
     for other in others:
         if other.config.reload_identity() == checker.config.reload_identity():
             checker.state = other.state

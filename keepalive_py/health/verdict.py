@@ -1,4 +1,4 @@
-"""The result of one probe. Pure.
+"""The result of one run of a check, which is called a verdict. Pure.
 
 `Failed`: refused, timed out, wrong reply. `Unknown`: an error of this host (no descriptors, no source
 address, a bug in a checker); it is counted and shown, and never takes a server out.
@@ -73,9 +73,12 @@ class _Detailed:
 
 @dataclass(frozen=True, slots=True)
 class Passed(_Detailed):
-    """`weight` is the effective weight requested by a dynamic checker (None: the configured one).
-    `partial`: one of several parts passed, not yet all (the urls of HTTP_GET); `detail` is then the
-    criterion and `part` the url, as in "MD5 digest" and "/index.html"."""
+    """The check has passed.
+
+    `weight` is the effective weight requested by a dynamic checker (None: the configured one). `partial`: one
+    of several parts passed, not yet all (the urls of HTTP_GET); `detail` is then the criterion and `part` the
+    url, as in "MD5 digest" and "/index.html".
+    """
 
     detail: str = ""
     weight: int | None = None
@@ -93,7 +96,10 @@ class Failed(_Detailed):
 
 @dataclass(frozen=True, slots=True)
 class Unknown(_Detailed):
-    """`ends_alpha`: a server that waits for the first result of this check starts to serve."""
+    """The check could not run, because of an error of this host.
+
+    `ends_alpha`: a server that waits for the first result of this check starts to serve.
+    """
 
     reason: Reason
     detail: str = ""

@@ -20,7 +20,7 @@ def needed(vs: VirtualServer) -> int:
     if not vs.depool_threshold:
         return 0
     size = sum(rs.fills_a_place for rs in vs.real_servers)
-    return -(-size * vs.depool_threshold // 100)
+    return -(-size * vs.depool_threshold // 100)  # division that rounds up
 
 
 def serving_count(service: ServiceState) -> int:

@@ -13,7 +13,7 @@ from typing import Final
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 
 STEPS: Final = 10
-MIN_BATCH_TIME: Final = 5.0  # seconds within which servers count as coming up together; or else one step
+MIN_BATCH_TIME: Final = 5.0  # s in which servers count as coming up together, unless one step takes longer
 
 
 def begin(service: ServiceState, server: ServerState, now: float) -> bool:
@@ -28,6 +28,7 @@ def begin(service: ServiceState, server: ServerState, now: float) -> bool:
         if other is not server and other.rs.is_backup == server.rs.is_backup
     ]
     if not any(peer.is_usable for peer in peers):
+        # The pool is empty. Members of a dynamic pool that follow soon get their full weight too.
         for peer in peers:
             if peer.rs.source and not peer.alive:
                 peer.starts_full_until = now + max(MIN_BATCH_TIME, service.vs.slow_start / STEPS)
@@ -43,7 +44,8 @@ def advance(service: ServiceState, server: ServerState, now: float) -> bool:
     """Set the share that is due at `now`. Return whether it changed."""
     if server.ramp_since is None:
         return False
-    before, duration = server.share, service.vs.slow_start
+    before = server.share
+    duration = service.vs.slow_start
     step = STEPS if duration <= 0 else 1 + int((now - server.ramp_since) / duration * STEPS)
     if step < STEPS:
         server.share = step * FULL // STEPS

@@ -24,7 +24,10 @@ Line = str | None  # None: nothing is logged or sent
 
 
 class CheckMessages:
-    """`attempt` is one failure under log_all_failures, `mail` the body of a mail."""
+    """The texts of one kind of check, with one method for each event.
+
+    `attempt` is the line for one failure under log_all_failures, and `mail` the body of a mail.
+    """
 
     def passed(self, event: CheckPassed) -> Line:
         return f"{event.check.KIND} on service {server_name(event)} success{detail(event.verdict)}."
@@ -47,7 +50,9 @@ class ConnectionMessages(CheckMessages):
     """TCP_CHECK, UDP_CHECK and PING_CHECK, which differ in three nouns."""
 
     def __init__(self, transport: str, check: str, in_mail: str) -> None:
-        self.transport, self.check, self.in_mail = transport, check, in_mail
+        self.transport = transport
+        self.check = check
+        self.in_mail = in_mail
 
     def passed(self, event: CheckPassed) -> Line:
         return f"{self.transport} connection to {server_name(event)} success."

@@ -184,18 +184,21 @@ def _quorum_gained(event: QuorumGained) -> Line:
 
 
 def _quorum_lost(event: QuorumLost) -> Line:
-    quorum, hysteresis = event.vs.quorum, event.vs.hysteresis
+    quorum = event.vs.quorum
+    hysteresis = event.vs.hysteresis
     # At a start keepalived prints a minus and the sum.
-    words, total = (
-        ("Starting with quorum down", quorum + hysteresis)
-        if event.initial
-        else ("Lost quorum", quorum - hysteresis)
-    )
+    if event.initial:
+        words = "Starting with quorum down"
+        total = quorum + hysteresis
+    else:
+        words = "Lost quorum"
+        total = quorum - hysteresis
     return f"{words} {quorum}-{hysteresis}={total} > {event.weight} for VS {vs_name(event.vs)}"
 
 
 def _reached(event: QuorumGained | QuorumLost) -> str:
-    quorum, hysteresis = event.vs.quorum, event.vs.hysteresis
+    quorum = event.vs.quorum
+    hysteresis = event.vs.hysteresis
     return f"{quorum}+{hysteresis}={quorum + hysteresis} <= {event.weight}"
 
 
@@ -210,7 +213,8 @@ def _lost_mail(event: QuorumLost) -> str:
 def _withdrawn_mail(event: ServiceWithdrawn) -> str:
     if event.reason is Reason.STOP:
         return "Shutting down"
-    quorum, hysteresis = event.vs.quorum, event.vs.hysteresis
+    quorum = event.vs.quorum
+    hysteresis = event.vs.hysteresis
     return f"Lost quorum {quorum}+{hysteresis}={quorum + hysteresis} <= 0"
 
 

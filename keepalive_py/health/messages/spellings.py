@@ -1,4 +1,8 @@
-"""The ways in which the product writes a service or a server, reduced to that of the table. Pure."""
+"""Convert the various spellings of a service or server to one canonical name. Pure.
+
+The configuration, the log and the table write them differently: `virtual_server 192.0.2.1 80`,
+`[192.0.2.1]:tcp:80`, `TCP 192.0.2.1:80`. The last form, that of the table, is the canonical one.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +17,14 @@ from keepalive_py.net import Endpoint, Family, parse_address
 PROTOCOL: Final = r"(?i:tcp|udp|sctp|none)"
 KEYWORD: Final = re.compile(r"^(virtual_server|real_server|sorry_server|VS|RS) ")
 ENDPOINT: Final = re.compile(
-    rf"(?:({PROTOCOL}) )?(?:\[(\S+)\]|([\d.]+|\S+(?= |$)))"
-    rf"(?::({PROTOCOL}))?(?:[: ](\d{{1,9}}))?(?:[ /]({PROTOCOL}))?"
+    rf"(?:(?P<protocol_first>{PROTOCOL}) )?"
+    r"(?:\[(?P<bracketed>\S+)\]|(?P<address>[\d.]+|\S+(?= |$)))"
+    rf"(?::(?P<protocol_between>{PROTOCOL}))?"
+    r"(?:[: ](?P<port>\d{1,9}))?"
+    rf"(?:[ /](?P<protocol_last>{PROTOCOL}))?"
 )
-MARK: Final = re.compile(r"(?i)(?:fwm|fwmark) (\d{1,10})(?: (?:ipv4|inet|(ipv6|inet6)))?")
-GROUP: Final = re.compile(r"\[?([^\[\]]+?)\]?:(\d+)")
+MARK: Final = re.compile(r"(?i)(?:fwm|fwmark) (?P<mark>\d{1,10})(?: (?:ipv4|inet|(?P<ipv6>ipv6|inet6)))?")
+GROUP: Final = re.compile(r"\[?(?P<group>[^\[\]]+?)\]?:(?P<index>\d+)")
 
 
 def canonical(name: object) -> str:
@@ -25,24 +32,28 @@ def canonical(name: object) -> str:
     words = map(str, name) if isinstance(name, tuple) else str(name).split()
     text = KEYWORD.sub("", " ".join(words))
     if match := MARK.fullmatch(text):
-        return f"FWM {int(match[1])}" + (" IPv6" if match[2] else "")
+        return f"FWM {int(match['mark'])}" + (" IPv6" if match["ipv6"] else "")
     if match := ENDPOINT.fullmatch(text):
-        with contextlib.suppress(ValueError):
-            address = parse_address(match[2] or match[3])
-            place = Endpoint(address, int(match[5])) if match[5] else address
-            protocol = (match[1] or match[4] or match[6] or "none").upper()
-            return str(place) if protocol == "NONE" else f"{protocol} {place}"
+        with contextlib.suppress(ValueError):  # not an address, so it may be the name of a group
+            address = parse_address(match["bracketed"] or match["address"])
+            endpoint = Endpoint(address, int(match["port"])) if match["port"] else address
+            written = match["protocol_first"] or match["protocol_between"] or match["protocol_last"]
+            protocol = (written or "none").upper()
+            return str(endpoint) if protocol == "NONE" else f"{protocol} {endpoint}"
     text = text.removeprefix("group ")
-    return f"[{match[1]}]:{match[2]}" if (match := GROUP.fullmatch(text)) else text
+    if match := GROUP.fullmatch(text):
+        return f"[{match['group']}]:{match['index']}"
+    return text
 
 
 def spellings(name: str) -> set[str]:
     """Return a canonical name, and the shorter ones that also select it."""
     if name.startswith("FWM "):
         return {name, name.removesuffix(" IPv6")}
-    place = name.rpartition(" ")[2]
-    has_port = "]:" in place or place.count(":") == 1
-    return {name, place, place.rpartition(":")[0].strip("[]") if has_port else place}
+    endpoint = name.rpartition(" ")[2]  # without the protocol
+    has_port = "]:" in endpoint or endpoint.count(":") == 1
+    address = endpoint.rpartition(":")[0].strip("[]") if has_port else endpoint
+    return {name, endpoint, address}
 
 
 def service_name(vs: VirtualServer) -> str:
