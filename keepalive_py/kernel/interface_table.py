@@ -21,8 +21,12 @@ MAX_MESSAGES: Final = 200  # of one turn of the event loop; they take less than 
 LINK_MESSAGES: Final = (wire.RTM_NEWLINK, wire.RTM_DELLINK)
 ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
 
-# Index of the link, packed address and prefix length. These hash ten times faster than an `Address`.
+# The key of an address on a link: index of the link, packed address and prefix length. These hash ten times
+# faster than an `Address`.
 Place = tuple[int, bytes, int]
+KEY_IFINDEX: Final = 0  # the indexes of its fields
+KEY_ADDRESS: Final = 1
+KEY_LENGTH: Final = 2
 
 
 def place_of(entry: AddressEntry) -> Place:
@@ -49,7 +53,7 @@ class Changes:
 
 
 class InterfaceTable:
-    """Calls `on_change` after each change of a link or an address."""
+    """A copy of the kernel's links and addresses. It calls `on_change` after each change."""
 
     def __init__(self, on_change: Callable[[Changes], None]) -> None:
         self.on_change = on_change
@@ -70,7 +74,7 @@ class InterfaceTable:
         asyncio.get_running_loop().add_reader(self._socket, self.read_changes)
 
     def delay_reading(self, seconds: float) -> None:
-        """Let notifications wait: to decode those of own changes would delay the next ones."""
+        """Postpone reading notifications: decoding those of our own changes would delay the next changes."""
         if self._socket is not None and self._delay is None:
             asyncio.get_running_loop().remove_reader(self._socket)
             self._delay = asyncio.get_running_loop().call_later(seconds, self._continue_reading)
@@ -95,13 +99,13 @@ class InterfaceTable:
 
     def put_address(self, entry: AddressEntry) -> None:
         """Enter an address. The kernel announces an IPv6 address some time after it has accepted it."""
-        place = place_of(entry)
-        self.places[place] = self.addresses.setdefault(entry.ifindex, {})[place] = entry
+        key = place_of(entry)
+        self.places[key] = self.addresses.setdefault(entry.ifindex, {})[key] = entry
 
-    def drop_address(self, place: Place) -> bool:
+    def drop_address(self, key: Place) -> bool:
         """Forget an address, and tell whether it was known."""
-        self.addresses.get(place[0], {}).pop(place, None)
-        return self.places.pop(place, None) is not None
+        self.addresses.get(key[KEY_IFINDEX], {}).pop(key, None)
+        return self.places.pop(key, None) is not None
 
     def read_changes(self) -> bool:
         """Apply the notifications that have arrived, up to MAX_MESSAGES. Return False if more follow in the
@@ -135,10 +139,13 @@ class InterfaceTable:
             self.on_change(changes)
         return is_current
 
-    _END: Final = Message(0, 0, 0, memoryview(b""))
+    _END: Final = Message(0, 0, 0, memoryview(b""))  # marks the end of `_messages`, where None means a loss
 
     def _read_all(self) -> None:
-        self.links, self.names, self.addresses, self.places = {}, {}, {}, {}
+        self.links = {}
+        self.names = {}
+        self.addresses = {}
+        self.places = {}
         ignored = Changes()
         with NetlinkSocket(NETLINK_ROUTE) as channel:
             for kind in (wire.RTM_GETLINK, wire.RTM_GETADDR):
@@ -166,8 +173,8 @@ class InterfaceTable:
             self.names[link.ifindex] = link.name
             changes.links.add(link.name)
         else:
-            for place in self.addresses.pop(link.ifindex, ()):
-                del self.places[place]
+            for key in self.addresses.pop(link.ifindex, ()):
+                del self.places[key]
 
     def _apply_address(self, entry: AddressEntry, message: Message, changes: Changes) -> None:
         name = self.names.get(entry.ifindex, "")

@@ -1,4 +1,4 @@
-"""The border between the protocol and the interface side of VRRP.
+"""The API between the VRRP state machines and the code that changes the host's network interfaces.
 
 Both run in the event loop of the VRRP process. `vrrp/interface/` implements `InterfaceState` and reports
 `InterfaceEvent` values; the protocol decides who is master and calls the methods.
@@ -75,7 +75,7 @@ class AddressClaimed:
 
 @dataclass(frozen=True, slots=True)
 class HostChanged:
-    """`InterfaceState.is_prepared` or a result of `fault_of` or `lacks_address` has changed."""
+    """A change of `InterfaceState.is_prepared`, or of a result of `fault_of` or `lacks_address`."""
 
 
 InterfaceEvent = LinkChanged | InstanceStateLost | AddressClaimed | HostChanged

@@ -1,4 +1,12 @@
-"""VRRP in the daemon: starts the VRRP process, and connects it with tracked objects and notifications."""
+"""The daemon's VRRP component. It runs in the main process, and controls the separate VRRP process.
+
+It starts that process (`Supervisor`), sends it the configuration and the results of tracked objects
+(`AllTrackers`), and turns its messages into notifications, events and status.
+
+Two kinds of instances give up their addresses. A *yielding* instance is never master, for example during a
+drain. An *unfit* instance is on a node that cannot forward for its addresses: it is master only while no fit
+node takes over.
+"""
 
 from __future__ import annotations
 
@@ -43,8 +51,8 @@ if TYPE_CHECKING:
 
 __all__ = ["InstanceView", "VrrpComponent"]
 
-STATUS_DELAY: Final = 0.1  # s after a change; many instances may change together
-INSTANCES_PER_SECOND: Final = 50  # whose status is read; more instances are read less often
+STATUS_DELAY: Final = 0.1  # s from a change to the request for the status; many instances may change together
+INSTANCES_PER_SECOND: Final = 50  # limits `refresh`: with more instances the status is requested less often
 STATUS_TIMEOUT: Final = 0.5  # s for which a reader waits
 DUMP_TIMEOUT: Final = 10.0  # s
 OnRole = Callable[[str, bool], None]  # instance, whether it is master now
@@ -52,8 +60,11 @@ OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 
 @dataclass(frozen=True, slots=True)
 class VrrpOptions:
-    """`keeps_addresses` tells at a stop whether they stay: another process continues, or the operator wants
-    it. `pid_file` "" writes none."""
+    """The options of the component that do not come from the configuration file.
+
+    `keeps_addresses` tells at a stop whether the addresses stay: another process continues, or the operator
+    wants it. With `pid_file` "" none is written.
+    """
 
     state: StateDirectory
     pid_file: str = ""
@@ -65,7 +76,11 @@ class VrrpOptions:
 
 
 class InstanceView(NamedTuple):
-    """`status` is the last one of the VRRP process, and may lack fields. `unfit` is the reason, or ""."""
+    """One instance, as `VrrpProblems` sees it.
+
+    `status` is the last one that the VRRP process has sent, and may lack fields. `unfit` says why the node
+    cannot forward for the instance, or is "".
+    """
 
     name: str
     status: Mapping[str, Any]
@@ -94,14 +109,14 @@ class VrrpComponent(Component):
         self._worker: Supervisor | None = None
         self._launcher = engine.launcher
         self._scripts = messages.SpareScripts()
-        self._fresh_until = 0.0  # of the status
+        self._fresh_until = 0.0  # until then `refresh` requests no new status
         self._has_status = asyncio.Event()
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
-        self._lacks: dict[str, str] = {}
+        self._lacks: dict[str, str] = {}  # why this Python cannot run an instance, by its name
         self._has_all_services = True
-        self._inherited: tuple[str, ...] = ()
+        self._inherited: tuple[str, ...] = ()  # masters that were taken over from keepalived
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
@@ -131,12 +146,12 @@ class VrrpComponent(Component):
 
     async def configure(self, config: Config) -> None:
         """Start the process with the first instance, and change or end what runs."""
-        before, self._settings = self._settings, self._settings_of(config)
-        self._lacks = {
-            name: lack
-            for name, each in config.vrrp_instances.items()
-            if (lack := lack_of_instance(each, config.global_defs))
-        }
+        before = self._settings
+        self._settings = self._settings_of(config)
+        self._lacks = {}
+        for name, instance in config.vrrp_instances.items():
+            if lack := lack_of_instance(instance, config.global_defs):
+                self._lacks[name] = lack
         self._has_all_services = has_all_services(config)
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
@@ -157,12 +172,17 @@ class VrrpComponent(Component):
             await self._stop_worker(keep=False)
 
     def _settings_of(self, config: Config) -> VrrpSettings:
-        """What the process inherits must not depend on whether a start or a reload has created it."""
+        """Return the settings for the VRRP process.
+
+        CPUs and umask are passed explicitly: they must not depend on whether a start or a reload creates the
+        process.
+        """
         settings = build_settings(
             config, identity.KEEPALIVED if identity.command_line() else "keepalive-vrrp"
         )
         process = settings.process
-        if (main := self._options.main_process) is not None:
+        main = self._options.main_process
+        if main is not None:
             process = replace(process, cpus=process.cpus or main.inherited_cpus, umask=main.umask)
         return replace(settings, process=process, logs_details=self._options.log_detail)
 
@@ -270,7 +290,8 @@ class VrrpComponent(Component):
                 state = AddressState.UNFIT
             faults = self._instances.get(name, {}).get("faults", {})
             obstacle = unfit.get(name) or "; ".join(faults.values())
-            yield from (HeldAddress(each, state, is_exclusive=True, obstacle=obstacle) for each in addresses)
+            for address in addresses:
+                yield HeldAddress(address, state, is_exclusive=True, obstacle=obstacle)
 
     def wake(self) -> None:
         if self._worker is not None:
@@ -297,37 +318,43 @@ class VrrpComponent(Component):
         }
 
     def _addresses_by_instance(self, *, only_tracked: bool = False) -> dict[str, list[Address]]:
-        return {
-            each.name: [
-                line.address
-                for line in (*each.virtual_addresses, *each.excluded_addresses)
-                if line.is_tracked or not only_tracked
-            ]
-            for each in self._settings.interfaces.instances
-        }
+        addresses: dict[str, list[Address]] = {}
+        for instance in self._settings.interfaces.instances:
+            lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+            addresses[instance.name] = [line.address for line in lines if line.is_tracked or not only_tracked]
+        return addresses
 
     def _is_drained(self, addresses: Iterable[Address]) -> bool:
+        """Tell whether one of the addresses is drained, or the whole node (None)."""
         return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
 
     def _yielding(self) -> dict[str, str]:
-        """Return the instances that stay out even as the last node: drained ones, those whose services
-        have no dataplane, and those that this Python cannot run."""
+        """Return the instances that must not be master even on the last node, each with the reason.
+
+        They are drained, or their services have no dataplane, or this Python cannot run them.
+        """
         tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
-        return self._lacks | {
-            name: reason
-            for name, addresses in self._addresses_by_instance().items()
-            if (reason := self._node.drain_of(addresses) or self._node.obstacle_of(tracked.get(name, ())))
-        }
+        yielding = dict(self._lacks)
+        for name, addresses in self._addresses_by_instance().items():
+            reason = self._node.drain_of(addresses) or self._node.obstacle_of(tracked.get(name, ()))
+            if reason:
+                yielding[name] = reason
+        return yielding
 
     def _unfit(self) -> dict[str, str]:
-        """Return the instances that a fit node should take, with the reason. The addresses of a sync group
-        move together, so one that is in use keeps them all."""
+        """Return the instances that a fit node should take over, each with the reason.
+
+        The addresses of a sync group move together, so the whole group stays if one of its addresses is in
+        use.
+        """
         fitness = self._node.fitness
         if not fitness.obstacles or fitness.lacks_dataplane:
             return {}
-        addresses_of, tracked = self._addresses_by_instance(), self._addresses_by_instance(only_tracked=True)
+        addresses_of = self._addresses_by_instance()
+        tracked = self._addresses_by_instance(only_tracked=True)
         groups = {name: group.members for group in self._settings.groups for name in group.members}
         unfit = {}
+        # An instance without a sync group counts as a group of its own.
         for members in dict.fromkeys(groups.get(name, (name,)) for name in addresses_of):
             reason = self._node.obstacle_of([address for name in members for address in tracked[name]])
             if reason and all(fitness.in_use.isdisjoint(addresses_of[name]) for name in members):
@@ -337,7 +364,7 @@ class VrrpComponent(Component):
     # ------------------------------------------------------------ the process
 
     async def _start_worker(self, config: Config) -> None:
-        """Start the process, with all that is known of the program before this one."""
+        """Start the VRRP process, with the state that keepalived or our previous process has left."""
         host = self._options.host
         worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file, host)
         self._inherited = await asyncio.to_thread(host.find_offered_masters, config.vrrp_instances)
@@ -362,19 +389,29 @@ class VrrpComponent(Component):
         await worker.start()
 
     async def _stop_worker(self, *, keep: bool) -> None:
-        worker, self._worker = self._worker, None
+        worker = self._worker
+        self._worker = None
         if worker is not None:
-            await (
-                worker.leave_running() if keep and self._options.is_upgrading() else worker.stop(keep=keep)
-            )
-        self._instances, self._groups = {}, {}
+            if keep and self._options.is_upgrading():
+                await worker.leave_running()
+            else:
+                await worker.stop(keep=keep)
+        self._instances = {}
+        self._groups = {}
 
     def _greeting(self, predecessor: int | None, alarm: int | None) -> Iterator[object]:
-        """Yield the whole state. After a crash the addresses are still set, and masters continue."""
+        """Yield the first messages for a new process. After a crash the addresses stay, and masters go on."""
         yield messages.Configure(
-            self._settings, tuple(sorted(self._masters)), self._options.state.path, self._yielding(),
-            self._inherited, self._trackers.values, predecessor, alarm, frozenset(self._unfit()),
-        )  # fmt: skip
+            self._settings,
+            masters=tuple(sorted(self._masters)),
+            state_directory=self._options.state.path,
+            yielding=self._yielding(),
+            inherited=self._inherited,
+            values=self._trackers.values,
+            predecessor=predecessor,
+            alarm=alarm,
+            unfit=frozenset(self._unfit()),
+        )
         yield self._scripts
         yield messages.RequestStatus()
 
@@ -404,11 +441,14 @@ class VrrpComponent(Component):
                 reason="refused", instance=message.instance, address=message.address,
             )  # fmt: skip
         elif isinstance(message, messages.Dump):
-            if answer := next((each for each in self._dump_requests if not each.done()), None):
-                answer.set_result(message)
+            for request in self._dump_requests:
+                if not request.done():
+                    request.set_result(message)
+                    break
         elif isinstance(message, messages.Status):
             is_first = not self._instances  # instances that continue report no change
-            self._instances, self._groups = dict(message.instances), message.groups
+            self._instances = dict(message.instances)
+            self._groups = message.groups
             self._has_status.set()
             if is_first and self._instances:
                 self._node.on_change()
@@ -417,7 +457,8 @@ class VrrpComponent(Component):
                 observer(message)
 
     def _on_state(self, change: messages.StateChanged) -> None:
-        name, state = change.instance, change.state
+        name = change.instance
+        state = change.state
         known = self._instances.get(name, {"instance": name})
         self._instances[name] = {
             **known, "state": state, "reason": change.reason, "changed_at": round(time.time(), 3),

@@ -18,8 +18,10 @@ __all__ = ["VrrpCore"]
 
 
 class VrrpCore:
-    """The routers and their interfaces, and what the messages of the main process do with them. They reach
-    the host through `kernel` and `open_socket` alone. `send` takes messages for the main process."""
+    """The virtual routers and their interfaces, controlled by the messages of the main process.
+
+    They reach the host only through `kernel` and `open_socket`. `send` sends a message to the main process.
+    """
 
     def __init__(
         self,
@@ -64,14 +66,16 @@ class VrrpCore:
         self.send(message)
 
     def _send_status(self, request: messages.RequestStatus) -> None:
-        speaker, now = self.speaker, asyncio.get_running_loop().time()
+        speaker = self.speaker
+        now = asyncio.get_running_loop().time()
         groups = {name: group.state.name for name, group in speaker.groups.items()}
         instances = describe_instances(speaker, now)
         if request.for_dump:
             for name, port in speaker.ports.items():
                 instances[name] = {**instances[name], **details(port, speaker, self.interfaces)}
-            host = links(self.interfaces), set_routes(self.interfaces)
-            self.send(messages.Dump(messages.Status(instances, groups), *host, dict(speaker.adverts.errors)))
+            status = messages.Status(instances, groups)
+            errors = dict(speaker.adverts.errors)
+            self.send(messages.Dump(status, links(self.interfaces), set_routes(self.interfaces), errors))
         else:
             self.send(messages.Status(instances, groups))
         if request.clears_statistics:

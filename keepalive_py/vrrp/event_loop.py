@@ -1,10 +1,11 @@
-"""The event loop of the VRRP process: cheap when nothing changes, and watched without messages.
+"""The event loop of the VRRP process. It adds two things to that of asyncio.
 
-After a second of sleep, one turn of asyncio costs twice as much as the advert that ended the sleep. So an
-advert that only repeats the last one is handled inside the wait, and moves the timer of its backup there.
+Shortcuts. After a second of sleep, one iteration of asyncio costs twice as much as handling the advert that
+ended the sleep. So an advert that only repeats the last one is handled inside `select`, where it postpones
+the `MovableTimer` of its backup.
 
-Before it sleeps, the loop moves a timer of the kernel behind the end of the sleep (timerfd_create(2)). The
-main process waits for that timer, and so wakes only if this process hangs.
+A watchdog, called the alarm. Before the loop sleeps, it sets a timerfd (timerfd_create(2)) to some time after
+the end of the sleep. The main process waits for that timer, and so wakes only if this process hangs.
 """
 
 from __future__ import annotations
@@ -25,7 +26,10 @@ from keepalive_py.system import log
 __all__ = ["MovableTimer", "VrrpLoop", "open_alarm"]
 
 MAX_SLEEP: Final = 4.0  # s
-MIN_GRACE, MAX_GRACE = 0.5, 3.0  # s from the end of a sleep to the alarm; a long sleep has twice its length
+# Seconds from the end of a sleep to the alarm. The timerfd is set again when less than MIN_GRACE is left. It
+# then gets MAX_GRACE, or twice the length of the sleep if that is more.
+MIN_GRACE: Final = 0.5
+MAX_GRACE: Final = 3.0
 TIMES: Final = struct.Struct("4l")  # struct itimerspec: the interval, then the first expiry
 TFD_TIMER_ABSTIME: Final = 1
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
@@ -42,6 +46,8 @@ def open_alarm() -> int:
 
 
 class _Selector(selectors.EpollSelector):
+    """A selector that runs shortcuts and watches movable timers without returning to asyncio."""
+
     def __init__(self) -> None:
         super().__init__()
         self.shortcuts: dict[int, Shortcut] = {}
@@ -54,13 +60,21 @@ class _Selector(selectors.EpollSelector):
         now = time.monotonic()
         end = math.inf if timeout is None else now + timeout
         events = None
-        while now < (wake_at := min(end, *self.deadlines.values(), now + MAX_SLEEP)):
+        while True:
+            wake_at = min(end, *self.deadlines.values(), now + MAX_SLEEP)
+            if now >= wake_at:
+                break
             if wake_at + MIN_GRACE > self._alarm_at:
                 self._set_alarm(wake_at + max(MAX_GRACE, 2 * (wake_at - now)))
-            events = self._epoll.poll(wake_at - now, 2)
+            events = self._epoll.poll(wake_at - now, 2)  # two events show that there is more than one
+            if len(events) > 1:
+                break
             try:
-                if events and (len(events) > 1 or not self.shortcuts.get(events[0][0], bool)()):
-                    break
+                if events:
+                    descriptor, _ = events[0]
+                    shortcut = self.shortcuts.get(descriptor)
+                    if shortcut is None or not shortcut():
+                        break
             except Exception as error:  # the boundary: asyncio guards only its own callbacks
                 log.internal_error("the event loop", error)
                 break
@@ -68,7 +82,9 @@ class _Selector(selectors.EpollSelector):
         if self.deadlines and min(self.deadlines.values()) <= now:
             for timer in [timer for timer, when in self.deadlines.items() if when <= now]:
                 timer.become_due()
-        return [] if events == [] else super().select(0)
+        if events == []:  # the last wait has timed out, so no descriptor is ready
+            return []
+        return super().select(0)
 
     def _set_alarm(self, when: float) -> None:
         self._alarm_at = when
@@ -82,11 +98,15 @@ class _Selector(selectors.EpollSelector):
 
 
 class VrrpLoop(asyncio.SelectorEventLoop):
-    """`shortcuts` are called in place of the readers of their descriptors while the loop is idle."""
+    """An event loop with shortcuts and an alarm.
+
+    `shortcuts` are called in place of the readers of their descriptors while the loop is idle.
+    """
 
     def __init__(self) -> None:
         self._waits = _Selector()
-        self.shortcuts, self.deadlines = self._waits.shortcuts, self._waits.deadlines
+        self.shortcuts = self._waits.shortcuts
+        self.deadlines = self._waits.deadlines
         super().__init__(self._waits)
 
     def use_alarm(self, descriptor: int) -> None:
@@ -99,7 +119,9 @@ class MovableTimer:
     """Like the result of `call_at`, but a shortcut can move it. asyncio gets it only when it is due."""
 
     def __init__(self, loop: VrrpLoop, when: float, callback: Callable[[], None]) -> None:
-        self._loop, self._deadlines, self._callback = loop, loop.deadlines, callback
+        self._loop = loop
+        self._deadlines = loop.deadlines
+        self._callback = callback
         self._handle: asyncio.TimerHandle | None = None
         self._deadlines[self] = when
 

@@ -1,8 +1,10 @@
-"""The masters of a program that ends, for the one that replaces it: their addresses stay.
+"""Pass the list of master instances to the next daemon, so that their addresses can stay on the host.
 
-Our own daemon saves them in its state directory; an upgrade in place needs that only if the old VRRP process
-does not go on (see `system.succession`). For keepalived, `keepalive-ctl takeover` listens on an
-abstract Unix socket (unix(7)) for each: that needs no common directory, and ends with the command.
+Our own daemon saves the list in its state directory at a stop. An upgrade in place needs the file only if the
+old VRRP process does not keep running (see `system.succession`).
+
+When we take over from keepalived, `keepalive-ctl takeover` "offers" each master by listening on an abstract
+Unix socket (unix(7)). That needs no common directory, and the offer ends with the command.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ MAX_HANDOVER_TIME: Final = 60.0  # s between two programs: a large configuration
 
 
 def save_masters(state: StateDirectory, masters: Collection[str]) -> None:
-    """Blocks, as `load_masters` does."""
+    """Save the masters with the present time. Blocks, as `load_masters` does."""
     state.save(FILE, {"at": time.monotonic(), "masters": sorted(masters)})
 
 

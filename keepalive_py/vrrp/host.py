@@ -1,4 +1,4 @@
-"""The ways in which VRRP in the main process reaches its host."""
+"""The operations on the host that VRRP needs in the main process, in one class that tests can replace."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ __all__ = ["VrrpHost"]
 
 
 class VrrpHost:
-    """Linux. The test kit overrides every method."""
+    """The operations on Linux. The test kit overrides every method."""
 
     def create_vrrp_process(
         self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]

@@ -14,10 +14,11 @@ from keepalive_py.vrrp import messages
 
 __all__ = ["MainWatch", "SpareNotifier"]
 
-TICK: Final = 1.0  # s. Ticks are counted, so that a pause of the whole host is a single one.
-MAX_IDLE_TICKS: Final = 4  # of a main process that gets no processor time
-MAX_BUSY_TICKS: Final = 30  # of one that computes, as in a large reload
-MAX_UPGRADE_TICKS: Final = 120  # between two programs
+TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of the whole host is a single tick.
+# The ticks without a message after which the main process counts as silent:
+MAX_IDLE_TICKS: Final = 4  # if it uses no processor time
+MAX_BUSY_TICKS: Final = 30  # if it computes, as in a large reload
+MAX_UPGRADE_TICKS: Final = 120  # if an upgrade is replacing it
 BY_SHELL: Final = ("/bin/sh", "-c", 'exec "$@"', "sh")  # also for a file without `#!`
 
 
@@ -28,11 +29,12 @@ def parent_time() -> int:
         fields = read_setting(f"/proc/{parent}/task/{parent}/stat").rpartition(")")[2].split()
     except OSError:
         return 0
-    return int(fields[11]) + int(fields[12])
+    user_time, system_time = fields[11:13]  # counted from the field after the command's name
+    return int(user_time) + int(system_time)
 
 
 class MainWatch:
-    """Calls `on_change(True)` when the main process is silent, and `on_change(False)` when it is back.
+    """A watchdog. It calls `on_change(True)` when the main process is silent, and with False when it is back.
 
     Silence counts only while `is_needed`: otherwise the main process sends no heartbeats."""
 
@@ -55,7 +57,9 @@ class MainWatch:
     def start(self) -> None:
         """Watch again, because `is_needed` may have changed."""
         if self._timer is None:
-            self._ticks, self._idle_ticks, self._time = 0, 0, None
+            self._ticks = 0
+            self._idle_ticks = 0
+            self._time = None
             self._timer = self._loop.call_later(2 * TICK, self._tick)
 
     def on_message(self) -> None:
@@ -71,7 +75,8 @@ class MainWatch:
         if not (self.is_upgrading or self._is_needed()):
             self._timer = None
             return
-        before, self._time = self._time, self._used_time()
+        before = self._time
+        self._time = self._used_time()
         self._ticks += 1
         self._idle_ticks = self._idle_ticks + 1 if before in (None, self._time) else 0
         if self.is_upgrading:
@@ -85,8 +90,11 @@ class MainWatch:
 
 
 class SpareNotifier:
-    """`unhandled` has the last change of each instance and group that the main process has not confirmed: its
-    number, state and priority."""
+    """The fallback that runs notify scripts in the VRRP process while the main process is silent.
+
+    `unhandled` has the last change of each instance and group that the main process has not confirmed: its
+    serial number, state and priority.
+    """
 
     def __init__(self) -> None:
         self.scripts = messages.SpareScripts()
@@ -103,6 +111,7 @@ class SpareNotifier:
             self.unhandled["GROUP", message.group] = self._count, message.state, 0
 
     def confirm(self, count: int) -> None:
+        """Forget the first `count` changes, which are handled, and reap the scripts that have ended."""
         self.unhandled = {key: change for key, change in self.unhandled.items() if change[0] > count}
         self._children = [child for child in self._children if child.poll() is None]
 

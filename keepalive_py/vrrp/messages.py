@@ -40,23 +40,35 @@ class SpareScripts:
 
 @dataclass(frozen=True, slots=True)
 class Heartbeat:
-    """The main process works, and has handled so many changes of state. The VRRP process sends it back."""
+    """A sign of life of the main process, which the VRRP process sends back.
+
+    `handled` counts the changes of state that the main process has handled.
+    """
 
     handled: int
 
 
 @dataclass(frozen=True, slots=True)
 class GoOn:
-    """Answer with `Stopped`, but go on until the next program takes over (see `system.succession`)."""
+    """An upgrade begins: answer with `Stopped`, but keep running until the next program takes over.
+
+    See `system.succession`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Configure:
-    """Use these settings. `masters`: instances that were masters in the previous process and continue.
-    `state_directory`: "" if nothing is saved. `yielding`, `unfit`: see YieldMastership; they have to be known
-    at the start, because a router with priority 255 is master at once. `inherited`: masters that were taken
-    over from keepalived. `values`: all known results of tracked objects. `predecessor`: the descriptor of the
-    socket to the process that this one continues. `alarm`: that of the timer of `event_loop`."""
+    """Use these settings.
+
+    - `masters`: instances that were masters in the previous process and continue.
+    - `state_directory`: "" if nothing is saved.
+    - `yielding`, `unfit`: see YieldMastership. They have to be known at the start, because a router with
+      priority 255 is master at once.
+    - `inherited`: masters that were taken over from keepalived.
+    - `values`: all known results of tracked objects.
+    - `predecessor`: the descriptor of the socket to the previous VRRP process, in an upgrade.
+    - `alarm`: the descriptor of the watchdog timer; see `event_loop`.
+    """
 
     settings: VrrpSettings
     masters: tuple[str, ...] = ()
@@ -140,8 +152,7 @@ class LowerPriorityReceived:
 
 @dataclass(frozen=True, slots=True)
 class AdvertRefused:
-    """An advert of `address` does not count, for a reason that is new. If this node is master, there may be
-    two."""
+    """An advert from `address` was refused, for a new reason. If this node is master, there may be two."""
 
     instance: str
     address: str

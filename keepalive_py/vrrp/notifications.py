@@ -45,9 +45,15 @@ Launch = Callable[[Script, Callable[[], None]], Running]
 
 @dataclass(slots=True)
 class ScriptQueue:
-    """The scripts of one instance or group. Each entry has those of one state. `failures` has the scripts of
-    the present state whose last run has failed; they run again after `retry` seconds. `on_other_result` gets
-    the results of all other scripts."""
+    """The queue of notify scripts of one instance or group.
+
+    - `waiting`: one list of scripts for each state change. `current` is the rest of the list that is running.
+    - `of_state`: the scripts of the present state. Callbacks compare it by identity to see if the state has
+      changed.
+    - `failures`: those of them whose last run has failed, with the reason. They run again after `retry`
+      seconds.
+    - `on_other_result` gets the results of all other scripts.
+    """
 
     launch: Launch
     on_other_result: Callable[[Script, str], None]
@@ -66,15 +72,20 @@ class ScriptQueue:
     retry_timer: asyncio.TimerHandle | None = None
 
     def enter(self, scripts: list[Script], *, is_master: bool) -> None:
-        """Run the scripts of a new state after the present ones. Those that wait are dropped, but a state
-        without scripts spares those that still fit: notify_backup also runs if a fault follows at once."""
+        """Queue the scripts of a new state, and drop those that are still waiting.
+
+        A state without scripts drops nothing, unless the mastership changes with it. So notify_backup also
+        runs if a fault follows at once.
+        """
         if scripts or is_master != self.is_master:
             self.waiting.clear()
-        self.is_master, self.max_wait = is_master, MAX_WAIT if is_master else URGENT_WAIT
+        self.is_master = is_master
+        self.max_wait = MAX_WAIT if is_master else URGENT_WAIT
         for script, failure in self.failures.items():
-            if version_of(script.argv[0]) is None:  # that outlasts the state
+            if version_of(script.argv[0]) is None:  # a missing file is still a problem in the next state
                 self.on_other_result(script, failure)
-        self.of_state, self.failures = tuple(scripts), {}
+        self.of_state = tuple(scripts)
+        self.failures = {}
         self.add(scripts)
 
     def add(self, scripts: list[Script]) -> None:
@@ -113,10 +124,11 @@ class ScriptQueue:
             self._start(self.current.pop(0))
 
     def _start(self, script: Script) -> None:
-        number = self.started = self.started + 1
+        self.started += 1
+        number = self.started
         self.started_at = asyncio.get_running_loop().time()
-
-        of_state, running = self.of_state, None
+        of_state = self.of_state
+        running = None
 
         def on_exit() -> None:
             if of_state is self.of_state:
@@ -157,11 +169,12 @@ class ScriptQueue:
             self.on_other_result(script, failure)
 
     def plan_retry(self) -> None:
-        """Follow `retry` and `failures`."""
+        """Set or cancel the timer that repeats the failed scripts, as `retry` and `failures` say."""
         if self.retry_timer is not None:
             self.retry_timer.cancel()
         if self.retry is not None and self.failures:
-            of_state, loop = self.of_state, asyncio.get_running_loop()
+            of_state = self.of_state
+            loop = asyncio.get_running_loop()
             self.retry_timer = loop.call_later(
                 self.retry, lambda: self.add(list(self.failures) if of_state is self.of_state else [])
             )
@@ -203,9 +216,11 @@ class Notifications:
 
     def problems(self) -> Iterator[Problem]:
         for (kind, name), queue in self._queues.items():
-            remedy = "mend the script" + ("" if queue.retry else " and run it; notify_retry would repeat it")
+            if not self._block(kind, name):
+                continue
+            remedy = "fix the script" + ("" if queue.retry else " and run it; notify_retry would repeat it")
             remedy = with_rights_remedy(remedy)
-            for script, failure in queue.failures.items() if self._block(kind, name) else ():
+            for script, failure in queue.failures.items():
                 where = f"{'vrrp_instance' if kind == 'INSTANCE' else 'vrrp_sync_group'} {name}"
                 what = "the notify script of the present state has failed"
                 yield Problem("vrrp_notify_failed", what, where, f"{script.command}: {failure}", remedy)
@@ -265,15 +280,13 @@ class Notifications:
     def _send_mail(self, kind: str, name: str, block: StateKeywords, state: str) -> None:
         """Send one mail for each change, and none for the same state twice in a row."""
         defs = self.config.global_defs
-        wanted = next(
-            (each for each in (block.smtp_alert, defs.smtp_alert_vrrp, defs.smtp_alert) if each is not None),
-            False,
-        )
+        wanted = first_set(block.smtp_alert, defs.smtp_alert_vrrp, defs.smtp_alert, False)
         is_new = self._mailed.get((kind, name)) != state
         self._mailed[kind, name] = state
         if not wanted or not is_new or (state == "FAULT" and defs.no_email_faults):
             return
-        title, host = TITLES[kind], defs.router_id or os.uname().nodename
+        title = TITLES[kind]
+        host = defs.router_id or os.uname().nodename
         what = SUBJECTS.get(state, f"Entering {state} state")
         body = BODIES.get(state, "=> {} is in state " + state + " <=").format(title)
         self.notifier.send_mail(f"[{host}] {title} {name} - {what}", body)
@@ -292,7 +305,7 @@ def scripts_for(block: StateKeywords, kind: str, name: str, state: str, priority
 
 
 def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
-    """Return what the VRRP process needs to run the scripts without this process."""
+    """Return what the VRRP process needs to run the notify scripts itself while this process is silent."""
     blocks: dict[tuple[str, str], StateKeywords] = {
         **{("INSTANCE", name): block for name, block in config.vrrp_instances.items()},
         **{("GROUP", name): block for name, block in config.vrrp_groups.items()},

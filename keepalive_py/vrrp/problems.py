@@ -1,5 +1,8 @@
-"""The problems of VRRP instances. Their severity follows the clients: no master and two masters are critical,
-and a node that is out while its partner serves is a warning."""
+"""Derive the problems of VRRP instances, which status and alerts show, from their status.
+
+The severity follows the effect on clients: no master and two masters are critical, and a node that is out
+while its partner serves is a warning.
+"""
 
 from __future__ import annotations
 
@@ -49,9 +52,11 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         yield Problem(
             "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, FIX_CAUSE
         )
-    if causes := [text for key, text in faults.items() if key != "yield" or not view.is_drained]:
+    causes = [text for key, text in faults.items() if key != "yield" or not view.is_drained]
+    if causes:
         yield Problem("vrrp_fault", "cannot become master", where, "; ".join(causes), FIX_CAUSE)
-    if weighted := [text for key, text in failed.items() if key not in faults]:
+    weighted = [text for key, text in failed.items() if key not in faults]  # these only lower the priority
+    if weighted:
         what = "a tracker has failed"
         what += ", and this node is master all the same" if status["state"] == "MASTER" else ""
         evidence = f"{'; '.join(weighted)}; the priority is {status['effective_priority']}"
@@ -60,12 +65,17 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
 
 
 def _follows_foreign_master(status: Mapping[str, Any]) -> bool:
+    """Tell whether the instance is a backup of a master that has its VRID but none of its addresses."""
     foreign = status.get("foreign_advert")
     return bool(foreign and status["state"] == "BACKUP" and foreign["address"] == status["master"])
 
 
 def _is_recent(at: float) -> bool:
-    """A time far ahead is from before a step of the clock. If such adverts still come, the next renews it."""
+    """Tell whether a Unix time is recent.
+
+    A time far in the future is from before a step of the clock. If such adverts still come, the next one
+    renews it.
+    """
     return abs(time.time() - at) < REFUSAL_TIME
 
 
@@ -85,9 +95,9 @@ def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
             remedy = "give the instance the same settings on all nodes"
             severity = Severity.CRITICAL if is_split else Severity.WARNING
             yield Problem("vrrp_advert_refused", what, where, evidence, remedy, severity)
-    if (rival := status.get("second_master")) and not (
-        refused and is_refusing and refused["has_our_address"]
-    ):
+    is_split_reported = refused and is_refusing and refused["has_our_address"]
+    rival = status.get("second_master")
+    if rival and not is_split_reported:
         remedy = "find the cause with keepalive-ctl doctor, on both nodes"
         yield Problem(
             "vrrp_second_master", "another node is master too", where, rival, remedy, Severity.CRITICAL

@@ -60,13 +60,17 @@ class VrrpProcess(VrrpCore):
         super().handle(message)
 
     def _configure(self, message: messages.Configure) -> None:
-        """Do all that takes long first: a predecessor sends the adverts meanwhile."""
-        process, interfaces = message.settings.process, message.settings.interfaces
+        """Apply a configuration. The slow steps come first: in an upgrade the old process still sends
+        adverts.
+        """
+        process = message.settings.process
+        interfaces = message.settings.interfaces
         os.umask(process.umask)
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
+        # Import the slow pyroute2 now if it will be needed, unless masters are waiting for their adverts.
         has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)
-        has_links = any(each.has_own_links for each in interfaces.instances)
+        has_links = any(instance.has_own_links for instance in interfaces.instances)
         if has_time and (has_links or has_routes(interfaces)):
             with contextlib.suppress(ImportError):  # the main process reports it
                 importlib.import_module("pyroute2")
@@ -101,6 +105,7 @@ class VrrpProcess(VrrpCore):
     # ------------------------------------------------------------ upgrade
 
     def _take_state(self, descriptor: int) -> Saved | None:
+        """Get the state of the previous VRRP process, which then exits. Return None if that fails."""
         try:
             with socket.socket(fileno=descriptor) as connection:
                 saved, _ = succession.ask(connection, succession.TAKE)
@@ -113,7 +118,7 @@ class VrrpProcess(VrrpCore):
         return saved
 
     def _report_missed(self, saved: Saved) -> None:
-        """Report the changes of the time without a main process."""
+        """Report the changes of state that happened during the upgrade, while there was no main process."""
         missed = {(kind, name) for kind, name in saved["unreported"]} - self.spare.unhandled.keys()
         for name, state in match_saved(saved, self.speaker.settings.routers).items():
             if ("INSTANCE", state["name"]) in missed:
@@ -124,13 +129,19 @@ class VrrpProcess(VrrpCore):
                 group.host.on_group_state(group)
 
     async def wait_for_successor(self) -> None:
-        """Go on without a main process. Return only if no program continues."""
+        """Keep running without a main process until the next VRRP process takes the state, and then exit.
+
+        This returns only if no program takes over.
+        """
         self.watch.is_upgrading = True
         self.watch.start()
         self.spare.unhandled.clear()
         self.channel.send(messages.Stopped())
         connection = await self.channel.detach()
-        while connection is not None and (request := await succession.next_request(connection)):
+        while connection is not None:
+            request = await succession.next_request(connection)
+            if not request:
+                return
             if request == succession.TAKE:
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(self.interfaces.wait_idle(), MAX_WRITER_WAIT)
@@ -150,7 +161,8 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     message = await received.get()
     if not isinstance(message, messages.Configure):
         return
-    if message.alarm is not None and isinstance(loop := asyncio.get_running_loop(), VrrpLoop):
+    loop = asyncio.get_running_loop()
+    if message.alarm is not None and isinstance(loop, VrrpLoop):
         loop.use_alarm(message.alarm)
     process = VrrpProcess(channel, message.state_directory)
     while message is not None and not isinstance(message, messages.Stop | messages.GoOn):

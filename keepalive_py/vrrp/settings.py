@@ -1,4 +1,8 @@
-"""From the configuration to the settings of the VRRP process: all defaults are resolved. Pure."""
+"""Translate the configuration into the settings of the VRRP process, with all defaults resolved. Pure.
+
+`build_settings` is the entry point. A keyword of an instance takes precedence over that of `global_defs`
+(`first_set`), and strict mode overrides many of both.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +74,9 @@ def _groups(config: Config, complete: Collection[str]) -> Iterator[GroupSettings
 
 def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> InterfaceSettings:
     defs = config.global_defs
-    arp, neighbours = [("", defs.vrrp_garp_interval)], [("", defs.vrrp_gna_interval)]
+    # Pairs of interface and interval. The interface "" stands for the global setting.
+    arp = [("", defs.vrrp_garp_interval)]
+    neighbours = [("", defs.vrrp_gna_interval)]
     for group in config.garp_groups:
         arp += [(interface, group.garp_interval) for interface in group.interfaces]
         neighbours += [(interface, group.gna_interval) for interface in group.interfaces]
@@ -96,7 +102,9 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
 
 
 def _resolved(instance: VrrpInstance, defs: GlobalDefs, rule_counts: Counter[Family]) -> VrrpInstance:
-    vmac, strict = instance.virtual_mac, is_strict(instance, defs)
+    """Return the instance with the global defaults and strict mode applied to what concerns interfaces."""
+    vmac = instance.virtual_mac
+    strict = is_strict(instance, defs)
     from_base = instance.transmit_from_base or instance.has_unicast_keyword
     return dataclasses.replace(
         instance,
@@ -126,12 +134,19 @@ def advert_interval(instance: VrrpInstance, version: int) -> float:
 
 def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> RouterSettings:
     defs = config.global_defs
-    version, strict = version_of(instance, defs), is_strict(instance, defs)
+    version = version_of(instance, defs)
+    strict = is_strict(instance, defs)
     priority = priority_of(instance)
     is_owner = priority == OWNER_PRIORITY
     starts_as_owner = is_owner and (strict or instance.state != "BACKUP")
     authentication, password = _authentication(instance, version, strict)
     has_ttl = any(peer.min_ttl is not None or peer.max_ttl is not None for peer in instance.unicast_peers)
+    tracks_route_on_interface = any(
+        route.is_tracked and route.interface == instance.interface for route in instance.virtual_routes
+    )
+    no_advert = first_set(instance.lower_prio_no_advert, defs.vrrp_lower_prio_no_advert)
+    send_advert = first_set(instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert)
+    ignore_adverts = first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts)
     return RouterSettings(
         name=instance.name,
         family=instance.family,
@@ -162,14 +177,10 @@ def _router(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> 
         old_checksum_group=defs.vrrp_mcast_group4,
         down_timer_adverts=3 if strict else instance.down_timer_adverts or defs.vrrp_down_timer_adverts,
         **_gratuitous(instance, defs),
-        lower_prio_no_advert=strict
-        or first_set(instance.lower_prio_no_advert, defs.vrrp_lower_prio_no_advert),
-        higher_prio_send_advert=not strict
-        and first_set(instance.higher_prio_send_advert, defs.vrrp_higher_prio_send_advert),
-        owner_ignores_adverts=strict
-        or first_set(instance.owner_ignore_adverts, defs.vrrp_owner_ignore_adverts),
-        tracks_own_interface=not instance.dont_track_primary
-        or any(each.is_tracked and each.interface == instance.interface for each in instance.virtual_routes),
+        lower_prio_no_advert=strict or no_advert,
+        higher_prio_send_advert=not strict and send_advert,
+        owner_ignores_adverts=strict or ignore_adverts,
+        tracks_own_interface=not instance.dont_track_primary or tracks_route_on_interface,
         trackers=tuple(_trackers(instance, group, config)),
         startup_delay=defs.vrrp_startup_delay,
     )
@@ -205,12 +216,15 @@ def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> Hm
 
 
 def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
+    """Return the fields of `RouterSettings` for gratuitous ARP."""
+
     def global_value(name: str, minimal: int) -> int:
-        """`vrrp_min_garp` only replaces the defaults."""
+        """Return a global setting. With `vrrp_min_garp`, `minimal` replaces one that has its default."""
         value: int = getattr(defs, name)
         return minimal if defs.vrrp_min_garp and value == getattr(GlobalDefs(), name) else value
 
-    delay, repeat = global_value("vrrp_garp_master_delay", 0), global_value("vrrp_garp_master_repeat", 1)
+    delay = global_value("vrrp_garp_master_delay", 0)
+    repeat = global_value("vrrp_garp_master_repeat", 1)
     strict_value = 0 if is_strict(instance, defs) else None
     return {
         "garp_delay": float(first_set(instance.garp_master_delay, delay)),
@@ -244,16 +258,21 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
 
 def has_all_services(config: Config) -> bool:
     """Tell whether clients reach the virtual servers only at addresses of VRRP, so that a backup has none."""
-    instances = config.vrrp_instances.values()
-    moving = {
-        line.address for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses)
-    }
-    groups = {vs.group for vs in config.virtual_servers}
-    ranges = (
-        each.addresses for name, group in config.groups.items() if name in groups for each in group.members
-    )
-    return (
-        bool(moving)
-        and all(vs.endpoint is None or vs.endpoint.address in moving for vs in config.virtual_servers)
-        and all(each is None or {each.first, each.last} <= moving for each in ranges)
-    )
+    vrrp_addresses: set[Address] = set()
+    for instance in config.vrrp_instances.values():
+        lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+        vrrp_addresses.update(line.address for line in lines)
+    if not vrrp_addresses:
+        return False
+    for vs in config.virtual_servers:
+        if vs.endpoint is not None and vs.endpoint.address not in vrrp_addresses:
+            return False
+    used_groups = {vs.group for vs in config.virtual_servers}
+    for name, group in config.groups.items():
+        if name not in used_groups:
+            continue
+        for member in group.members:
+            span = member.addresses
+            if span is not None and not {span.first, span.last} <= vrrp_addresses:
+                return False
+    return True

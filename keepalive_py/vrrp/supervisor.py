@@ -1,6 +1,10 @@
-"""The VRRP process as the main process sees it: its start, its signs of life, and its end.
+"""Start the VRRP process from the main process, replace it if it hangs, and stop it.
 
-Heartbeats are sent only while one side waits for the other: see `event_loop` and `main_watch`.
+Heartbeats are sent only while one side waits for the other. Otherwise a watchdog timer, the *alarm*, shows
+that the process hangs: see `event_loop` and `main_watch`.
+
+In an upgrade the VRRP process of the old program keeps running until the new one has taken its state. The old
+process is called the *predecessor*; see `system.succession`.
 """
 
 from __future__ import annotations
@@ -28,16 +32,19 @@ __all__ = ["Supervisor"]
 
 TITLE: Final = "VRRP"
 MODULE: Final = "keepalive_py.vrrp.process"
-TICK: Final = 1.0  # s. Ticks are counted, so that a pause of the whole host is a single one.
-LATE_TICKS: Final = 3  # without an answer, from which the status is in doubt
+TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of the whole host is a single tick.
+LATE_TICKS: Final = 3  # without an answer, after which the states of the instances count as unknown
 HUNG_TICKS: Final = 6  # after which the process is replaced
 START_TICKS: Final = 60  # the same before its first answer
 REPORT_TIME: Final = 600.0  # s for which a replaced process is a problem
 
 
 class Supervisor:
-    """`greeting` returns the first messages for each process; it gets `Configure.predecessor` and `alarm`.
-    `on_tick` returns whether the process needs further heartbeats. `pid_file` "" writes none."""
+    """The main process's handle of the VRRP process.
+
+    `greeting` returns the first messages for each process; it gets `Configure.predecessor` and `alarm`.
+    `on_tick` returns whether the process needs further heartbeats. `pid_file` "" writes none.
+    """
 
     def __init__(
         self,
@@ -56,14 +63,15 @@ class Supervisor:
         self._written_pid: int | None = None
         self._pid_condition = Condition()
         self._predecessor = succession.find(TITLE)
-        self._handled = self._silent_ticks = 0
+        self._handled = 0  # changes of state received from the process; heartbeats confirm them
+        self._silent_ticks = 0
         self._max_ticks = START_TICKS
         self._replaced_at: float | None = None
         self._answered = asyncio.Event()
         self._stopped = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._alarm: int | None = None
-        self._is_due = False  # a heartbeat, or the answer to one
+        self._is_due = False  # a heartbeat has to be sent, or its answer is outstanding
 
     def send(self, message: object) -> None:
         self.process.send(message)
@@ -73,18 +81,20 @@ class Supervisor:
         if self._silent_ticks >= LATE_TICKS or not self.process.is_connected:
             what = "the VRRP process does not answer, so the states of its instances are unknown"
             yield Problem("vrrp_process_silent", what, remedy=remedy, severity=Severity.CRITICAL)
-        elif self._replaced_at is not None and (age := time.monotonic() - self._replaced_at) < REPORT_TIME:
-            what = "the VRRP process hung and was replaced"
-            yield Problem(
-                "vrrp_process_replaced", what, "", f"{age:.0f} s ago", "look for the cause in the log"
-            )
+        elif self._replaced_at is not None:
+            age = time.monotonic() - self._replaced_at
+            if age < REPORT_TIME:
+                what = "the VRRP process hung and was replaced"
+                remedy = "look for the cause in the log"
+                yield Problem("vrrp_process_replaced", what, "", f"{age:.0f} s ago", remedy)
 
     # ------------------------------------------------------------ start
 
     @staticmethod
     def dismiss_predecessor() -> None:
         """Make the process of the previous program give up its addresses: this one runs no VRRP."""
-        if (predecessor := succession.find(TITLE)) is not None:
+        predecessor = succession.find(TITLE)
+        if predecessor is not None:
             predecessor.dismiss(cleans_up=True)
 
     async def look_at_predecessor(self) -> Json:
@@ -92,7 +102,8 @@ class Supervisor:
         if self._predecessor is None:
             return {}
         try:
-            return (await asyncio.to_thread(succession.ask, self._predecessor.end, succession.LOOK))[0]
+            state, _ = await asyncio.to_thread(succession.ask, self._predecessor.end, succession.LOOK)
+            return state
         except OSError as error:
             log.event(f"Cannot continue the previous VRRP process: {error}; starting a new one")
             self._end_predecessor()
@@ -105,8 +116,13 @@ class Supervisor:
             self._pass_descriptors()
 
     def _pass_descriptors(self) -> None:
-        descriptors = self._alarm, self._predecessor and self._predecessor.end.fileno()
-        self.process.descriptors = tuple(each for each in descriptors if each is not None)
+        """Set the descriptors that the next VRRP process inherits."""
+        descriptors = []
+        if self._alarm is not None:
+            descriptors.append(self._alarm)
+        if self._predecessor is not None:
+            descriptors.append(self._predecessor.end.fileno())
+        self.process.descriptors = tuple(descriptors)
 
     async def start(self) -> None:
         with contextlib.suppress(OSError):  # then the heartbeats never pause
@@ -117,9 +133,11 @@ class Supervisor:
         self.send_heartbeats()
 
     def _on_start(self) -> None:
-        if self.process.pid is not None and self._predecessor is None:  # with one there is no hurry
+        if self.process.pid is not None and self._predecessor is None:  # a predecessor still sends adverts
             hasten_start(self.process.pid)
-        self._handled, self._silent_ticks, self._max_ticks = 0, 0, START_TICKS
+        self._handled = 0
+        self._silent_ticks = 0
+        self._max_ticks = START_TICKS
         predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
         for message in (*self._greeting(predecessor, self._alarm), messages.Heartbeat(0)):
             self.send(message)
@@ -139,7 +157,8 @@ class Supervisor:
     def _receive(self, message: object) -> None:
         self._silent_ticks = 0
         if isinstance(message, messages.Heartbeat):
-            self._max_ticks, self._is_due = HUNG_TICKS, message.handled != self._handled
+            self._max_ticks = HUNG_TICKS
+            self._is_due = message.handled != self._handled
             self._answered.set()
             if self._predecessor is not None:
                 self._end_predecessor()
@@ -198,6 +217,7 @@ class Supervisor:
     # ------------------------------------------------------------ end
 
     async def _send_last(self, message: object) -> bool:
+        """Stop supervising, and send the last message. Return whether the process has confirmed it."""
         if self._timer is not None:
             self._timer.cancel()
         if self._alarm is not None:
@@ -214,9 +234,11 @@ class Supervisor:
 
     async def leave_running(self) -> None:
         """Leave the process to the program that this process executes next."""
-        end = await self.process.detach() if await self._send_last(messages.GoOn()) else None
-        if end is not None and self.process.pid is not None:
-            succession.Predecessor(self.process.pid, end).leave(TITLE)
+        connection = None
+        if await self._send_last(messages.GoOn()):
+            connection = await self.process.detach()
+        if connection is not None and self.process.pid is not None:
+            succession.Predecessor(self.process.pid, connection).leave(TITLE)
         else:
             log.event("The VRRP process does not go on during the upgrade: adverts pause")
             await self.process.stop()

@@ -1,4 +1,8 @@
-"""The adverts of all virtual routers: sends those of masters, checks received ones."""
+"""Send the adverts of all masters, and pass received adverts to the virtual router that they are for.
+
+A `Port` is one virtual router with its timer and sockets. An `Endpoint` identifies the sockets that routers
+with the same interface, protocol and destination share.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +31,11 @@ from keepalive_py.wire.vrrp_hmac import TRAILER_LENGTH
 
 __all__ = ["AdvertExchange"]
 
-MANY_ROUTERS: Final = 32  # on one interface: their adverts are read together
-READ_SHARE: Final = 0.02  # of the advert interval between two reads
-DEFAULT_MTU: Final = 1500  # of unicast without an interface
-LATE: Final = 0.005  # s after which a timer first waits for all sockets
-REMARK_INTERVAL: Final = 60.0  # s between equal lines about adverts of one instance
+MANY_ROUTERS: Final = 32  # from this number on one endpoint, adverts are read in batches
+READ_SHARE: Final = 0.02  # the time between two batches, as a fraction of the advert interval
+DEFAULT_MTU: Final = 1500  # for unicast without an interface
+LATE: Final = 0.005  # s; a timer that fires later than this reads all sockets first
+REMARK_INTERVAL: Final = 60.0  # s between equal log lines about adverts of one instance
 
 
 class Accepted(NamedTuple):
@@ -44,7 +48,10 @@ class Accepted(NamedTuple):
 
 
 class AdvertExchange:
-    """`notify` sends messages to the main process."""
+    """Connects the virtual routers with their sockets.
+
+    `notify` sends messages to the main process.
+    """
 
     def __init__(
         self, interfaces: InterfaceState, notify: Callable[[object], None], open_socket: OpenSocket
@@ -54,7 +61,7 @@ class AdvertExchange:
         self._interfaces = interfaces
         self._notify = notify
         self._transport = Transport(self._on_packet, self._on_repeated, open_socket)
-        self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}
+        self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}  # the inner key is the VRID
         self._logged = LogOnce(REMARK_INTERVAL)
 
     def open_sockets(self, ports: Iterable[Port]) -> None:
@@ -72,8 +79,11 @@ class AdvertExchange:
             self._transport.set_pace(endpoint, interval * READ_SHARE if len(routers) >= MANY_ROUTERS else 0.0)
 
     def read_before_timer(self, state: RouterState, late: float) -> None:
-        """Read what decides about a timer. Otherwise a late backup could take over, and one of many masters
-        could answer a better one with an advert."""
+        """Read pending adverts before a timer is handled.
+
+        Otherwise a backup whose timer is late could take over, and one of many masters could send an advert
+        although that of a better master has arrived.
+        """
         if state is RouterState.MASTER or late > LATE:
             self._transport.read_all(only_waiting=state is RouterState.MASTER)
 
@@ -87,7 +97,8 @@ class AdvertExchange:
             port.router.statistics.pri_zero_sent += priority == 0
 
     def _open(self, port: Port) -> None:
-        settings, port.socket_problem = port.router.settings, ""
+        settings = port.router.settings
+        port.socket_problem = ""
         interface = self._interfaces.transmit_interface(port.instance)
         link = self._interfaces.link(interface) if interface else None
         source = settings.source or self._interfaces.source_address(settings.interface, settings.family)
@@ -109,7 +120,8 @@ class AdvertExchange:
             source=source if needs_source else None,
         )
         port.socket_problem = self._transport.open(endpoint)
-        port.endpoint, port.sender = endpoint, self._transport.sender(endpoint)
+        port.endpoint = endpoint
+        port.sender = self._transport.sender(endpoint)
         self._by_endpoint.setdefault(endpoint, {}).setdefault(settings.virtual_router_id, []).append(port)
 
     def _on_packet(self, endpoint: Endpoint, router_id: int, packet: Packet, now: float) -> Accepted | None:
@@ -117,25 +129,30 @@ class AdvertExchange:
         ports = self._by_endpoint.get(endpoint, {}).get(router_id)
         if ports is None:
             # The socket of a VMAC also gets the adverts for the other routers of its interface.
-            self.errors["vrid_err"] += not any(router_id in each for each in self._by_endpoint.values())
+            is_known = any(router_id in routers for routers in self._by_endpoint.values())
+            self.errors["vrid_err"] += not is_known
             if self.logs_unknown_routers and self._logged.is_new((router_id, packet.source)):
                 text = f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}"
                 log.info(text, peer=str(packet.source), interface=endpoint.interface)
             return None
         port = ports[0] if len(ports) == 1 else max(ports, key=lambda candidate: _likeness(candidate, packet))
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
-            _note_master(port, packet.content[AH_LENGTH * (endpoint.protocol == PROTOCOL_AH) :], now)
+            start = AH_LENGTH if endpoint.protocol == PROTOCOL_AH else 0
+            _note_master(port, packet.content[start:], now)
             return None
         accepted = self._read_advert(port, packet)
         if accepted is not None:
             self._on_accepted(accepted, now)
         settings = port.router.settings
         has_sequence = settings.authentication is Authentication.AH or settings.hmac is not None
-        # With a sequence no packet is equal to another one; each of a stranger shows that it is still there.
-        return None if has_sequence or port.stranger.get("address") == str(packet.source) else accepted
+        # With sequence numbers no two packets are equal. Each advert of a foreign cluster has to be handled
+        # in full, because that records that the cluster is still there.
+        if has_sequence or port.stranger.get("address") == str(packet.source):
+            return None
+        return accepted
 
     def _on_repeated(self, advert: Accepted, now: float) -> bool:
-        """Handle an advert that was accepted before. Most are equal to the last one."""
+        """Handle a packet equal to one that was accepted before. Return whether only a timer had to move."""
         port = advert.port
         if port.last_advert is advert and port.router.as_backup.on_repeated_advert(now):
             port.postpone_timer()
@@ -153,7 +170,9 @@ class AdvertExchange:
             advert.port.heard_until = now + advert.port.time_to_replace(advert.interval)
 
     def _read_advert(self, port: Port, packet: Packet) -> Accepted | None:
-        """Check a packet. Refused ones do not keep a backup from taking over, so say why."""
+        """Check a packet. A refused advert does not keep a backup from taking over, so its reason is
+        reported.
+        """
         router = port.router
         try:
             advert = port.reader.read(packet, time.time())
@@ -164,10 +183,13 @@ class AdvertExchange:
                 counters = router.statistics
                 setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
             port.refused_monotonic = time.monotonic()
+            _, has_our_address = _likeness(port, packet)
             port.refused = {
-                "address": str(packet.source), "reason": str(refused), "at": round(time.time(), 3),
-                "has_our_address": _likeness(port, packet)[1],
-            }  # fmt: skip
+                "address": str(packet.source),
+                "reason": str(refused),
+                "at": round(time.time(), 3),
+                "has_our_address": has_our_address,
+            }
             if self._logged.is_new((router.settings.name, str(refused))):
                 router.host.log(router, str(refused))
                 is_master = router.state is RouterState.MASTER
@@ -193,12 +215,12 @@ class AdvertExchange:
         if port.writer is not None and port.reader.uses_old_checksum != port.writer.uses_old_checksum:
             port.writer = AdvertWriter(port.writer.settings, port.writer.source)
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
-        interval = advert.interval / (1 if advert.version == 2 else 100)
+        interval = advert.interval / (1 if advert.version == 2 else 100)  # version 3 has centiseconds
         return Accepted(port, advert.priority, packet.source, interval)
 
 
 def _note_master(port: Port, content: bytes, now: float) -> None:
-    """A router that takes no part only wants to know whether another node has its addresses."""
+    """For a router in FAULT or INIT, only record whether another node advertises its addresses."""
     own = port.router.settings.addresses
     with contextlib.suppress(WireError):
         advert = decode(content, 4 if port.router.settings.family is Family.INET else 6)
@@ -209,7 +231,10 @@ def _note_master(port: Port, content: bytes, now: float) -> None:
 
 
 def _likeness(port: Port, packet: Packet) -> tuple[bool, bool]:
-    """Rank the routers that share a VRID as receivers of a packet: by their peers, then their addresses."""
+    """Return whether a packet is from a peer of the router, and whether it has one of its addresses.
+
+    This ranks the routers that share a VRID as receivers of the packet.
+    """
     settings = port.router.settings
     return (
         any(peer.address == packet.source for peer in settings.peers),

@@ -14,7 +14,10 @@ from keepalive_py.vrrp.event_loop import VrrpLoop
 
 
 class PacedReader:
-    """Reads packets as soon as they arrive, or every `pace` seconds while there are some (0: never)."""
+    """A reader of one socket. With `pace` 0 it reads packets as they arrive.
+
+    Otherwise it reads every `pace` seconds for as long as packets keep coming.
+    """
 
     def __init__(self, receiver: Receiver) -> None:
         self.receiver = receiver
@@ -32,8 +35,11 @@ class PacedReader:
         return self._timer is not None
 
     def read(self) -> int:
-        """Read what has arrived, and return the number of packets. They count from the last time that there
-        was none, so that a takeover is never late."""
+        """Read what has arrived, and return the number of packets.
+
+        Packets that were left waiting get the time of the previous read as their arrival, so that pacing
+        never delays a takeover.
+        """
         now = self._loop.time()
         self.receiver.arrived_at = now if self._timer is None else self._last_read
         self._last_read = now
@@ -44,7 +50,8 @@ class PacedReader:
         if self.pace:
             return False
         receiver = self.receiver
-        receiver.is_unchanged, receiver.arrived_at = False, time.monotonic()
+        receiver.is_unchanged = False
+        receiver.arrived_at = time.monotonic()
         try:
             receiver.read_one()
         except OSError:  # as in `Receiver.read`

@@ -18,7 +18,7 @@ from keepalive_py.kernel.raw_tcp import DROP, attach
 from keepalive_py.net import Address, Family
 from keepalive_py.text import encode_text
 from keepalive_py.vrrp.protocol.checks import Packet
-from keepalive_py.wire.vrrp import PROTOCOL_VRRP
+from keepalive_py.wire.vrrp import AH_LENGTH, PROTOCOL_VRRP
 
 __all__ = ["Endpoint", "OpenSocket", "Receiver", "Sender"]
 
@@ -29,9 +29,9 @@ IPV6_CHECKSUM: Final = 7
 CHECKSUM_OFFSET: Final = 6  # in the VRRP header
 INTERNETWORK_CONTROL: Final = 0xC0  # traffic class
 BUFFER: Final = 65536
-MAX_PACKETS: Final = 64  # of one wakeup: others wait, so that own adverts leave in time
+MAX_PACKETS: Final = 64  # read in one wakeup; further ones wait, so that our own adverts leave in time
 
-MAX_ACCEPTED: Final = 1024
+MAX_ACCEPTED: Final = 1024  # entries in the cache of accepted packets
 OnPacket = Callable[[int, Packet, float], object]  # with virtual router ID and time; see Receiver
 OnRepeated = Callable[[Any, float], bool]  # returns whether only a deadline has moved
 OpenSocket = Callable[[int, int, int], socket.socket]  # with family, type and protocol
@@ -98,7 +98,8 @@ class Sender:
             self._socket.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)
 
     def _set_up_ipv6(self) -> None:
-        sock, endpoint = self._socket, self.endpoint
+        sock = self._socket
+        endpoint = self.endpoint
         attach(sock, [DROP])
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_CHECKSUM, CHECKSUM_OFFSET)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_TCLASS, INTERNETWORK_CONTROL)
@@ -141,7 +142,7 @@ class Receiver:
         self.on_repeated = on_repeated
         self.accepted: dict[bytes, object] = {}
         self.arrived_at = 0.0  # time of the event loop, for the packets that are being read
-        self.is_unchanged = False  # by the last packet
+        self.is_unchanged = False  # the last packet has only moved a deadline
         self.read_one = self._read_ipv4 if endpoint.family is Family.INET else self._read_ipv6
         self._socket = open_socket(endpoint.family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, endpoint.protocol)
         try:
@@ -158,7 +159,8 @@ class Receiver:
         return self._socket.fileno()
 
     def _set_up_ipv4(self) -> None:
-        sock, endpoint = self._socket, self.endpoint
+        sock = self._socket
+        endpoint = self.endpoint
         sock.setsockopt(socket.IPPROTO_IP, IP_MULTICAST_ALL, 0)
         sock.setsockopt(socket.IPPROTO_IP, IP_FREEBIND, 1)
         if endpoint.group is not None:
@@ -169,7 +171,8 @@ class Receiver:
             sock.bind((str(endpoint.source), 0))
 
     def _set_up_ipv6(self) -> None:
-        sock, endpoint = self._socket, self.endpoint
+        sock = self._socket
+        endpoint = self.endpoint
         sock.setsockopt(socket.IPPROTO_IPV6, IPV6_CHECKSUM, CHECKSUM_OFFSET)
         sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVHOPLIMIT, 1)
         allow_absent_source(sock)
@@ -193,17 +196,22 @@ class Receiver:
 
     def _read_ipv4(self) -> bool:
         data = self._socket.recv(BUFFER)
-        key = data[8:10] + data[12:]  # without identification and checksum
+        # The packet without the fields that differ each time: TTL and protocol, then all from the source on.
+        key = data[8:10] + data[12:]
         known = self.accepted.get(key)
         if known is not None:
             self.is_unchanged = self.on_repeated(known, self.arrived_at)
             return True
-        start = (data[0] & 0x0F) * 4 if data else 0
-        offset = start + (24 if self.endpoint.protocol != PROTOCOL_VRRP else 0)  # behind the AH header
-        if len(data) > offset + 1:
-            header = data[:start]
-            packet = Packet(_ipv4(data[12:16]), _ipv4(data[16:20]), data[8], header, data[start:])
-            self._handle(key, data[offset + 1], packet)
+        header_length = (data[0] & 0x0F) * 4 if data else 0
+        vrrp_start = header_length + (AH_LENGTH if self.endpoint.protocol != PROTOCOL_VRRP else 0)
+        if len(data) > vrrp_start + 1:
+            source = _ipv4(data[12:16])
+            destination = _ipv4(data[16:20])
+            ttl = data[8]
+            router_id = data[vrrp_start + 1]
+            self._handle(
+                key, router_id, Packet(source, destination, ttl, data[:header_length], data[header_length:])
+            )
         return bool(data)
 
     def _handle(self, key: bytes, router_id: int, packet: Packet) -> None:

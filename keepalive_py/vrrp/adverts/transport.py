@@ -47,7 +47,8 @@ class AdvertWriter:
     def packets(self, priority: int, sequence: int) -> Iterable[tuple[bytes, str]]:
         """Yield a packet for each destination. All have the same identification, as in keepalived."""
         self._identification = self._identification % 0xFFFF + 1
-        trailer, hmac = b"", self.settings.hmac
+        trailer = b""
+        hmac = self.settings.hmac
         for destination, target in self._targets:
             assert destination is not None
             content = self._contents.get((priority, target))
@@ -122,7 +123,8 @@ class Transport:
                 raise
         except OSError as error:
             return f"cannot open a VRRP socket on {endpoint.interface or endpoint.source}: {error.strerror}"
-        self._senders[endpoint], self.readers[endpoint] = sender, PacedReader(receiver)
+        self._senders[endpoint] = sender
+        self.readers[endpoint] = PacedReader(receiver)
         return ""
 
     def set_pace(self, endpoint: Endpoint, seconds: float) -> None:

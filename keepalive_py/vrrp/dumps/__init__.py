@@ -1,4 +1,4 @@
-"""The files that signals ask for, in keepalived's layout: scripts and exporters read them.
+"""The dump files that are written on a signal. They have keepalived's layout, for scripts and exporters.
 
 | module | file |
 |---|---|
@@ -24,7 +24,10 @@ __all__ = ["State"]
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """`values` are the results of the tracked objects, `running` the names of the scripts that run now."""
+    """All that the dump files are made from.
+
+    `values` are the results of the tracked objects, `running` the names of the scripts that run now.
+    """
 
     config: Config
     settings: VrrpSettings

@@ -1,4 +1,4 @@
-"""keepalived.json. Pure."""
+"""Build the content of keepalived.json, the JSON dump of all instances with keepalived's keys. Pure."""
 
 from __future__ import annotations
 
@@ -20,8 +20,12 @@ def json_document(state: State) -> Any:
 
 
 def _data(instance: Instance, state: State) -> dict[str, Any]:
-    block, router, status, defs = instance.block, instance.router, instance.status, instance.defs
-    own_interface, state_number = status["own_interface"], STATES.get(status["state"], 0)
+    block = instance.block
+    router = instance.router
+    status = instance.status
+    defs = instance.defs
+    own_interface = status["own_interface"]
+    state_number = STATES.get(status["state"], 0)
     addresses, excluded = instance.addresses()
     scripts = state.config.vrrp_scripts
     return {
@@ -73,4 +77,5 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
 
 
 def _short(seconds: float) -> float:
+    """Return whole seconds as an int, so that the JSON has no `.0`."""
     return int(seconds) if seconds == int(seconds) else seconds

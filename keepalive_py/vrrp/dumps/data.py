@@ -1,4 +1,7 @@
-"""The VRRP sections of keepalived.data."""
+"""Build the VRRP sections of keepalived.data, the text dump that has keepalived's layout.
+
+`data_lines` is the entry point. Each of the other generators yields the lines of one section or part.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,9 @@ TRACKED: Final = {
 }
 SCRIPT_TITLES: Final = {"": "Generic", "master_rx_lower_pri": "Master rx lower priority advert"}
 SCRIPT_STATUS: Final = {None: "INIT", 0: "BAD", 1: "GOOD"}
-LINK_FLAGS: Final = {0x1: "UP", 0x40: "RUNNING"}  # linux/if.h
+IFF_UP: Final = 0x1  # linux/if.h
+IFF_RUNNING: Final = 0x40
+LINK_FLAGS: Final = {IFF_UP: "UP", IFF_RUNNING: "RUNNING"}
 
 
 def data_lines(state: State) -> Lines:
@@ -51,7 +56,7 @@ def _section(title: str, lines: Iterable[str]) -> Lines:
 
 
 def _titled(title: str, lines: Iterable[str], indent: str = "     ") -> Lines:
-    """Yield nothing without lines."""
+    """Yield the title and the indented lines, or nothing if there are no lines."""
     for number, line in enumerate(lines):
         if not number:
             yield title
@@ -83,7 +88,8 @@ def _instance(instance: Instance, state: State) -> Lines:
             for tracker in instance.tracked(kind)
         )
         yield from _titled(f"   Tracked {title} :", texts)
-    block, defs = instance.block, instance.defs
+    block = instance.block
+    defs = instance.defs
     yield f"   Using smtp notification = {_choose(instance.sends_mail, 'yes', 'no')}"
     yield f"   Notify deleted = {_choose(block.notify_deleted, 'Deleted', 'Fault')}"
     for word, script in instance.scripts():
@@ -93,7 +99,8 @@ def _instance(instance: Instance, state: State) -> Lines:
 
 
 def _state(instance: Instance) -> Lines:
-    status, router = instance.status, instance.router
+    status = instance.status
+    router = instance.router
     yield f"VRRP Version = {router.version}"
     if status["group"]:
         yield f"Sync group = {status['group']}"
@@ -113,14 +120,14 @@ def _state(instance: Instance) -> Lines:
 
 
 def _link(instance: Instance, state: State) -> Lines:
-    block, own = instance.block, instance.status["own_interface"]
+    block = instance.block
+    own = instance.status["own_interface"]
     if own == block.interface:
         yield f"Interface = {own}"
     else:
         if block.virtual_mac:
-            is_up = _choose(
-                any(each["name"] == own and each["flags"] & 1 for each in state.dump.links), "true", "false"
-            )
+            has_link_up = any(link["name"] == own and link["flags"] & IFF_UP for link in state.dump.links)
+            is_up = _choose(has_link_up, "true", "false")
             from_base = _choose(block.transmit_from_base, "true", "false")
             yield f"Use VMAC, i/f name {own}, is_up = {is_up}, xmit_base = {from_base}"
         yield f"Interface = {own}, {_choose(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
@@ -130,7 +137,9 @@ def _link(instance: Instance, state: State) -> Lines:
 
 
 def _settings(instance: Instance) -> Lines:
-    block, router, status = instance.block, instance.router, instance.status
+    block = instance.block
+    router = instance.router
+    status = instance.status
     yield f"Gratuitous ARP delay = {router.garp_delay:g}"
     yield f"Gratuitous ARP repeat = {router.garp_repeat}"
     yield f"Gratuitous ARP refresh = {router.garp_refresh:g}"
@@ -163,7 +172,8 @@ def _settings(instance: Instance) -> Lines:
 
 
 def _addresses_and_routes(instance: Instance) -> Lines:
-    block, router = instance.block, instance.router
+    block = instance.block
+    router = instance.router
     addresses, excluded = instance.addresses()
     yield from _titled(f"Virtual IP ({len(addresses)}):", addresses, "  ")
     yield from _titled("Virtual IP Excluded :", excluded, "  ")
@@ -180,12 +190,14 @@ def _addresses_and_routes(instance: Instance) -> Lines:
 
 def _groups(state: State, all_instances: list[Instance]) -> Lines:
     for group in state.settings.groups:
-        members = [each.status for each in all_instances if each.router.name in group.members]
-        faults, waiting = (sum(bool(each[key]) for each in members) for key in ("faults", "awaited"))
+        members = [instance.status for instance in all_instances if instance.router.name in group.members]
+        faults = sum(bool(status["faults"]) for status in members)
+        waiting = sum(bool(status["awaited"]) for status in members)
         yield f" VRRP Sync Group = {group.name}, {state.dump.status.groups.get(group.name, 'INIT')}"
         yield f"   Num member fault {faults}, num member init {waiting}"
         yield from _titled("   VRRP member instances :", group.members)
-        defs, own = state.config.global_defs, state.config.vrrp_groups[group.name].smtp_alert
+        defs = state.config.global_defs
+        own = state.config.vrrp_groups[group.name].smtp_alert
         sends_mail = first_set(own, defs.smtp_alert_vrrp, defs.smtp_alert, False)
         yield f"   Using smtp notification = {_choose(sends_mail, 'yes', 'no')}"
 

@@ -1,4 +1,4 @@
-"""One instance with all that the dumps say about it, and the texts that they share. Pure."""
+"""The view of one instance that all dump files use, and the texts that they share. Pure."""
 
 from __future__ import annotations
 
@@ -21,6 +21,8 @@ SCOPE_NAMES: Final = {number: name for name, number in SCOPES.items()}
 
 @dataclass(frozen=True, slots=True)
 class Instance:
+    """One instance: its block in the file, its resolved settings, its status and the global definitions."""
+
     block: VrrpInstance
     router: RouterSettings
     status: Mapping[str, Any]
@@ -35,7 +37,10 @@ class Instance:
         return bool(first_set(self.block.smtp_alert, self.defs.smtp_alert_vrrp, self.defs.smtp_alert, False))
 
     def tracked(self, kind: str) -> list[Tracked]:
-        """Return what its configuration names: the interfaces of addresses are tracked without that."""
+        """Return the trackers of one kind that the configuration names.
+
+        The interfaces of the addresses are also tracked without being named; those are left out.
+        """
         trackers = [tracker for tracker in self.router.trackers if tracker.kind == kind]
         if kind != "interface":
             return trackers
@@ -52,13 +57,19 @@ class Instance:
         base = value.interface or self.block.interface
         is_host = value.prefix_length == value.address.max_prefixlen
         words = [str(value.address) + ("" if is_host else f"/{value.prefix_length}")]
-        words += ["brd", str(value.broadcast)] if value.broadcast else []
+        if value.broadcast:
+            words += ["brd", str(value.broadcast)]
         words += ["dev", interface if interface == base else f"{interface}@{base}"]
         words += ["scope", SCOPE_NAMES.get(value.scope, str(value.scope))]
-        words += ["label", value.label] if value.label else []
-        words += ["peer", str(value.peer)] if value.peer else []
-        words += [] if value.is_tracked else ["no_track"]
-        return " ".join([*words, "set"] if self.is_master else words)
+        if value.label:
+            words += ["label", value.label]
+        if value.peer:
+            words += ["peer", str(value.peer)]
+        if not value.is_tracked:
+            words.append("no_track")
+        if self.is_master:
+            words.append("set")
+        return " ".join(words)
 
     def scripts(self) -> Iterator[tuple[str, Script]]:
         """Yield the notify scripts, each with the word for its state, which is empty for all states."""
@@ -69,7 +80,7 @@ class Instance:
 
 
 def instances(state: State) -> Iterator[Instance]:
-    """Yield those that the VRRP process has: during a reload some may be missing."""
+    """Yield the instances that the VRRP process has reported: during a reload some may be missing."""
     known = state.dump.status.instances
     for block, router in zip(state.settings.interfaces.instances, state.settings.routers, strict=True):
         if router.name in known:
@@ -77,9 +88,11 @@ def instances(state: State) -> Iterator[Instance]:
 
 
 def quoted(script: Script | None) -> str:
-    return " ".join(f"'{word}'" for word in (script.argv if script else ()))
+    if not script:
+        return ""
+    return " ".join(f"'{word}'" for word in script.argv)
 
 
 def route_text(route: VirtualRoute) -> str:
-    """Return the line of the configuration behind the way in which the route is added."""
+    """Return the route as the configuration has it, always with its command (such as `add`)."""
     return route.text if route.command in route.text.split() else f"{route.command} {route.text}"

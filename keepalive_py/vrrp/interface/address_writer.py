@@ -1,4 +1,7 @@
-"""The part of the writer for addresses and their gratuitous ARP."""
+"""Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
+
+An address is identified by a `Place`: the index of its link, its packed form and its prefix length.
+"""
 
 from __future__ import annotations
 
@@ -9,7 +12,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressOptions, LinkEntry
-from keepalive_py.kernel.interface_table import Place, place_of
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, Place, place_of
 from keepalive_py.net import Address
 from keepalive_py.system import log
 from keepalive_py.vrrp.interface.kernel import Addresses, Kernel
@@ -25,14 +28,21 @@ def is_up(link: LinkEntry | None) -> bool:
 
 def _subnets(places: Collection[Place]) -> set[tuple[int, int, int]]:
     """Return link, network and length of each IPv4 subnet."""
-    ipv4 = (place for place in places if len(place[1]) == 4 and place[2] < 32)
-    return {(index, int.from_bytes(packed) >> 32 - length, length) for index, packed, length in ipv4}
+    subnets = set()
+    for index, packed, length in places:
+        if len(packed) == 4 and length < 32:
+            subnets.add((index, int.from_bytes(packed) >> (32 - length), length))
+    return subnets
 
 
 class AddressWriter:
-    """`held` has the addresses that are ours, with their options (None: unknown). `refused` has the errno of
-    those that cannot be added, `stuck` those that cannot be removed. `requests`: rounds of gratuitous ARP by
-    instance."""
+    """The record of which addresses are ours, and the steps that change them.
+
+    - `held`: our addresses on the host, with their options (None: unknown).
+    - `refused`: the errno of each address that cannot be added.
+    - `stuck`: the addresses that cannot be removed.
+    - `requests`: the requested rounds of gratuitous ARP, by instance.
+    """
 
     def __init__(self, kernel: Kernel) -> None:
         self.held: dict[Place, AddressOptions | None] = {}
@@ -45,31 +55,33 @@ class AddressWriter:
     def take_missing(self) -> list[Place]:
         """Forget the addresses that the kernel does not have any more, and return them."""
         missing = sorted(self.held.keys() - self._kernel.table.places.keys())
-        for place in missing:
-            del self.held[place]
+        for key in missing:
+            del self.held[key]
         return missing
 
-    def is_ours(self, place: Place, layout: Layout, claimed: Collection[Place]) -> bool:
+    def is_ours(self, key: Place, layout: Layout, claimed: Collection[Place]) -> bool:
         """Tell whether we may remove an address that the host has."""
-        entry = self._kernel.table.places[place]
+        entry = self._kernel.table.places[key]
         is_marked = entry.proto == VRRP_MARK.proto or not self._kernel.has_marks
-        return place in self.held or (is_marked and place in claimed) or layout.is_virtual(place, entry)
+        return key in self.held or (is_marked and key in claimed) or layout.is_virtual(key, entry)
 
     async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[Place]) -> bool:
         """Remove what is ours and not wanted, or not in this form. Return whether there was something."""
-        table, held = self._kernel.table, self.held
+        table = self._kernel.table
+        held = self.held
         entries = []
-        for place, entry in table.places.items():
-            desired, options = wanted.get(place), held.get(place)
+        for key, entry in table.places.items():
+            desired = wanted.get(key)
+            options = held.get(key)
             if desired is not None and options == desired.options:
                 continue
-            if not self.is_ours(place, layout, claimed):
+            if not self.is_ours(key, layout, claimed):
                 continue
             if desired is not None and options is None:
-                held[place] = desired.options
+                held[key] = desired.options
                 continue
             entries.append(entry)
-            if place not in held and place not in self.stuck:
+            if key not in held and key not in self.stuck:
                 name = table.names.get(entry.ifindex)
                 log.info(
                     f"Removing {entry.address}/{entry.length} on {name}: no master has it",
@@ -81,14 +93,15 @@ class AddressWriter:
             return False
         # The kernel deletes the secondary addresses of a subnet with its first one.
         leaving = set(map(place_of, entries))
-        shared = _subnets(leaving) & _subnets(wanted.keys() & table.places.keys() - leaving)
+        staying = wanted.keys() & (table.places.keys() - leaving)
+        shared = _subnets(leaving) & _subnets(staying)
         errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
-        stuck = {place for place, error_number in errors.items() if error_number not in ABSENT}
-        for place in stuck - self.stuck:
-            address = str(ip_address(place[1]))
+        stuck = {key for key, error_number in errors.items() if error_number not in ABSENT}
+        for key in stuck - self.stuck:
+            address = str(ip_address(key[KEY_ADDRESS]))
             log.condition(
                 "vrrp_host_refused",
-                f"Cannot remove {address}: {os.strerror(errors[place])}; retrying",
+                f"Cannot remove {address}: {os.strerror(errors[key])}; retrying",
                 address=address,
             )
         self.stuck = stuck
@@ -98,34 +111,33 @@ class AddressWriter:
 
     async def add(self, wanted: Addresses) -> None:
         present = self._kernel.table.places
-        missing = {place: desired for place, desired in wanted.items() if place not in present}
+        missing = {key: desired for key, desired in wanted.items() if key not in present}
         errors = await self._kernel.add_addresses(missing) if missing else {}
-        for place, desired in missing.items():
-            error_number = errors.get(place)
+        for key, desired in missing.items():
+            error_number = errors.get(key)
             if error_number is None:
-                self.held[place] = desired.options
-                self._announced.pop(place, None)
-            elif error_number != self.refused.get(place):
+                self.held[key] = desired.options
+                self._announced.pop(key, None)
+            elif error_number != self.refused.get(key):
                 log.condition(
                     "vrrp_host_refused",
                     f"Cannot add {desired}: {os.strerror(error_number)}; retrying",
                     address=str(desired.value.address),
                 )
-        self.refused = {
-            place: error_number for place, error_number in self.refused.items() if place not in wanted
-        } | errors
+        unwanted = {key: code for key, code in self.refused.items() if key not in wanted}
+        self.refused = unwanted | errors
 
     async def retry_refused(self, wanted: Addresses, configured: Addresses) -> None:
-        """Find out whether an instance in fault could have its addresses now. To become master for a try
-        would take them from a healthy node."""
+        """Find out whether an instance in FAULT could add its addresses now, by adding and removing them.
+
+        Becoming master just to try would take the addresses from a healthy node.
+        """
         present = self._kernel.table.places
         idle = self.refused.keys() - wanted.keys()
-        tried = {
-            place: configured[place] for place in sorted(idle) if place in configured and place not in present
-        }
+        tried = {key: configured[key] for key in sorted(idle) if key in configured and key not in present}
         errors = await self._kernel.try_addresses(tried) if tried else {}
         self.refused = {
-            place: error_number for place, error_number in self.refused.items() if place in wanted
+            key: error_number for key, error_number in self.refused.items() if key in wanted
         } | errors
 
     def fault_of(self, addresses: Addresses) -> str:
@@ -141,13 +153,13 @@ class AddressWriter:
         partner refuses the address too, so a fault would take the other addresses from both nodes. A partner
         that can add all of them takes over, and a wrong guess about that costs one change of the master."""
         if self.refused:
-            for place, desired in addresses.items():
-                if self._is_refused(place) and desired.value.is_tracked:
-                    return f"cannot add {desired}: {os.strerror(self.refused[place])}"
+            for key, desired in addresses.items():
+                if self._is_refused(key) and desired.value.is_tracked:
+                    return f"cannot add {desired}: {os.strerror(self.refused[key])}"
         return ""
 
-    def _is_refused(self, place: Place) -> bool:
-        return place in self.refused and self.refused[place] not in (*TRANSIENT, errno.EEXIST)
+    def _is_refused(self, key: Place) -> bool:
+        return key in self.refused and self.refused[key] not in (*TRANSIENT, errno.EEXIST)
 
     def announce(self, layout: Layout, owners: Collection[str], repeats: Mapping[str, int]) -> None:
         """Send gratuitous ARP as requested, and for each address that is new, or whose link came up or has
@@ -158,11 +170,11 @@ class AddressWriter:
         for owner in (STATIC, *owners):
             requested = self.requests.pop(owner, 0)
             due: dict[str, list[Address]] = {}
-            for place, desired in layout.holdings.get(owner, NOTHING).addresses.items():
-                mac = macs.get(place[0])
-                if mac is not None and (place in self.held or place in table.places):
-                    announced[place] = mac
-                    if requested or self._announced.get(place) != mac:
+            for key, desired in layout.holdings.get(owner, NOTHING).addresses.items():
+                mac = macs.get(key[KEY_IFINDEX])
+                if mac is not None and (key in self.held or key in table.places):
+                    announced[key] = mac
+                    if requested or self._announced.get(key) != mac:
                         due.setdefault(desired.interface, []).append(desired.value.address)
             for interface, addresses in due.items():
                 rounds = requested or repeats.get(owner, 1)

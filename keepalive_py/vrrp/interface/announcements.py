@@ -16,18 +16,42 @@ BATCH: Final = 64  # packets of one wakeup
 PAUSE: Final = 0.02  # s between two wakeups, so that a flood does not keep a real-time process busy
 ETH_P_ARP: Final = 0x0806
 # Classic BPF: the sender's address is the target's; type 136 without the flag Solicited.
-IS_GRATUITOUS: Final = [(0x20, 0, 0, 14), (0x07, 0, 0, 0), (0x20, 0, 0, 24), (0x1D, 0, 1, 0), PASS, DROP]
-IS_UNSOLICITED: Final = [(0x30, 0, 0, 0), (0x15, 0, 3, 136), (0x30, 0, 0, 4), (0x45, 1, 0, 0x40), PASS, DROP]
+# Classic BPF programs. Each instruction is (opcode, jump if true, jump if false, constant).
+IS_GRATUITOUS: Final = [
+    (0x20, 0, 0, 14),  # load the sender's IP address
+    (0x07, 0, 0, 0),  # copy it to X
+    (0x20, 0, 0, 24),  # load the target's IP address
+    (0x1D, 0, 1, 0),  # pass if it equals X
+    PASS,
+    DROP,
+]
+IS_UNSOLICITED: Final = [
+    (0x30, 0, 0, 0),  # load the ICMPv6 type
+    (0x15, 0, 3, 136),  # drop unless it is a neighbour advertisement
+    (0x30, 0, 0, 4),  # load the flags
+    (0x45, 1, 0, 0x40),  # drop if Solicited is set
+    PASS,
+    DROP,
+]
+ARP_SENDER_MAC: Final = slice(8, 14)
+ARP_SENDER_ADDRESS: Final = slice(14, 18)
+NA_TARGET_ADDRESS: Final = slice(8, 24)  # of a neighbour advertisement
+NA_OPTION_HEADER: Final = slice(24, 26)
+NA_TARGET_MAC: Final = slice(26, 32)
 TARGET_MAC_OPTION: Final = b"\x02\x01"  # RFC 4861 section 4.6.1
 
 
 class Announcement(NamedTuple):
+    """Another host's statement that `address` is at `mac`, received on the link `ifindex`."""
+
     ifindex: int
     address: bytes
     mac: bytes
 
 
 class AnnouncementReader:
+    """Two raw sockets, for ARP and ICMPv6, whose announcements go to a callback in batches."""
+
     def __init__(self, on_announcements: Callable[[set[Announcement]], None]) -> None:
         self._on_announcements = on_announcements
         self._loop = asyncio.get_running_loop()
@@ -38,7 +62,8 @@ class AnnouncementReader:
             (socket.AF_INET6, socket.SOCK_RAW, socket.IPPROTO_ICMPV6, IS_UNSOLICITED),
         ):
             try:
-                self._sockets.append(channel := socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol))
+                channel = socket.socket(family, kind | socket.SOCK_NONBLOCK, protocol)
+                self._sockets.append(channel)
                 attach(channel, program)
                 if family == socket.AF_INET6:
                     channel.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
@@ -71,7 +96,9 @@ def _announcements(channel: socket.socket) -> Iterator[Announcement]:
     for _ in range(BATCH):
         packet, ancillary, _flags, sender = channel.recvmsg(64, 64)
         if channel.family == socket.AF_PACKET:
-            yield Announcement(socket.if_nametoindex(sender[0]), packet[14:18], packet[8:14])
-        elif ancillary and packet[24:26] == TARGET_MAC_OPTION:
-            (ifindex,) = struct.unpack_from("=i", ancillary[0][2], 16)  # of struct in6_pktinfo
-            yield Announcement(ifindex, packet[8:24], packet[26:32])
+            ifindex = socket.if_nametoindex(sender[0])
+            yield Announcement(ifindex, packet[ARP_SENDER_ADDRESS], packet[ARP_SENDER_MAC])
+        elif ancillary and packet[NA_OPTION_HEADER] == TARGET_MAC_OPTION:
+            _level, _type, packet_info = ancillary[0]
+            (ifindex,) = struct.unpack_from("=i", packet_info, 16)  # of struct in6_pktinfo
+            yield Announcement(ifindex, packet[NA_TARGET_ADDRESS], packet[NA_TARGET_MAC])

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 class ExtraGratuitous:
-    """Has a timer for each master with the keyword."""
+    """The timers of `garp_extra_if`: one for each master that has the keyword."""
 
     def __init__(self, host: HostInterfaces) -> None:
         self._host = host
@@ -29,7 +29,8 @@ class ExtraGratuitous:
         if extra is None or not extra.interval:
             return
         due = self._host.loop.time() + extra.interval
-        if (timer := self._timers.get(name)) is not None:
+        timer = self._timers.get(name)
+        if timer is not None:
             due = min(due, timer.when())
             timer.cancel()
         self._timers[name] = self._host.loop.call_at(due, self._send, name)
@@ -40,7 +41,8 @@ class ExtraGratuitous:
 
     def _send(self, name: str) -> None:
         del self._timers[name]
-        writer, instance = self._host.writer, self._host.active.get(name)
+        writer = self._host.writer
+        instance = self._host.active.get(name)
         if instance is None or instance.garp_extra is None or not instance.garp_extra.interval:
             return
         own = writer.plan.interface_of(instance)

@@ -30,14 +30,19 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.vrrp.interface.wanted import Filters
 
 NO_NF_TABLES = (errno.EPROTONOSUPPORT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
-VIPS, LINK_LOCAL, REDIRECT = "vips", "vips_link_local", "vmac_reports"
-IGMP, ICMPV6 = 2, 58
-SOLICITATION, ADVERTISEMENT = 135, 136  # of neighbours
+VIPS = "vips"
+LINK_LOCAL = "vips_link_local"
+REDIRECT = "vmac_reports"
+IGMP = 2
+ICMPV6 = 58
+# of neighbours
+SOLICITATION = 135
+ADVERTISEMENT = 136
 MLD: Final = (131, 132, 143)  # report, done, and the report of version 2
 
 
 class Firewall:
-    """The tables exist while there is something to filter. All methods block."""
+    """The nftables tables of VRRP. They exist only while there is something to filter. All methods block."""
 
     def __init__(self) -> None:
         self.tables: dict[tuple[str, Family], NamedTable] = {}
@@ -51,23 +56,28 @@ class Firewall:
     def write(self, name: str, filters: Filters) -> None:
         """Make the tables of this name have exactly these filters, whatever they had."""
         for family in Family:
-            plain, vmacs = (
-                _no_accept_table(family, filters),
-                filters.vmacs if family is Family.INET else filters.vmacs6,
-            )
-            is_needed = any(plain.elements.values())
+            no_accept = _no_accept_table(family, filters)
+            vmacs = filters.vmacs if family is Family.INET else filters.vmacs6
+            is_needed = any(no_accept.elements.values())
             self._reduced.discard((name, family))
-            if not vmacs or not self._keep(
-                name, family, _table_with_vmac_rules(family, filters), "switches may learn a VMAC"
-            ):
-                self._reduced.update([(name, family)] if vmacs else ())
-                effect = "no_accept has no effect" if is_needed else "a table may stay"
-                self._keep(name, family, plain if is_needed else Objects(), effect)
+            if vmacs:
+                complete = _table_with_vmac_rules(family, filters)
+                if self._keep(name, family, complete, "switches may learn a VMAC"):
+                    continue
+                self._reduced.add((name, family))  # go on with the rules of `no_accept` alone
+            if is_needed:
+                self._keep(name, family, no_accept, "no_accept has no effect")
+            else:
+                self._keep(name, family, Objects(), "a table may stay")
 
     def remove_stale(self, name: str, addresses: Collection[bytes]) -> None:
-        """Remove an unneeded table that drops one of our addresses: a saved ruleset has brought
-        it back. One with other addresses may be another daemon's."""
-        for family in (each for each in Family if (name, each) not in self.tables):
+        """Remove an unneeded table that drops one of our addresses; loading a saved ruleset brings it back.
+
+        A table with only other addresses may belong to another daemon, and stays.
+        """
+        for family in Family:
+            if (name, family) in self.tables:
+                continue
             with (
                 contextlib.suppress(KeepaliveError, OSError),  # as without nf_tables
                 contextlib.closing(NamedTable(name, family=NFPROTO[family])) as table,
@@ -92,8 +102,11 @@ class Firewall:
                 self._clear(*key)
 
     def _keep(self, name: str, family: Family, wanted: Objects, effect: str) -> bool:
-        """Report an error with its effect, and return False. A kernel without nf_tables has nothing to clean
-        up."""
+        """Write a table, or remove it if `wanted` is empty. Return whether that succeeded.
+
+        An error is reported with `effect` as its consequence. It is no error that a kernel without nf_tables
+        cannot remove a table.
+        """
         try:
             if (name, family) not in self.tables:
                 self.tables[name, family] = NamedTable(name, family=NFPROTO[family])
@@ -127,11 +140,17 @@ def _title(name: str, family: Family) -> str:
 
 
 def _no_accept_table(family: Family, filters: Filters) -> Objects:
+    """Return the table that drops packets from and to the addresses of `no_accept`."""
     table = Objects(sets={VIPS: Set((rule.SOURCE[family],))})
     for index, packed, _ in filters.dropped:
         if len(packed) == LENGTH[family]:
             is_scoped = family is Family.INET6 and ip_address(packed).is_link_local
-            name, key = (LINK_LOCAL, packed + _interface_name(index)) if is_scoped else (VIPS, packed)
+            if is_scoped:
+                name = LINK_LOCAL
+                key = packed + _interface_name(index)
+            else:
+                name = VIPS
+                key = packed
             table.elements.setdefault(name, {})[key] = MEMBER
     for name, hook, address, interface in (
         ("in", Hooks.NO_ACCEPT_IN, rule.DESTINATION[family], rule.INPUT_NAME),
@@ -148,19 +167,24 @@ def _no_accept_table(family: Family, filters: Filters) -> Objects:
 
 
 def _table_with_vmac_rules(family: Family, filters: Filters) -> Objects:
-    """Add rules that send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements
-    for the addresses of that. Switches would otherwise learn the virtual MAC address from a backup."""
-    table, redirect = _no_accept_table(family, filters), rule.jump(REDIRECT)
-    vmacs, rules = filters.vmacs, [rule.of_protocol(IGMP) + redirect]
+    """Return the table of `no_accept` with additional rules that keep the VMACs silent.
+
+    They send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements for the
+    addresses of the base. Switches would otherwise learn the virtual MAC address from a backup.
+    """
+    table = _no_accept_table(family, filters)
+    redirect = rule.jump(REDIRECT)
+    vmacs = filters.vmacs
+    rules = [rule.of_protocol(IGMP) + redirect]
     if family is Family.INET6:
-        vmacs, rules = filters.vmacs6, [_icmpv6(kind) + redirect for kind in MLD]
+        vmacs = filters.vmacs6
+        rules = [_icmpv6(kind) + redirect for kind in MLD]
         for index, packed, _ in sorted(filters.copies):
             is_copy = _leaves_by(index) + rule.load(rule.SOURCE[family]) + rule.compare(packed)
             rules.append(_icmpv6(ADVERTISEMENT) + is_copy + rule.DROP)
     by_name = sorted(vmacs, key=lambda pair: _interface_name(pair[0]))
-    table.chains[REDIRECT] = Chain(
-        tuple(_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in by_name)
-    )
+    redirects = [_leaves_by(vmac) + rule.copy_by(family, vmac, base) + rule.DROP for vmac, base in by_name]
+    table.chains[REDIRECT] = Chain(tuple(redirects))
     table.chains["out"] = Chain((*rules, *table.chains["out"].rules), table.chains["out"].hook)
     return table
 
@@ -177,6 +201,6 @@ def _interface_name(index: int) -> bytes:
 
 
 def _icmpv6(kind: int) -> bytes:
-    """The IP header does not name the protocol if options follow, as with MLD."""
+    """Match an ICMPv6 type. The IP header does not name the protocol if options follow, as with MLD."""
     first_byte = rule.load(rule.payload(rule.TRANSPORT_HEADER, 0, 1))
     return rule.of_protocol(ICMPV6) + first_byte + rule.compare(bytes([kind]))

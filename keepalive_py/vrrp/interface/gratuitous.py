@@ -32,7 +32,10 @@ Intervals = Mapping[Family, Mapping[str, float]]
 
 
 class GratuitousSender:
-    """`intervals` has the seconds between two frames, by family and interface; "" is for all others."""
+    """The sender of all interfaces, with one queue for each.
+
+    `intervals` has the seconds between two frames, by family and interface; "" is for all others.
+    """
 
     def __init__(self, table: InterfaceTable) -> None:
         self.table = table
@@ -42,8 +45,10 @@ class GratuitousSender:
 
     @property
     def channel(self) -> socket.socket:
-        """Return the socket of all interfaces. Its close would block the event loop for 10 ms. Raises
-        OSError."""
+        """Return the socket that all interfaces share. Raises OSError.
+
+        It stays open, because closing it blocks the event loop for 10 ms.
+        """
         if self._socket is None:
             self._socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK)
         return self._socket
@@ -112,15 +117,17 @@ class _InterfaceQueue:
         channel = self.sender.channel
         pause = time.monotonic() + SLICE
         while self.queue:
-            entry = _, address = next(iter(self.queue))
+            entry = next(iter(self.queue))
+            _owner, address = entry
             frame = _encode(address, hardware_address, is_router=is_router)
             try:
                 send_frame(channel, self.interface, frame)
             except BlockingIOError:
                 await asyncio.sleep(FULL_QUEUE_DELAY)
                 continue
-            if left := self.queue.pop(entry) - 1:
-                self.queue[entry] = left
+            frames_left = self.queue.pop(entry) - 1
+            if frames_left:
+                self.queue[entry] = frames_left  # at the end of the queue
             interval = self.sender.interval(self.interface, family_of(address))
             if interval:
                 await asyncio.sleep(interval)

@@ -1,4 +1,8 @@
-"""The implementation of `InterfaceState`: notes what is wanted, and runs the writer after each event."""
+"""The implementation of `InterfaceState`, which the VRRP state machines call to get their addresses.
+
+Its methods only record what is wanted, and schedule a *pass*: one run of `Writer.reconcile`, which makes the
+host match. Changes in the kernel schedule a pass too, and a pass with failures is repeated every second.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.interface_table import Changes, Place
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, Changes, Place
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import (
@@ -29,12 +33,12 @@ from keepalive_py.vrrp.interface.writer import Writer
 
 RETRY_INTERVAL: Final = 1.0  # s
 EVENT_DELAY: Final = 0.02  # s in which events of the kernel are collected for one pass
-PLACE: Final = "the interfaces of VRRP"
+LOG_LOCATION: Final = "the interfaces of VRRP"  # names this code in the report of an internal error
 PACKED_LENGTH: Final = {Family.INET: 4, Family.INET6: 16}
 
 
 class HostInterfaces:
-    """See `InterfaceState`. Nothing is changed before the first `configure`."""
+    """The host's links and addresses. Nothing is changed before the first `configure`."""
 
     def __init__(self, on_event: Callable[[InterfaceEvent], None], kernel: Kernel) -> None:
         self.on_event = on_event
@@ -44,15 +48,18 @@ class HostInterfaces:
         self.active = self.writer.masters
         self.is_prepared = False
         self._extra_gratuitous = ExtraGratuitous(self)
-        self._virtual: set[bytes] = set()  # packed addresses, as the next two
+        # The configured virtual, static and source addresses, packed.
+        self._virtual: set[bytes] = set()
         self._static: set[bytes] = set()
         self._sources: set[bytes] = set()
-        self._reported: dict[str, object] = {}
+        self._reported: dict[str, object] = {}  # the state of each link at its last `LinkChanged`
         self._failed_masters: set[str] = set()  # for which a pass has raised, and none has succeeded since
-        self._task: asyncio.Task[None] | None = None
+        self._task: asyncio.Task[None] | None = None  # the running pass
         self._delay: asyncio.TimerHandle | None = None
         self._retry: asyncio.TimerHandle | None = None
-        self._is_running = self._is_due = self._retries = False
+        self._is_running = False  # between the first `configure` and `close`
+        self._is_due = False  # another pass is needed
+        self._retries = False  # the next pass also repeats failed steps
         self.writer.inherit(kernel.open(self._on_change, self._on_route_deleted))
 
     # ------------------------------------------------------------ what is wanted
@@ -63,24 +70,26 @@ class HostInterfaces:
         masters: Collection[str] = (),
         renamed: Mapping[str, str] = NOT_RENAMED,
     ) -> None:
-        writer, instances = self.writer, settings.instances
+        writer = self.writer
+        instances = settings.instances
         names = {*masters, *(renamed.get(name, name) for name in self.active)}
         self.active.clear()
-        self.active.update((each.name, each) for each in instances if each.name in names)
+        self.active.update((instance.name, instance) for instance in instances if instance.name in names)
         writer.faults = {renamed.get(name, name): text for name, text in writer.faults.items()}
         writer.incomplete = frozenset(renamed.get(name, name) for name in writer.incomplete)
         requests = writer.addresses.requests
         writer.addresses.requests = {renamed.get(name, name): rounds for name, rounds in requests.items()}
         self._virtual = {
             value.address.packed
-            for each in instances
-            for value in (*each.virtual_addresses, *each.excluded_addresses)
+            for instance in instances
+            for value in (*instance.virtual_addresses, *instance.excluded_addresses)
         }
         self._static = {value.address.packed for value in settings.static_addresses}
-        self._sources = {each.source.packed for each in instances if each.source is not None}
+        self._sources = {instance.source.packed for instance in instances if instance.source is not None}
         self._reported.clear()
-        self._failed_masters.intersection_update(each.name for each in instances)
-        self.is_prepared, self._is_running = False, True
+        self._failed_masters.intersection_update(instance.name for instance in instances)
+        self.is_prepared = False
+        self._is_running = True
         self.kernel.configure(settings)
         writer.configure(settings)
         for name in self.active:
@@ -121,20 +130,21 @@ class HostInterfaces:
         return Link(entry.name, entry.ifindex, is_up(entry), entry.mtu, entry.hardware_address)
 
     def source_address(self, interface: str, family: Family) -> Address | None:
-        length, held = PACKED_LENGTH[family], self.writer.addresses.held
-        for place, entry in self.kernel.table.on_interface(interface).items():
-            if len(place[1]) != length or place[1] in self._virtual:
+        length = PACKED_LENGTH[family]
+        held = self.writer.addresses.held
+        for key, entry in self.kernel.table.on_interface(interface).items():
+            if len(key[KEY_ADDRESS]) != length or key[KEY_ADDRESS] in self._virtual:
                 continue
-            is_leaving = place in held and place[1] not in self._static and not self.is_prepared
+            is_leaving = key in held and key[KEY_ADDRESS] not in self._static and not self.is_prepared
             if not is_leaving and (family is Family.INET or entry.address.is_link_local):
                 return entry.address
         return None
 
     def has_address(self, interface: str, address: Address) -> bool:
-        table, packed = self.kernel.table, address.packed
-        return any(
-            place[1] == packed for place in (table.on_interface(interface) if interface else table.places)
-        )
+        table = self.kernel.table
+        packed = address.packed
+        places = table.on_interface(interface) if interface else table.places
+        return any(key[KEY_ADDRESS] == packed for key in places)
 
     def transmit_interface(self, instance: VrrpInstance) -> str:
         if not instance.interface:
@@ -146,32 +156,42 @@ class HostInterfaces:
         return own if is_up(self.kernel.table.links.get(own)) else instance.interface
 
     def _on_change(self, changes: Changes) -> None:
-        """Tell the protocol what concerns it. Virtual addresses that come and go do not."""
+        """Report changed links to the state machines. Virtual addresses that come and go are not reported."""
         if not self._is_running:
             return
         self.writer.on_change(changes)
         self._wake_later()
         for name in sorted(changes.links):
             link = self.link(name)
-            named = [place for place in self.kernel.table.on_interface(name) if place[1] in self._sources]
-            seen = (
+            sources = [
+                key for key in self.kernel.table.on_interface(name) if key[KEY_ADDRESS] in self._sources
+            ]
+            link_state = (
                 link,
-                named,
+                sources,
                 self.source_address(name, Family.INET),
                 self.source_address(name, Family.INET6),
             )
-            if self._reported.pop(name, None) != seen:
+            if self._reported.pop(name, None) != link_state:
                 self.on_event(LinkChanged(name))
             if link is not None:
-                self._reported[name] = seen
+                self._reported[name] = link_state
 
     def _on_announcements(self, announcements: set[Announcement]) -> None:
-        own = {link.hardware_address for link in self.kernel.table.links.values()}
-        macs = {each[:2]: each.mac for each in announcements if each.mac not in own}
-        for name in list(self.active) if any(address in self._virtual for _, address in macs) else ():
-            for place, wanted in self.writer.layout.holdings.get(name, NOTHING).addresses.items():
-                if place[:2] in macs:
-                    self.on_event(AddressClaimed(name, wanted.value.address, macs[place[:2]].hex(":")))
+        """Report each master of which another host has announced an address."""
+        own_macs = {link.hardware_address for link in self.kernel.table.links.values()}
+        foreign_macs: dict[tuple[int, bytes], bytes] = {}
+        for ifindex, address, mac in announcements:
+            if mac not in own_macs:
+                foreign_macs[ifindex, address] = mac
+        if not any(address in self._virtual for _, address in foreign_macs):
+            return
+        for name in list(self.active):
+            addresses = self.writer.layout.holdings.get(name, NOTHING).addresses
+            for (ifindex, address, _), wanted in addresses.items():
+                if (ifindex, address) in foreign_macs:
+                    mac = foreign_macs[ifindex, address]
+                    self.on_event(AddressClaimed(name, wanted.value.address, mac.hex(":")))
                     break
 
     def _on_route_deleted(self) -> None:
@@ -190,16 +210,23 @@ class HostInterfaces:
             self._delay = self.loop.call_later(EVENT_DELAY, self._wake)
 
     def _on_retry(self) -> None:
-        self._retry, self._retries = None, True
+        self._retry = None
+        self._retries = True
         self._wake()
 
     async def _write(self) -> None:
+        """Make one pass, schedule the next if one is needed, and report changed faults."""
         if self._delay is not None:
             self._delay.cancel()
-        retries, settings, faults = self._retries, self.writer.settings, self.writer.faults
-        self._delay, self._is_due, self._retries = None, False, False
+        retries = self._retries
+        settings = self.writer.settings
+        faults = self.writer.faults
+        self._delay = None
+        self._is_due = False
+        self._retries = False
         incomplete = self.writer.incomplete
-        has_failures, masters = True, set(self.active)
+        has_failures = True
+        masters = set(self.active)
         try:
             await self.writer.reconcile(retries=retries)
         except Exception as error:
@@ -208,7 +235,7 @@ class HostInterfaces:
             has_failures = self.writer.has_failures
             self._failed_masters -= masters
             if not self._failed_masters:
-                log.end_failure(PLACE)
+                log.end_failure(LOG_LOCATION)
         self._task = None
         if self.active:
             self.kernel.watch_announcements(self._on_announcements)
@@ -223,14 +250,18 @@ class HostInterfaces:
             self.on_event(HostChanged())
 
     def _on_exception(self, error: Exception) -> None:
-        """An instance without its addresses must not advertise. A master that has them keeps them."""
-        log.hold_failure(PLACE, error)
+        """Put instances into FAULT that lack an address after an internal error, since they must not
+        advertise.
+
+        A master that has its addresses keeps them.
+        """
+        log.hold_failure(LOG_LOCATION, error)
         self._failed_masters.update(self.active)
-        present = {place[1] for place in self.kernel.table.places}
+        present = {key[KEY_ADDRESS] for key in self.kernel.table.places}
         self.writer.faults = {
-            each.name: "its addresses cannot be set: internal error"
-            for each in self.writer.settings.instances
-            if any(line.address.packed not in present for line in each.virtual_addresses)
+            instance.name: "its addresses cannot be set: internal error"
+            for instance in self.writer.settings.instances
+            if any(line.address.packed not in present for line in instance.virtual_addresses)
         }
 
     async def wait_idle(self) -> None:
@@ -241,11 +272,12 @@ class HostInterfaces:
 
     def export(self) -> dict[str, Any]:
         """Return what is ours on the host, as JSON values."""
-        held, refused = self.writer.addresses.held, self.writer.addresses.refused
+        held = self.writer.addresses.held
+        refused = self.writer.addresses.refused
         return {**self.writer.claims.export(), "held": export_places(held), "refused": export_places(refused)}
 
     def adopt(self, places: Collection[Place]) -> None:
-        """Take these addresses for ours, also without our mark."""
+        """Treat these addresses as ours, even without our protocol mark."""
         self.writer.addresses.held.update(dict.fromkeys(places))
 
     def resume(self, saved: Mapping[str, Any]) -> None:

@@ -1,4 +1,8 @@
-"""Sysctls that we have changed and what we may have added, so that both can be undone after a crash."""
+"""A file that records what VRRP has changed on the host, so that a start after a crash can undo it.
+
+It has the original values of sysctls, and the `Claims`: links, addresses, routes and tables that we may have
+added.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +22,16 @@ from keepalive_py.system.stored import Format, Json, typed
 from keepalive_py.vrrp.interface.wanted import Claims, parse_claims
 
 FILE: Final = Format("vrrp-host.json", 2)
-ADDRESS_FILE: Final = "vrrp.json"  # earlier versions have their addresses there, with links by name
-INHERITED_FILE: Final = "vrrp-inherited.json"  # and there those from keepalived, which have no mark
+# Files of earlier releases, which are read and then emptied. They have links by name.
+ADDRESS_FILE: Final = "vrrp.json"  # the addresses that we have added
+INHERITED_FILE: Final = "vrrp-inherited.json"  # addresses from keepalived, which have no protocol mark
 
 
 class HostRecord:
-    """`originals` has the values before our change by path below /proc/sys/net. All methods block."""
+    """The content of that file, and the owner of the sysctls that VRRP sets.
+
+    `originals` has the values before our change by path below /proc/sys/net. All methods block.
+    """
 
     def __init__(self, directory: str) -> None:
         self.sysctls = sysctls.SysctlKeeper(save=self.save)
@@ -66,7 +74,8 @@ class HostRecord:
             self._earlier.replace_all({})
             self._inherited.replace_all({})
         except OSError as error:
-            what, remedy = "cannot save what VRRP has changed", "make the state directory writable"
+            what = "cannot save what VRRP has changed"
+            remedy = "make the state directory writable"
             self.unsaved.report(
                 Problem("state_not_saved", what, FILE.name, str(error), remedy),
                 f"Cannot save the list of settings that VRRP changed: {error}",
@@ -76,6 +85,7 @@ class HostRecord:
 
     def apply_sysctls(self, wanted: Mapping[str, int]) -> None:
         """Keep these values, and restore all others that we have changed."""
+        # The interfaces without a reverse path filter, from the paths ipv4/conf/INTERFACE/rp_filter.
         unfiltered = {name.split("/")[2] for name in wanted if name.endswith("/rp_filter")}
 
         def values() -> dict[str, str]:
@@ -91,9 +101,10 @@ class HostRecord:
 
 
 def _present(record: Ownership, table: InterfaceTable) -> frozenset[Place]:
+    """Return the addresses in a file of an earlier release that the host still has."""
     return frozenset(
-        place
-        for place, entry in table.places.items()
+        key
+        for key, entry in table.places.items()
         if record.owns(entry.address, table.names.get(entry.ifindex, ""))
     )
 
@@ -128,4 +139,4 @@ def promoting_secondaries(interfaces: Collection[str]) -> Iterator[None]:
         try:
             yield
         finally:
-            settings.switch_on()
+            settings.switch_on()  # requires none any more, which restores the original values

@@ -1,4 +1,4 @@
-"""What the writer needs of a host. `linux` implements it, and the tests have a model."""
+"""The operations on the host that `Writer` needs. `linux` implements them, and the tests have a model."""
 
 from __future__ import annotations
 
@@ -18,7 +18,11 @@ Addresses = Mapping[Place, WantedAddress]
 
 
 class Kernel(Protocol):
-    """Changes return the errno of each item that failed. Anything can happen while one is awaited."""
+    """The kernel of a host.
+
+    A method that changes something returns the errno of each item that failed. While it is awaited, other
+    tasks run and the host may change.
+    """
 
     table: InterfaceTable
     has_marks: bool  # the kernel stores which program has set an address
@@ -49,7 +53,11 @@ class Kernel(Protocol):
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[Place, int]:
-        """The first IPv4 address of a subnet takes the others with it, except on the links of `promoting`."""
+        """Remove addresses, and return the errors.
+
+        The kernel removes all IPv4 addresses of a subnet together with the first one. That is prevented on
+        the links whose index is in `promoting`.
+        """
 
     async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
         """EEXIST says that the kernel has the route: only it knows which routes are equal."""

@@ -1,5 +1,8 @@
-"""The `Kernel` of this host. Addresses go through our own codec in the event loop, a few in each turn. All
-that blocks runs in one thread."""
+"""The implementation of `Kernel` for Linux.
+
+Addresses are changed in the event loop with our own netlink codec, a few in each iteration, so that adverts
+are not delayed. Everything that blocks (links, routes, nftables, files) runs in one thread.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +25,15 @@ from keepalive_py.kernel.codecs.rtnetlink import (
     encode_change,
     encode_ipvlan,
 )
-from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place, place_of
+from keepalive_py.kernel.interface_table import (
+    KEY_ADDRESS,
+    KEY_IFINDEX,
+    KEY_LENGTH,
+    Changes,
+    InterfaceTable,
+    Place,
+    place_of,
+)
 from keepalive_py.kernel.links import Rtnetlink, execute_messages, iproute
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 from keepalive_py.net import Address, Family
@@ -39,19 +50,23 @@ from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters, Wante
 
 BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
 MAX_DELAY: Final = 0.1  # s by which changes of links may be noticed later while many addresses are added
-ROUTE_GROUPS: Final = 0x40 | 0x80 | 0x400 | 1 << 18  # IPv4 routes and rules, IPv6 routes, IPv6 rules
-RTM_NEWROUTE, RTM_DELROUTE, RTM_DELRULE = 24, 25, 33
+# Notifications about IPv4 routes, IPv4 rules, IPv6 routes and IPv6 rules.
+ROUTE_GROUPS: Final = 0x40 | 0x80 | 0x400 | (1 << 18)
+RTM_NEWROUTE = 24
+RTM_DELROUTE = 25
+RTM_DELRULE = 33
 PROTOCOL_OFFSET: Final = 5  # of rtm_protocol in struct rtmsg
 PREPEND: Final = (RTM_NEWROUTE, NLM_F_REQUEST | NLM_F_ACK | NLM_F_CREATE)  # pyroute2 has no name for it
 TABLES: Final = {"default": 253, "main": 254, "local": 255}  # known without the files of iproute2
 IPVLAN_FLAGS: Final = {"bridge": 0, "private": 1, "vepa": 2}  # linux/if_link.h
 REPAIR_INTERVAL: Final = 0.5  # s between two looks for changes of the filters by other programs
-# The removal of an address from no link. The kernel checks the permission first.
+# A request that tests for CAP_NET_ADMIN: it removes an address from no link, and the kernel checks the
+# permission first.
 NO_CHANGE: Final = encode_change(AddressChange(IPv4Address(0), 0), sequence=0)
 
 
 class LinuxKernel:
-    """See `Kernel`. `state_directory` has the record for a start after a crash ("": none)."""
+    """The kernel of this host. `state_directory` has the record for a start after a crash ("": none)."""
 
     def __init__(self, state_directory: str = "") -> None:
         self.table = InterfaceTable(lambda changes: None)
@@ -59,20 +74,21 @@ class LinuxKernel:
         self.gratuitous = GratuitousSender(self.table)
         self._thread = Rtnetlink()
         self._firewall = Firewall()
-        self._keeping: dict[str, asyncio.Task[None]] = {}
-        self._unchecked_table = ""  # for stale filters, once for each configuration
+        self._keeping: dict[str, asyncio.Task[None]] = {}  # the tasks of `_repair_periodically`, by name
+        self._unchecked_table = ""  # the table to search for stale filters, once for each configuration
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._routes: NetlinkSocket | None = None
         self._announcements: AnnouncementReader | None = None
         self._protocols: set[object] = set()  # of our routes
         self._on_route_deleted: Callable[[], None] = lambda: None
-        self._additions: dict[Place, tuple[AddressOptions, bytes]] = {}
+        self._additions: dict[Place, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
         self.has_marks = self._thread.marks
         is_refused = self._execute([NO_CHANGE]).get(0) == errno.EPERM
         self.obstacle = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
-        self.table.on_change, self._on_route_deleted = on_change, on_route_deleted
+        self.table.on_change = on_change
+        self._on_route_deleted = on_route_deleted
         self.table.open()
         return self.record.load(self.table)
 
@@ -114,16 +130,20 @@ class LinuxKernel:
 
     async def write_filters(self, table: str, filters: Filters) -> None:
         await self._thread.run(self._firewall.write, table, filters)
-        self._keep("filters", self._firewall.repair, REPAIR_INTERVAL, lambda: not self._firewall.tables)
+        self._repair_periodically(
+            "filters", self._firewall.repair, REPAIR_INTERVAL, lambda: not self._firewall.tables
+        )
 
     def _keep_record(self) -> None:
         def is_idle() -> bool:
             return self.record.sysctls.is_idle and not self.record.unsaved.problems
 
-        self._keep("sysctls", self.record.repair, sysctls.CHECK_INTERVAL, is_idle)
+        self._repair_periodically("sysctls", self.record.repair, sysctls.CHECK_INTERVAL, is_idle)
 
-    def _keep(self, name: str, repair: Callable[[], None], every: float, is_idle: Callable[[], bool]) -> None:
-        """Repeat a repair in the thread, until there is nothing to keep."""
+    def _repair_periodically(
+        self, name: str, repair: Callable[[], None], every: float, is_idle: Callable[[], bool]
+    ) -> None:
+        """Call `repair` in the thread every so many seconds, until `is_idle` says that nothing is left."""
 
         async def repeat() -> None:
             while not is_idle():
@@ -146,51 +166,59 @@ class LinuxKernel:
     # ------------------------------------------------------------ addresses
 
     async def prepare(self, addresses: Addresses) -> None:
-        if addresses and (table := self._unchecked_table):
+        if addresses and self._unchecked_table:
+            table = self._unchecked_table
             self._unchecked_table = ""
-            await self._thread.run(self._firewall.remove_stale, table, {place[1] for place in addresses})
-        self._additions = {place: known for place, known in self._additions.items() if place in addresses}
-        for number, (place, wanted) in enumerate(addresses.items(), 1):
-            self._addition(place, wanted)
+            await self._thread.run(
+                self._firewall.remove_stale, table, {key[KEY_ADDRESS] for key in addresses}
+            )
+        self._additions = {key: known for key, known in self._additions.items() if key in addresses}
+        for number, (key, wanted) in enumerate(addresses.items(), 1):
+            self._addition(key, wanted)
             if number % BATCH == 0:
                 await asyncio.sleep(0)
 
     async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
-        def on_result(place: Place, error_number: int) -> None:
-            if error_number == 0 and len(place[1]) > 4:  # the notification of an IPv6 address comes later
-                self.table.put_address(_entry(place, addresses[place]))
+        def on_result(key: Place, error_number: int) -> None:
+            if (
+                error_number == 0 and len(key[KEY_ADDRESS]) > 4
+            ):  # the notification of an IPv6 address comes later
+                self.table.put_address(_entry(key, addresses[key]))
 
         if len(addresses) > BATCH:
             self.table.delay_reading(MAX_DELAY)
-        steps = ((place, self._addition(place, wanted)) for place, wanted in addresses.items())
+        steps = ((key, self._addition(key, wanted)) for key, wanted in addresses.items())
         return await self._send(steps, on_result)
 
     async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
         errors = {}
-        for place, wanted in addresses.items():
-            if number := self._execute([self._addition(place, wanted), _removal(_entry(place, wanted))]).get(
-                0
-            ):
-                errors[place] = number
+        for key, wanted in addresses.items():
+            failed = self._execute([self._addition(key, wanted), _removal(_entry(key, wanted))])
+            if error_number := failed.get(0):  # of the addition
+                errors[key] = error_number
             await asyncio.sleep(0)
         return errors
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[Place, int]:
-        def on_result(place: Place, error_number: int) -> None:
+        def on_result(key: Place, error_number: int) -> None:
             if error_number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
-                self.table.drop_address(place)
+                self.table.drop_address(key)
 
         with promoting_secondaries([self.table.names.get(index, "") for index in promoting]):
             return await self._send(((place_of(entry), _removal(entry)) for entry in entries), on_result)
 
-    def _addition(self, place: Place, wanted: WantedAddress) -> bytes:
-        known = self._additions.get(place)
-        if known is None or known[0] != wanted.options:
-            change = AddressChange(wanted.value.address, place[0], VRRP_MARK, wanted.options)
-            known = self._additions[place] = wanted.options, encode_change(change, sequence=0)
-        return known[1]
+    def _addition(self, key: Place, wanted: WantedAddress) -> bytes:
+        """Return the netlink request that adds an address."""
+        if key in self._additions:
+            options, request = self._additions[key]
+            if options == wanted.options:
+                return request
+        change = AddressChange(wanted.value.address, key[KEY_IFINDEX], VRRP_MARK, wanted.options)
+        request = encode_change(change, sequence=0)
+        self._additions[key] = wanted.options, request
+        return request
 
     async def _send(
         self, steps: Iterator[tuple[Place, bytes]], on_result: Callable[[Place, int], None]
@@ -199,13 +227,14 @@ class LinuxKernel:
         while batch := list(islice(steps, BATCH)):
             failed = self._execute([message for _, message in batch])
             errors.update((batch[position][0], error_number) for position, error_number in failed.items())
-            for position, (place, _) in enumerate(batch):
-                on_result(place, failed.get(position, 0))
+            for position, (key, _) in enumerate(batch):
+                on_result(key, failed.get(position, 0))
             if len(batch) == BATCH:
                 await asyncio.sleep(0)
         return errors
 
     def _execute(self, messages: Sequence[bytes]) -> dict[int, int]:
+        """Send requests, and return the errno of each that failed, by its position."""
         try:
             return execute_messages(self._channel, messages)
         except (KeepaliveError, OSError) as error:
@@ -257,8 +286,10 @@ def has_routes(settings: InterfaceSettings) -> bool:
     return bool(virtual or settings.static_routes or settings.static_rules)
 
 
-def _entry(place: Place, wanted: WantedAddress) -> AddressEntry:
-    return AddressEntry(wanted.value.address, place[2], place[0], VRRP_MARK.proto, wanted.value.peer)
+def _entry(key: Place, wanted: WantedAddress) -> AddressEntry:
+    return AddressEntry(
+        wanted.value.address, key[KEY_LENGTH], key[KEY_IFINDEX], VRRP_MARK.proto, wanted.value.peer
+    )
 
 
 def _removal(entry: AddressEntry) -> bytes:
@@ -271,9 +302,8 @@ def _create_link(link: VirtualLink, base: int) -> int:
         options = {"macvlan_mode": link.mode, "address": link.hardware_address}
         return _change_link("add", ifname=link.name, link=base, group=link.group, kind=link.kind, **options)
     with NetlinkSocket(NETLINK_ROUTE) as channel:
-        return execute_messages(
-            channel, [encode_ipvlan(link.name, base, link.group, IPVLAN_FLAGS[link.mode])]
-        ).get(0, 0)
+        request = encode_ipvlan(link.name, base, link.group, IPVLAN_FLAGS[link.mode])
+        return execute_messages(channel, [request]).get(0, 0)
 
 
 def _change_link(command: str, **options: Any) -> int:
@@ -307,7 +337,7 @@ def _change_routes(command: str, routes: Sequence[Route]) -> dict[Route, int]:
 
 def _with_table_number(arguments: dict[str, Any]) -> dict[str, Any]:
     """Replace the name of a table. Raises KeyError for an unknown one, which pyroute2 takes for `main`."""
-    from pyroute2.netlink.rt_files import RtTablesFile
+    from pyroute2.netlink.rt_files import RtTablesFile  # pyroute2 is slow to import, and often not needed
 
     name = arguments.get("table")
     if isinstance(name, str):

@@ -1,4 +1,4 @@
-"""The part of the writer for routes and rules.
+"""Add and remove the virtual and static routes and rules. `Writer` calls it.
 
 The kernel drops IPv4 routes with their link or address, without a notification. So after each such event all
 routes are added again, and the answers say which ones were missing.
@@ -20,19 +20,24 @@ ABSENT: Final = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EINVAL)
 
 
 class RouteWriter:
-    """`possible` has the routes that the kernel may have, `failed` the errno of changes that are retried."""
+    """The record of which routes and rules are ours, and the steps that change them.
+
+    `possible` has those that the kernel may have, in the order of their addition. `failed` has the errno of
+    changes that are retried.
+    """
 
     def __init__(self, kernel: Kernel) -> None:
         self.possible: dict[Route, None] = {}
         self.failed: dict[Route, int] = {}
-        self._texts: dict[Route, tuple[str, str]] = {}
+        self._texts: dict[Route, tuple[str, str]] = {}  # action and reason of each failure
         self._kernel = kernel
-        self._confirmed: set[Route] = set()  # since the last event
-        self._expected: set[Route] = set()  # only another program can have deleted these
+        self._confirmed: set[Route] = set()  # known to exist since the last event
+        self._expected: set[Route] = set()  # if one of these is missing, another program has deleted it
 
     def doubt(self) -> None:
         """Check all routes again, after an event with which the kernel may have dropped some."""
-        self._confirmed, self._expected = set(), set()
+        self._confirmed = set()
+        self._expected = set()
 
     def on_deleted(self) -> None:
         """Check all routes again, after the notification that one was deleted."""
@@ -68,7 +73,9 @@ class RouteWriter:
                 break
             batch = routes[start : start + BATCH]
             self.possible.update(dict.fromkeys(batch))
-            confirmed, expected = self._confirmed, self._expected  # an event meanwhile replaces them
+            # an event meanwhile replaces them
+            confirmed = self._confirmed
+            expected = self._expected
             errors = await self._kernel.add_routes(batch)
             await self._kernel.refresh()
             for route in batch:

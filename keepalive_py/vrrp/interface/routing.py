@@ -1,7 +1,7 @@
-"""Virtual and static routes and rules as requests to the kernel. Pure.
+"""Convert the configured virtual and static routes and rules to the arguments of pyroute2. Pure.
 
-They have the protocol number of keepalived. A removal names it, so that an equal route of another program
-stays.
+They have the protocol number of keepalived. A removal names that number too, so that an equal route of
+another program stays.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ class Route(NamedTuple):
 
 
 def route_of(item: Item, indexes: Mapping[str, int]) -> Route:
-    """`indexes` has the index of each link by name. Raises KeyError for a missing one."""
+    """Return the request for a route or rule. Raises KeyError if `indexes` lacks the name of its link."""
     if isinstance(item, VirtualRoute):
         return Route(item.command, json.dumps(_route_arguments(item, indexes), sort_keys=True))
     return Route(RULE, json.dumps(_rule_arguments(item), sort_keys=True))

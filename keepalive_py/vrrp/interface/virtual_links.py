@@ -1,6 +1,8 @@
-"""Which interfaces with a virtual MAC address (macvlan) and ipvlan interfaces the host needs. Pure.
+"""Plan the virtual links that VRRP needs: VMACs (macvlan interfaces with a virtual MAC address) and ipvlan.
 
-They have the names, the mode and the sysctls that keepalived gives them.
+A virtual link is stacked on a *base* interface. An instance needs one for each *attachment*, which is a pair
+of base interface and address family. The links have the names, the mode and the sysctls that keepalived gives
+them. Pure.
 """
 
 from __future__ import annotations
@@ -61,25 +63,30 @@ class LinkChanges(NamedTuple):
 
 
 class LinkPlan:
-    """`by_place` has the interfaces by name of the instance, name of the base, and family. `claimed` are the
-    names that earlier plans had."""
+    """The virtual links that the configuration needs, with their names.
+
+    `by_place` has them by the name of the instance, the name of the base, and the family. `claimed` are the
+    names that earlier plans had: we may delete those links.
+    """
 
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
         self.settings = settings
         self.by_place: dict[tuple[str, str, Family], VirtualLink] = {}
         self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
-        needed = [
-            (each, _virtual_link(each, *attachment))
-            for each in settings.instances
-            for attachment in _attachments(each)
-        ]
+        needed: list[tuple[VrrpInstance, VirtualLink]] = []
+        for instance in settings.instances:
+            for base, family in _attachments(instance):
+                needed.append((instance, _virtual_link(instance, base, family)))
         if needed:
             self._choose_names(needed, links)
         self.by_name = {link.name: link for link in self.by_place.values()}
 
     def _choose_names(self, needed: list[tuple[VrrpInstance, VirtualLink]], links: Links) -> None:
-        """Keep the name of a VMAC that exists, unless the configuration wants another one. It may be from
-        keepalived, and the kernel would not set a second one with its address up."""
+        """Name each link. An existing VMAC keeps its name, unless the configuration wants another one.
+
+        The VMAC may be from keepalived, and the kernel would not set up a second link with the same MAC
+        address.
+        """
         vmacs: dict[tuple[int | None, str], str] = {
             (entry.base, entry.hardware_address.hex(":")): name
             for name, entry in links.items()
@@ -92,16 +99,22 @@ class LinkPlan:
         )
         self._ours -= {link.base for _, link in needed}
         taken = links.keys() - self._ours
-        # Names of the configuration first, then those that are in use, then new ones.
-        for (instance, link), found in sorted(
-            zip(needed, present, strict=True), key=lambda pair: (not pair[0][1].name, not pair[1])
-        ):
-            name = next(name for name in self._names(instance, link, found) if name not in taken)
+
+        def rank(index: int) -> tuple[bool, bool]:
+            """Names from the configuration are assigned first, then those in use, then new ones."""
+            _, link = needed[index]
+            return not link.name, not present[index]
+
+        for index in sorted(range(len(needed)), key=rank):
+            instance, link = needed[index]
+            name = next(name for name in self._names(instance, link, present[index]) if name not in taken)
             taken.add(name)
             self.by_place[instance.name, link.base, link.family] = link._replace(name=name)
 
     def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
-        settings, number = self.settings, instance.virtual_router_id
+        """Yield the possible names of a link, the best first. `present` is that of an existing VMAC."""
+        settings = self.settings
+        number = instance.virtual_router_id
         is_own = (link.base, link.family) == _attachment_of(instance)
         prefix = settings.vmac_prefix if is_own else settings.vmac_address_prefix
         if link.name:
@@ -124,15 +137,17 @@ class LinkPlan:
         for link in with_base:
             entry = links[link.name] if link.name in correct else None
             vrf = links[link.base].master if links[link.base].master in vrfs else 0
-            changes_vrf = vrf != (entry.master if entry is not None and entry.master in vrfs else 0)
+            present_vrf = entry.master if entry is not None and entry.master in vrfs else 0
+            changes_vrf = vrf != present_vrf
             if entry is None or changes_vrf or not entry.flags & IFF_UP:
                 set_up.append((link.name, vrf if changes_vrf else None))
+        groups = {name: self.by_name[name].group for name in correct}
         return LinkChanges(
-            [links[name] for name in sorted(self._ours - correct) if name in links],
-            [(link, links[link.base].ifindex) for link in with_base if link.name not in correct],
-            dict(_sysctls(with_base, self.settings)),
-            set_up,
-            {name: group for name in correct if (group := self.by_name[name].group) != links[name].group},
+            deleted=[links[name] for name in sorted(self._ours - correct) if name in links],
+            created=[(link, links[link.base].ifindex) for link in with_base if link.name not in correct],
+            sysctls=dict(_sysctls(with_base, self.settings)),
+            set_up=set_up,
+            groups={name: group for name, group in groups.items() if group != links[name].group},
         )
 
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:
@@ -150,12 +165,14 @@ class LinkPlan:
         """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
         by default the link-local address of its base. An ipvlan interface has that of its line."""
         for attachment in _attachments(instance):
-            link, is_own = self.by_place[instance.name, *attachment], attachment == _attachment_of(instance)
+            link = self.by_place[instance.name, *attachment]
+            is_own = attachment == _attachment_of(instance)
             if link.hardware_address and link.family is Family.INET6:
                 address = (instance.source if is_own else None) or link_locals.get(link.base)
                 if address and not (is_own and instance.transmit_from_base):
                     yield link.name, VirtualAddress(address=address, prefix_length=64, preferred_lifetime=0)
-            elif is_own and instance.ipvlan is not None and (address := instance.ipvlan.address):
+            elif is_own and instance.ipvlan is not None and instance.ipvlan.address:
+                address = instance.ipvlan.address
                 length = instance.ipvlan.prefix_length or address.max_prefixlen
                 yield link.name, VirtualAddress(address=address, prefix_length=length)
 
@@ -193,7 +210,8 @@ def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
 
 def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualLink:
     """Return the interface with the name that the configuration gives it, or with ""."""
-    vmac, ipvlan = instance.virtual_mac or VirtualMac(), instance.ipvlan
+    vmac = instance.virtual_mac or VirtualMac()
+    ipvlan = instance.ipvlan
     is_own = (base, family) == _attachment_of(instance)
     if is_own and instance.virtual_mac is None and ipvlan is not None:
         return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)

@@ -1,4 +1,9 @@
-"""What the host should have: a function of the configuration, the links and the masters. Pure."""
+"""Compute which addresses, routes, rules and packet filters the host should have. Pure.
+
+That is a function of the configuration, the present links and the set of masters. Every item has an *owner*:
+the name of an instance, or STATIC or LINKS. An address is identified by a `Place`: the index of its link, its
+packed form and its prefix length.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL, AddressEntry, AddressOptions, Mark
-from keepalive_py.kernel.interface_table import Place
+from keepalive_py.kernel.interface_table import KEY_IFINDEX, Place
 from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.interface.routing import Item, Route, route_of
 from keepalive_py.vrrp.interface.virtual_links import LinkPlan
@@ -29,7 +34,7 @@ class WantedAddress(NamedTuple):
 
 
 class Holding(NamedTuple):
-    """Addresses, routes and rules, in the order in which they are added."""
+    """The addresses, routes and rules of one owner, in the order in which they are added."""
 
     addresses: dict[Place, WantedAddress]
     routes: dict[Route, Item]
@@ -39,9 +44,12 @@ NOTHING: Final = Holding({}, {})
 
 
 class Filters(NamedTuple):
-    """`dropped`: the addresses of `no_accept`. `vmacs`, `vmacs6`: pairs of indexes; IGMP and MLD leave by
-    the second. `copies`: the addresses of bases that their VMACs have too, and for which only the base
-    answers."""
+    """The input for the packet filters of `firewall`.
+
+    - `dropped`: the addresses of `no_accept`.
+    - `vmacs`, `vmacs6`: the index of each VMAC with that of its base, by which its IGMP or MLD has to leave.
+    - `copies`: the addresses of bases that their VMACs have too, and for which only the base answers.
+    """
 
     dropped: frozenset[Place] = frozenset()
     vmacs: frozenset[tuple[int, int]] = frozenset()
@@ -50,7 +58,7 @@ class Filters(NamedTuple):
 
 
 class Claims(NamedTuple):
-    """What may be ours on the host. It says what we may remove, and never what is there."""
+    """The objects that we may have created on the host, and may therefore remove. They need not exist."""
 
     links: frozenset[str] = frozenset()
     addresses: frozenset[Place] = frozenset()
@@ -103,27 +111,31 @@ class Layout:
         self.holdings: dict[str, Holding] = {}
         self.missing: set[str] = set()
         self._indexes = indexes
-        own = [pair for each in settings.instances for pair in plan.own_addresses(each, link_locals)]
-        self._add(LINKS, own, ())
-        static = ((each.interface or settings.default_interface, each) for each in settings.static_addresses)
+        link_addresses: list[tuple[str, VirtualAddress]] = []
+        for instance in settings.instances:
+            link_addresses += plan.own_addresses(instance, link_locals)
+        self._add(LINKS, link_addresses, ())
+        static = (
+            (value.interface or settings.default_interface, value) for value in settings.static_addresses
+        )
         self._add(STATIC, static, (*settings.static_routes, *settings.static_rules))
-        for each in settings.instances:
-            values = (*each.virtual_addresses, *each.excluded_addresses)
-            addresses = ((plan.interface_of(each, value), value) for value in values)
-            self._add(each.name, addresses, (*each.virtual_routes, *each.virtual_rules))
+        for instance in settings.instances:
+            values = (*instance.virtual_addresses, *instance.excluded_addresses)
+            addresses = ((plan.interface_of(instance, value), value) for value in values)
+            self._add(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
         self.everything = self.wanted(self.holdings)
         sources = {instance.source.packed for instance in settings.instances if instance.source is not None}
-        self._virtual = {
-            place[:2]
-            for place, wanted in self.everything.addresses.items()
-            if wanted.owner not in (STATIC, LINKS) and place[1] not in sources
-        }
+        self._virtual: set[tuple[int, bytes]] = set()  # link and address; see `is_virtual`
+        for (ifindex, packed, _), wanted in self.everything.addresses.items():
+            if wanted.owner not in (STATIC, LINKS) and packed not in sources:
+                self._virtual.add((ifindex, packed))
         self._refusing = [instance.name for instance in settings.instances if not instance.accept]
-        vmacs, vmacs6 = (plan.vmac_indexes(indexes, family) for family in (Family.INET, Family.INET6))
+        vmacs = plan.vmac_indexes(indexes, Family.INET)
+        vmacs6 = plan.vmac_indexes(indexes, Family.INET6)
         self._silence = Filters(
             vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
             vmacs6=frozenset(vmacs6.items()),
-            copies=frozenset(place for place in self.holdings[LINKS].addresses if place[0] in vmacs6),
+            copies=frozenset(key for key in self.holdings[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
         )
         self.claims = Claims(
             frozenset(plan.by_name),
@@ -136,8 +148,8 @@ class Layout:
         holding = self.holdings[owner] = Holding({}, {})
         for name, value in values:
             if name in self._indexes:
-                place = self._indexes[name], value.address.packed, value.prefix_length
-                holding.addresses[place] = WantedAddress(owner, name, value, _options(value))
+                key = self._indexes[name], value.address.packed, value.prefix_length
+                holding.addresses[key] = WantedAddress(owner, name, value, _options(value))
             else:
                 self.missing.add(name)
         for item in items:
@@ -147,29 +159,30 @@ class Layout:
                 self.missing.add(error.args[0])
 
     def wanted(self, masters: Collection[str]) -> Holding:
-        """Return all that the host needs with these masters. Of two owners, the first says how."""
+        """Return all that the host needs with these masters."""
         parts = [part for name, part in self.holdings.items() if name in masters or name in (STATIC, LINKS)]
         total = Holding({}, {})
-        for part in (*parts, *reversed(parts)):  # the order of the keys, then the values
+        # The first round fixes the order of the keys. The second, in reverse, lets the first of two owners of
+        # an item determine its options.
+        for part in (*parts, *reversed(parts)):
             total.addresses.update(part.addresses)
             total.routes.update(part.routes)
         return total
 
     def filters(self, masters: Collection[str]) -> Filters:
         refusing = (self.holdings[name] for name in self._refusing if name in masters)
-        return self._silence._replace(
-            dropped=frozenset(place for part in refusing for place in part.addresses)
-        )
+        return self._silence._replace(dropped=frozenset(key for part in refusing for key in part.addresses))
 
-    def is_virtual(self, place: Place, entry: AddressEntry) -> bool:
+    def is_virtual(self, key: Place, entry: AddressEntry) -> bool:
         """Tell whether only a master may have this address, whichever program has set it.
 
-        An address is not if it is the source of adverts, if another feature of this daemon has set it, or if
-        it gives the host an IPv4 subnet that the configuration does not name."""
-        if place[:2] not in self._virtual or entry.proto in (VIRTUAL.proto, LOCAL.proto):
+        That is not so if it is the source of adverts, if another feature of this daemon has set it, or if it
+        gives the host an IPv4 subnet that the configuration does not name."""
+        ifindex, packed, _ = key
+        if (ifindex, packed) not in self._virtual or entry.proto in (VIRTUAL.proto, LOCAL.proto):
             return False
         has_own_subnet = entry.address.version == 4 and entry.length < 32 and entry.proto != VRRP_MARK.proto
-        return place in self.everything.addresses or not has_own_subnet
+        return key in self.everything.addresses or not has_own_subnet
 
 
 def _options(value: VirtualAddress) -> AddressOptions:

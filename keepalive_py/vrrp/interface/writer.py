@@ -1,7 +1,11 @@
-"""The one writer: compares what is wanted with the kernel, and changes the difference.
+"""The only code that changes the host for VRRP: it compares what is wanted with the kernel's state.
 
-Start, transition, reload, repair and stop all take this path. A pass works on a copy of what was wanted at
-one moment. Whatever happens while it waits for the kernel causes another pass.
+Start, transition, reload, repair and stop all use `Writer.reconcile`, one run of which is called a pass. A
+pass works on a copy of what was wanted at its beginning. Whatever changes while it waits for the kernel
+causes another pass.
+
+`wanted` defines the terms: a `Layout` is the configuration applied to the present links, and `Claims` are the
+objects that we may remove. Claims are saved before the objects are created, for a start after a crash.
 """
 
 from __future__ import annotations
@@ -13,7 +17,7 @@ from ipaddress import ip_address
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.interface_table import Changes
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, Changes
 from keepalive_py.net import Address, Family
 from keepalive_py.problem import Problem, merged
 from keepalive_py.system import keeper, log
@@ -27,8 +31,11 @@ from keepalive_py.vrrp.interface.wanted import LINKS, STATIC, VRRP_MARK, Claims,
 
 
 class Writer:
-    """`settings` and `masters` say what is wanted. `faults`: why an instance cannot be master, by name.
-    `incomplete` are the instances of which the kernel refuses an address."""
+    """The reconciler of links, filters, addresses and routes.
+
+    Its input is `settings` and `masters`. Its results are `faults` (why an instance cannot be master, by
+    name) and `incomplete` (the instances of which the kernel refuses an address).
+    """
 
     def __init__(
         self,
@@ -46,12 +53,12 @@ class Writer:
         self.layout = Layout(self.plan, {}, {})
         self.addresses = AddressWriter(kernel)
         self.routes = RouteWriter(kernel)
-        self._saved = Claims()  # a predecessor can hand over claims that it has not saved
+        self._saved = Claims()  # those on disk; the previous process can hand over claims that are not
         self._on_event = on_event
         self._source_address = source_address
-        self._laid_out_for: object = None
-        self._encoded: Layout | None = None
-        self._checks_links = True
+        self._laid_out_for: object = None  # the inputs of `layout`
+        self._encoded: Layout | None = None  # the layout whose netlink requests the kernel has prepared
+        self._checks_links = True  # the next pass has to compare the links
         self._link_errors: dict[str, int] = {}
         self._filters = Filters()
         self._checks_filters = True
@@ -89,7 +96,8 @@ class Writer:
         if settings is not self.settings:
             return
         masters = dict(self.masters)
-        wanted, filters = layout.wanted(masters), layout.filters(masters)
+        wanted = layout.wanted(masters)
+        filters = layout.filters(masters)
 
         def is_outdated() -> bool:
             return settings is not self.settings or masters.keys() != self.masters.keys()
@@ -119,7 +127,7 @@ class Writer:
             self._encoded = layout
             await self.kernel.prepare(layout.everything.addresses)
         if self.claims != layout.claims:
-            addresses = self.claims.addresses & layout.claims.addresses | self.addresses.stuck
+            addresses = (self.claims.addresses & layout.claims.addresses) | self.addresses.stuck
             links = layout.claims.links.union(self._link_errors)
             routes = layout.claims.routes.union(self.routes.possible)
             await self._save(Claims(links, addresses, routes, layout.claims.tables))
@@ -133,15 +141,21 @@ class Writer:
             self._keeper.hold(self, merged(self._find_problems(layout)))
 
     def _find_problems(self, layout: Layout) -> Iterator[Problem]:
-        """Each was logged when it began. What is the fault of an instance is reported as that."""
+        """Yield the present problems, each of which was logged when it began.
+
+        What puts an instance into FAULT is left out: it is reported as the fault of that instance.
+        """
         own = {instance.interface for instance in self.settings.instances}.union(self.plan.by_name)
         for name in sorted(layout.missing - own):
-            what, remedy = "its addresses and routes are not set", "create the interface, or correct its name"
+            what = "its addresses and routes are not set"
+            remedy = "create the interface, or correct its name"
             yield Problem("vrrp_interface_missing", what, name, "there is no such interface", remedy)
         failures = list(self.routes.failures())
-        failures += ((f"cannot remove {ip_address(place[1])}", "") for place in sorted(self.addresses.stuck))
-        for place, error_number in self.addresses.refused.items():
-            desired = layout.everything.addresses.get(place)
+        failures += (
+            (f"cannot remove {ip_address(key[KEY_ADDRESS])}", "") for key in sorted(self.addresses.stuck)
+        )
+        for key, error_number in self.addresses.refused.items():
+            desired = layout.everything.addresses.get(key)
             if desired and (desired.owner in (STATIC, LINKS) or desired.owner not in self.faults):
                 is_ipv6_off = error_number == errno.EACCES and desired.value.address.version == 6
                 cause = f": `disable_ipv6` is set for {desired.interface}" if is_ipv6_off else ""
@@ -185,8 +199,9 @@ class Writer:
         return await self.kernel.change_links(changes._replace(deleted=[], created=[])) | errors
 
     async def _lay_out(self) -> Layout:
-        """Return the layout for the present links, after it was claimed."""
-        table, plan = self.kernel.table, self.plan
+        """Return the layout for the present links, after saving its claims."""
+        table = self.kernel.table
+        plan = self.plan
         indexes = {name: link.ifindex for name, link in table.links.items()}
         bases = {link.base for link in plan.by_name.values() if link.family is Family.INET6}
         link_locals = {base: self._source_address(base, Family.INET6) for base in bases}
@@ -201,10 +216,12 @@ class Writer:
                 interface=name,
             )
         self.routes.sweep(layout.claims.routes - self.claims.routes)
-        self.layout, self._laid_out_for = layout, inputs
+        self.layout = layout
+        self._laid_out_for = inputs
+        # An address that another program has set, and that is not a virtual one, is not claimed.
         present = layout.claims.addresses & table.places.keys()
-        foreign = {place for place in present if table.places[place].proto != VRRP_MARK.proto}
-        foreign = {place for place in foreign if not layout.is_virtual(place, table.places[place])}
+        foreign = {key for key in present if table.places[key].proto != VRRP_MARK.proto}
+        foreign = {key for key in foreign if not layout.is_virtual(key, table.places[key])}
         await self._save(
             self.claims.join(layout.claims._replace(addresses=layout.claims.addresses - foreign))
         )
@@ -212,7 +229,8 @@ class Writer:
 
     async def _write_filters(self, layout: Layout, filters: Filters) -> None:
         if self._checks_filters or filters != self._filters or self.claims.tables != layout.claims.tables:
-            self._checks_filters, self._filters = False, filters
+            self._checks_filters = False
+            self._filters = filters
             for table in self.claims.tables:
                 await self.kernel.write_filters(
                     table, filters if table in layout.claims.tables else Filters()
@@ -232,12 +250,14 @@ class Writer:
         return {name: text for name, text in faults.items() if text}
 
     def _report_lost_addresses(self) -> None:
-        """Report what another program has deleted. A link that is down explains a loss by itself."""
+        """Report the addresses that another program has deleted. Those of a link that is down are not
+        reported.
+        """
         table = self.kernel.table
-        for place in self.addresses.take_missing():
-            if is_up(table.links.get(table.names.get(place[0], ""))):
+        for key in self.addresses.take_missing():
+            if is_up(table.links.get(table.names.get(key[KEY_IFINDEX], ""))):
                 for owner, holding in self.layout.holdings.items():
-                    if (desired := holding.addresses.get(place)) is not None:
+                    if (desired := holding.addresses.get(key)) is not None:
                         self._report_lost(
                             owner, desired.value, f"IP {desired.value.address}", desired.interface
                         )

@@ -15,8 +15,11 @@ LATE_SHARE: Final = 0.5  # of the advert interval: a timer that is handled later
 
 
 class BackupRole:
-    """Knows the master: `master` is its address, None before its first advert. `wants_master`: the timer
-    ended, but other members of the group are not ready."""
+    """The behaviour of a router in the Backup state, and what it knows of the master.
+
+    `master` is the master's address, None before its first advert. `wants_master`: the timer has ended, but
+    other members of the sync group are not ready. For "unfit" and "offer", see `VirtualRouter`.
+    """
 
     def __init__(self, router: VirtualRouter) -> None:
         self.router = router
@@ -27,8 +30,10 @@ class BackupRole:
         self._preempt_at = NEVER
         self._was_late = False
         self._outranks_master = False  # it would preempt if it were fit
-        self._repeated_priority = 0  # our priority while equal adverts need no decision
-        self._repeated_time = 0.0  # master_down_time with it
+        # The fast path of `on_repeated_advert`: it applies while our priority is this one (0: never), and
+        # uses this cached `master_down_time`.
+        self._repeated_priority = 0
+        self._repeated_time = 0.0
 
     @property
     def skew_time(self) -> float:
@@ -75,8 +80,10 @@ class BackupRole:
     def resume(self, saved: Mapping[str, Any]) -> None:
         """Continue with the result of `export`."""
         self.master = parse_address(saved["master"]) if saved["master"] else None
-        self.master_priority, self._master_interval = saved["priority"], saved["interval"]
-        self._preempt_at, self.wants_master = saved["preempt_at"] or NEVER, saved["wants_master"]
+        self.master_priority = saved["priority"]
+        self._master_interval = saved["interval"]
+        self._preempt_at = saved["preempt_at"] or NEVER
+        self.wants_master = saved["wants_master"]
 
     def on_repeated_advert(self, now: float) -> bool:
         """Handle an advert that is equal to the last one. Return False if `on_advert` has to decide."""
@@ -95,7 +102,8 @@ class BackupRole:
         elif priority >= router.priority:
             self._preempt_at = NEVER
             self.follow(priority, source, interval, now)
-            self._repeated_priority, self._repeated_time = router.priority, self.master_down_time
+            self._repeated_priority = router.priority
+            self._repeated_time = self.master_down_time
         elif not router.settings.preempt or self._is_preemption_delayed(now):
             self.follow(priority, source, interval, now)
         elif router.is_unfit:
@@ -105,8 +113,11 @@ class BackupRole:
             router.host.log(router, f"received lower priority ({priority}) advert from {source} - discarding")
 
     def _time_to_accept(self) -> float:
-        """Return the time from priority 0 to the takeover. An unfit router lets all fit ones go first, and
-        unless it outranks the master, also waits for the end of an offer, which takes two steps."""
+        """Return the time from an advert with priority 0 to the takeover.
+
+        An unfit router lets all fit ones go first. Unless it outranks the master, it also waits until the
+        master's offer has ended, which takes two steps.
+        """
         if not self.router.is_unfit:
             return self.skew_time
         step = max(self.router.offer_step, self._master_interval)
@@ -117,7 +128,8 @@ class BackupRole:
         self.wants_master = self._was_late = self._outranks_master = False
         if self.router.settings.version == 3:
             self._master_interval = interval
-        self.master, self.master_priority = source, priority
+        self.master = source
+        self.master_priority = priority
         self.router.deadline = now + self.master_down_time
 
     def _is_preemption_delayed(self, now: float) -> bool:

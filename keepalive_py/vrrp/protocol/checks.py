@@ -1,4 +1,4 @@
-"""Whether a received advert counts. Pure.
+"""Validate received adverts: length, TTL, version, authentication, checksum and source. Pure.
 
 The checks and their order are those of keepalived, which also accepts adverts with other addresses than its
 own (after version 2.2.7). Refused adverts do not keep a backup from taking over, so the reason is important:
@@ -22,6 +22,7 @@ from keepalive_py.wire.vrrp_hmac import TRAILER_LENGTH
 __all__ = ["AdvertReader", "Packet", "RefusedAdvert"]
 
 MULTICAST_TTL: Final = 255
+IPV4_PROTOCOL_OFFSET: Final = 9
 SHORTEST_ETHERNET_PAYLOAD: Final = 46  # bytes; shorter packets are padded
 
 
@@ -42,7 +43,9 @@ class Packet:
 
 
 class AdvertReader:
-    """Reads the adverts for one router. `remarks` has what was unusual in the last accepted one."""
+    """The validator of the adverts for one router. `remarks` has notes on the last accepted advert, for the
+    log.
+    """
 
     def __init__(self, settings: RouterSettings) -> None:
         self.settings = settings
@@ -83,7 +86,7 @@ class AdvertReader:
     def _check_authentication_header(self, packet: Packet) -> bytes:
         """Return the VRRP packet."""
         expected = self.settings.authentication is Authentication.AH
-        present = bool(packet.header) and packet.header[9] == vrrp.PROTOCOL_AH
+        present = bool(packet.header) and packet.header[IPV4_PROTOCOL_OFFSET] == vrrp.PROTOCOL_AH
         if expected != present:
             state = "without" if expected else "with unexpected"
             raise RefusedAdvert(f"advert {state} AH header from {packet.source}", "authtype_mismatch")
@@ -108,7 +111,7 @@ class AdvertReader:
         return (content[:length], content[length:]) if has_trailer else (content, b"")
 
     def _check_trailer(self, packet: Packet, content: bytes, trailer: bytes, clock: float) -> tuple[str, ...]:
-        """Return a remark about the clock of the sender before its adverts are refused."""
+        """Verify the HMAC trailer. Return a note if the sender's clock is off by over half the limit."""
         hmac = self.settings.hmac
         if hmac is None:
             return ()
@@ -134,7 +137,8 @@ class AdvertReader:
             raise RefusedAdvert(text, "packet_len_err")
 
     def _check_version_2(self, packet: Packet, advert: Advert) -> None:
-        settings, source = self.settings, packet.source
+        settings = self.settings
+        source = packet.source
         kind = advert.authentication
         if kind not in (0, 1, 2):
             raise RefusedAdvert(f"Invalid auth type {kind} from {source}", "invalid_authtype")
@@ -151,7 +155,7 @@ class AdvertReader:
             raise RefusedAdvert(text, "advert_interval_err")
 
     def _check_checksum(self, packet: Packet, advert: Advert, content: bytes) -> None:
-        """The kernel checks that of IPv6."""
+        """Verify the checksum of an IPv4 advert. The kernel verifies that of IPv6."""
         if self.settings.family is not Family.INET:
             return
         is_plain = advert.version == 2 or self.settings.checksum_without_pseudo_header
@@ -178,7 +182,8 @@ class AdvertReader:
         return vrrp.checksum(pseudo + content) == 0
 
     def _check_source(self, packet: Packet, *, has_trailer: bool) -> None:
-        settings, source = self.settings, packet.source
+        settings = self.settings
+        source = packet.source
         if packet.is_multicast != (settings.group is not None):
             received = "multicast" if packet.is_multicast else "unicast"
             expected = "unicast" if packet.is_multicast else "multicast"
@@ -192,15 +197,21 @@ class AdvertReader:
                 raise RefusedAdvert(text, "ip_ttl_err")
 
     def _find_remarks(self, packet: Packet, advert: Advert) -> tuple[str, ...]:
-        """Keepalived 2.2.7 refuses adverts with other addresses: then both nodes are masters."""
-        settings, source, remarks = self.settings, packet.source, []
+        """Return notes on differences from our settings for which the advert is not refused.
+
+        Keepalived 2.2.7 does refuse adverts with other addresses: then both nodes are masters.
+        """
+        settings = self.settings
+        source = packet.source
+        remarks = []
         interval = round(settings.advert_interval * 100)
         if advert.version == 3 and advert.interval != interval:
             remarks.append(
                 f"advertisement interval mismatch ours = {interval} centi-sec "
                 f"rcv'd={advert.interval} centi-sec from {source}"
             )
-        if (count := len(advert.addresses)) != len(settings.addresses):
+        count = len(advert.addresses)
+        if count != len(settings.addresses):
             remarks.append(f"expected {len(settings.addresses)} VIPs but received {count} from {source}")
         missing = set(settings.addresses).difference(advert.addresses)
         remarks += [

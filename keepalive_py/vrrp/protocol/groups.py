@@ -32,7 +32,7 @@ def group_state(members: Sequence[VirtualRouter]) -> RouterState:
 
 
 class SyncGroup:
-    """`state` is the last result of `group_state`, which was reported."""
+    """A sync group. `state` is the last result of `group_state`, and has been reported."""
 
     def __init__(self, name: str, host: GroupHost, members: tuple[VirtualRouter, ...]) -> None:
         self.name = name
@@ -84,7 +84,8 @@ class SyncGroup:
         """Bring all members to the state of the group. Call it after anything has changed."""
         if self._is_settling:
             return
-        before, self.state = self.state, group_state(self._members)
+        before = self.state
+        self.state = group_state(self._members)
         is_new = self.state not in (before, RouterState.INIT)
         if is_new:
             text = f"VRRP_Group({self.name}) Syncing instances to {self.state.name} state"

@@ -11,23 +11,28 @@ from keepalive_py.vrrp.protocol.states import NEVER, Reason, RouterState
 if TYPE_CHECKING:
     from keepalive_py.vrrp.protocol.router import VirtualRouter
 
+# A claim is gratuitous ARP of another host for one of our addresses. We answer after a delay that doubles.
 FIRST_CLAIM_DELAY: Final = 1.0  # s
 MAX_CLAIM_DELAY: Final = 16.0
 CLAIM_ROUND: Final = 2 * MAX_CLAIM_DELAY + 1  # s from one claim of a second master to its next, at most
 
 
 class MasterRole:
-    """`gratuitous_at` is the time of the next gratuitous ARP. From `missed_at` on a backup may have taken
-    over, unless another advert was sent."""
+    """The behaviour of a router in the Master state. For "unfit" and "offer", see `VirtualRouter`.
+
+    `gratuitous_at` is the time of the next gratuitous ARP. `missed_at` is the time from which a backup may
+    have taken over, unless another advert is sent before.
+    """
 
     def __init__(self, router: VirtualRouter) -> None:
         self.router = router
         self.rival = Rival()
         self.gratuitous_at = NEVER
         self.missed_at = NEVER
-        self._second_burst: int | None = None  # its size, if it comes before the next refresh
+        self._second_burst: int | None = None  # rounds of the pending burst of ARP; None: a refresh is next
         self._is_offering = False
-        self._claimed_at, self._claim_delay = -NEVER, FIRST_CLAIM_DELAY
+        self._claimed_at = -NEVER
+        self._claim_delay = FIRST_CLAIM_DELAY
 
     def begin(self, now: float) -> None:
         router = self.router
@@ -58,7 +63,9 @@ class MasterRole:
         self._is_offering = True
 
     def on_due(self, now: float) -> None:
-        """Send the next advert. An unfit master takes turns with offers, together with its group."""
+        """Send the next advert. An unfit master alternates between adverts and offers, together with its
+        group.
+        """
         if self._is_offering or not self.router.is_unfit:
             self.send_advert(now)
             return
@@ -67,7 +74,8 @@ class MasterRole:
                 member.as_master.offer(now)
 
     def send_advert(self, now: float) -> None:
-        router, settings = self.router, self.router.settings
+        router = self.router
+        settings = self.router.settings
         router.host.send_advert(router, router.priority)
         self._is_offering = False
         router.deadline = now + settings.advert_interval
@@ -75,8 +83,10 @@ class MasterRole:
 
     def on_missed(self, now: float) -> None:
         """Handle a pause of this host. The neighbours may have learnt another master meanwhile."""
-        router, settings = self.router, self.router.settings
-        late, self.missed_at = now - self.missed_at, NEVER
+        router = self.router
+        settings = self.router.settings
+        late = now - self.missed_at
+        self.missed_at = NEVER
         router.host.log(router, "this host sent no adverts for some time: another node may be master")
         other_priority = settings.yields_after_pause_to
         skew_unit = 1.0 if settings.version == 2 else settings.advert_interval
@@ -88,7 +98,8 @@ class MasterRole:
     # ------------------------------------------------------------ adverts of other masters
 
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
-        router, settings = self.router, self.router.settings
+        router = self.router
+        settings = self.router.settings
         if priority and router.is_unfit and self._is_offering:
             router.become_backup(now, Reason.HIGHER_PRIORITY, f"{source} has accepted the offer")
             router.as_backup.follow(priority, source, interval, now)
@@ -145,9 +156,12 @@ class MasterRole:
         self._schedule_gratuitous(now, settings.garp_lower_prio_delay, settings.garp_lower_prio_repeat)
 
     def on_claim(self, address: Address, mac: str, now: float) -> None:
-        """Take an address back from a host that has announced it: a backup may yield without an advert.
+        """Schedule gratuitous ARP to take an address back from a host that has announced it.
 
-        A better master's advert comes first, and cancels this. Two masters answer each other ever later."""
+        That host may have returned to Backup without sending an advert. If it is a better master, its advert
+        arrives first and cancels this. The delay doubles each time, so that two masters answer each other
+        less and less often.
+        """
         settings = self.router.settings
         evidence = f"{mac} claims {address} again and again, and no advert of it arrives"
         self.rival.note(evidence, now, settings.advert_interval, CLAIM_ROUND, is_heard=False)
@@ -156,7 +170,8 @@ class MasterRole:
             return
         is_repeated = now < self._claimed_at + 3 * MAX_CLAIM_DELAY
         self._claim_delay = min(2 * self._claim_delay, MAX_CLAIM_DELAY) if is_repeated else FIRST_CLAIM_DELAY
-        self._claimed_at, self._second_burst = now, settings.garp_lower_prio_repeat
+        self._claimed_at = now
+        self._second_burst = settings.garp_lower_prio_repeat
         self.gratuitous_at = min(self.gratuitous_at, now + self._claim_delay)
         self.router.host.log(self.router, f"{mac} has claimed {address}: repeating the gratuitous ARP")
 
@@ -186,4 +201,5 @@ class MasterRole:
         """Repeat gratuitous ARP after `delay`, then at the refresh interval."""
         refresh = self.router.settings.garp_refresh
         self._second_burst = repeat if delay else None
-        self.gratuitous_at = now + (delay or refresh) if delay or refresh else NEVER
+        wait = delay or refresh
+        self.gratuitous_at = now + wait if wait else NEVER

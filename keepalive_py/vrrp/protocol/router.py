@@ -48,8 +48,9 @@ class VirtualRouter:
     backup takes over.
 
     `is_unfit`: the node cannot forward for the addresses. Such a router keeps its priority, but as master it
-    follows each advert with an offer (priority 0). A fit backup accepts at once, an unfit one later and only
-    if it would preempt. So the fit come first, each side keeps its order, and one router is always master."""
+    follows each advert with an *offer*, which is an advert with priority 0. A fit backup takes over at once.
+    An unfit backup does so later, and only if it would preempt. So fit routers come before unfit ones,
+    priorities decide within each kind, and one router is always master."""
 
     def __init__(self, settings: RouterSettings, host: Host) -> None:
         self.settings = settings
@@ -71,6 +72,7 @@ class VirtualRouter:
 
     @property
     def with_group(self) -> tuple[VirtualRouter, ...]:
+        """This router and the other members of its sync group."""
         return (self,) if self.group is None else self.group.members()
 
     @property
@@ -136,7 +138,8 @@ class VirtualRouter:
     def configure(self, settings: RouterSettings, now: float) -> None:
         """Use new settings without a change of state. A master sends an advert at once."""
         down_time = self.as_backup.master_down_time
-        former, self.settings = self.settings, settings
+        former = self.settings
+        self.settings = settings
         self.source = settings.source or self.source
         if self.state is RouterState.MASTER:
             self.deadline = now
@@ -198,14 +201,16 @@ class VirtualRouter:
         self.deadline = self.as_master.gratuitous_at = self.as_master.missed_at = NEVER
 
     def _change(self, state: RouterState, now: float, reason: Reason, detail: str) -> None:
-        previous, self.state = self.state, state
+        previous = self.state
+        self.state = state
         self.as_backup.end()
         if previous is RouterState.MASTER:
             if state is RouterState.FAULT:
                 self.as_master.resign()
             self.as_master.end()
         if state is RouterState.MASTER:
-            self.as_backup.master, self.as_backup.master_priority = None, 0
+            self.as_backup.master = None
+            self.as_backup.master_priority = 0
             self.as_master.begin(now)
         elif state is RouterState.BACKUP:
             self.as_backup.begin(now)

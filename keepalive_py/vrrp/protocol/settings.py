@@ -28,8 +28,11 @@ class Authentication(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HmacSettings:
-    """An HMAC after each advert (`auth_hmac`). `window`: seconds by which clocks may differ, 0 if times are
-    not compared. `signs`: own adverts have it. `is_required`: adverts without it are refused."""
+    """The settings of `auth_hmac`.
+
+    An HMAC after each advert (`auth_hmac`). `window`: seconds by which clocks may differ, 0 if times are not
+    compared. `signs`: own adverts have it. `is_required`: adverts without it are refused.
+    """
 
     keys: tuple[tuple[int, bytes], ...]  # with their ID
     active_key: int
@@ -60,7 +63,7 @@ class Tracked:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RouterSettings:
-    """Times are in seconds."""
+    """The settings of one virtual router. Times are in seconds."""
 
     name: str
     family: Family
@@ -111,8 +114,11 @@ class RouterSettings:
 
 
 class Identity(NamedTuple):
-    """`number` is what the network knows a router by: with another one it is another router. The name and the
-    address of its adverts (`place`) can change, and only tell apart routers with the same number."""
+    """The key by which a reload or an upgrade recognises a router.
+
+    `number` has family, VRID and interface: if it changes, this is another router. `name` and `place` (the
+    multicast group or the unicast source) can change, and only tell apart routers with the same `number`.
+    """
 
     name: str
     number: str
@@ -121,14 +127,16 @@ class Identity(NamedTuple):
 
 def match_identities(before: Iterable[Identity], after: Sequence[Identity]) -> dict[str, str]:
     """Return the former name of each router that stays, by its name. The closest matches come first."""
-    left = {each.name: each for each in before}
+    unmatched = {identity.name: identity for identity in before}
     former: dict[str, str] = {}
-    for fields in (("name", "place"), ("place",), ("name",), ()):
+    for fields in (("name", "place"), ("place",), ("name",), ()):  # from the strictest match to the loosest
         key = attrgetter("number", *fields)
-        names = {key(each): name for name, each in left.items()}
-        for each in after:
-            if each.name not in former and key(each) in names:
-                former[each.name] = left.pop(names.pop(key(each))).name
+        candidates = {key(identity): name for name, identity in unmatched.items()}
+        for identity in after:
+            if identity.name not in former and key(identity) in candidates:
+                former_name = candidates.pop(key(identity))
+                del unmatched[former_name]
+                former[identity.name] = former_name
     return former
 
 

@@ -11,7 +11,7 @@ from keepalive_py.vrrp.protocol.settings import OWNER_PRIORITY, RouterSettings, 
 __all__ = ["Effect", "TrackedObject", "effect_of"]
 
 TrackedObject = tuple[str, str]  # kind and name
-FILE_FAULT: Final = -254  # a contribution of a file that is a fault
+FILE_FAULT: Final = -254  # a tracked file that adds this or less to the priority is a fault
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,8 +28,10 @@ class Effect:
 def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | None]) -> Effect:
     """Combine all trackers. The value of an object is 1 (good), 0 (bad), the number of a file, or None before
     its first result."""
-    total, faults, awaited = settings.priority, dict[str, str](), []
-    failed = {}
+    total = settings.priority
+    faults: dict[str, str] = {}
+    failed: dict[str, str] = {}
+    awaited = []
     for tracked in settings.trackers:
         value = values.get((tracked.kind, tracked.name))
         if value is None:
@@ -38,8 +40,10 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
         elif _is_fault(tracked, value):
             faults[f"{tracked.kind} {tracked.name}"] = _describe(tracked, value)
         else:
-            total += (amount := _contribution(tracked, value))
-            if amount < 0 if tracked.kind == "file" else bool(value) == tracked.reverse:
+            amount = _contribution(tracked, value)
+            total += amount
+            has_failed = amount < 0 if tracked.kind == "file" else bool(value) == tracked.reverse
+            if has_failed:
                 failed[f"{tracked.kind} {tracked.name}"] = _describe(tracked, value)
     if settings.is_owner:
         return Effect(OWNER_PRIORITY, faults, tuple(awaited), OWNER_PRIORITY, faults | failed)
@@ -49,7 +53,9 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
 def _is_fault(tracked: Tracked, value: int) -> bool:
     if tracked.kind != "file":
         return tracked.weight == 0 and bool(value) == tracked.reverse
-    return _contribution(tracked, value) <= FILE_FAULT if tracked.weight else bool(value) != tracked.reverse
+    if tracked.weight:
+        return _contribution(tracked, value) <= FILE_FAULT
+    return bool(value) != tracked.reverse
 
 
 def _contribution(tracked: Tracked, value: int) -> int:

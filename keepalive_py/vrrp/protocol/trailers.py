@@ -15,6 +15,7 @@ from keepalive_py.wire.vrrp_hmac import decode_trailer, is_valid
 
 __all__ = ["next_sequence", "verify_trailer"]
 
+# A sequence number has 64 bits: the seconds of the Unix time in the upper 32, and their fraction below.
 MASK: Final = 2**64 - 1
 SECOND: Final = 2**32
 
@@ -23,10 +24,10 @@ def next_sequence(last: int, clock: float, window: int) -> int:
     """Return the number of an advert: the time, or one more than the last number if the clock was set back.
 
     With a window, receivers refuse times that far ahead, so the numbers then start again from the clock."""
-    now = int(clock * 2**16) << 16 & MASK
+    now = (int(clock * 2**16) << 16) & MASK  # the lowest 16 bits are left for counting
     if _is_after(now, last) or (window and _is_after(last, now + window * SECOND)):
         return now
-    return last + 1 & MASK
+    return (last + 1) & MASK
 
 
 def verify_trailer(
@@ -64,9 +65,10 @@ def verify_trailer(
 
 def _is_after(number: int, other: int) -> bool:
     """Compare as RFC 1982 does, so that the numbers may wrap."""
-    return 0 < (number - other & MASK) < 2**63
+    return 0 < ((number - other) & MASK) < 2**63
 
 
 def _seconds_between(sequence: int, clock: float) -> int:
-    difference = int(clock) - (sequence >> 32) & 2**32 - 1
+    """Return by how many seconds a sequence number is behind the clock, as a signed 32-bit difference."""
+    difference = (int(clock) - (sequence >> 32)) & (2**32 - 1)
     return difference - 2**32 if difference >= 2**31 else difference

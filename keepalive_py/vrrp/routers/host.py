@@ -1,4 +1,4 @@
-"""What virtual routers cause: adverts, addresses, log lines, and messages to the main process."""
+"""Carry out the actions of the pure state machines: adverts, addresses, log lines and messages."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def _was_held_back(router: VirtualRouter, reason: Reason) -> bool:
 
 
 class RouterHost:
-    """Implements `Host` and `GroupHost` of the protocol. `ports` are those of the speaker, by name."""
+    """The implementation of `Host` and `GroupHost`. `ports` are the speaker's routers, by name."""
 
     def __init__(
         self,
@@ -96,7 +96,8 @@ class RouterHost:
         self._notify(messages.GroupChanged(group.name, group.state.name))
 
     def on_lower_priority(self, router: VirtualRouter) -> None:
-        for member in router.group.members() if router.group is not None else (router,):
+        members = router.group.members() if router.group is not None else (router,)
+        for member in members:
             self._ports[member.settings.name].schedule()  # all repeat their gratuitous ARP
         self._notify(messages.LowerPriorityReceived(router.settings.name, router.priority))
 
@@ -106,4 +107,5 @@ class RouterHost:
     def log(self, router: VirtualRouter | None, text: str, *, detail: bool = False) -> None:
         line = text if router is None else f"({router.settings.name}) {text}"
         fields = {} if router is None else {"instance": router.settings.name}
-        (log.logger.debug if detail else log.logger.info)(line, **fields)
+        write = log.logger.debug if detail else log.logger.info
+        write(line, **fields)

@@ -1,4 +1,8 @@
-"""A virtual router in the event loop, with its timer and what belongs to its adverts."""
+"""`Port` connects the pure state machine of one virtual router with the event loop.
+
+It has the router's timer, its reader and writer of adverts, and what the status shows about them. (It is not
+a TCP or UDP port.)
+"""
 
 from __future__ import annotations
 
@@ -24,8 +28,11 @@ RETRY_INTERVAL: Final = 1.0  # s after an exception
 
 
 class Port:
-    """`read_adverts` is called before a timer decides, with the state and the delay of the timer (s), and
-    `reset_timers` calls `reset_timer` of all ports. `refused`: the last advert that did not count."""
+    """One virtual router at run time.
+
+    `read_adverts` is called before a timer is handled, with the state and the seconds by which the timer is
+    late. `reset_timers` calls `reset_timer` of all ports.
+    """
 
     def __init__(
         self,
@@ -46,14 +53,14 @@ class Port:
         self.changed_monotonic = time.monotonic()
         self.refused_monotonic = 0.0  # when the advert in `refused` came
         self.reason = ""
-        self.refused: dict[str, Any] = {}
+        self.refused: dict[str, Any] = {}  # the last advert that was refused
         self.last_error = ""  # the kind of that refusal
-        self.stranger: dict[str, Any] = {}  # the last advert that had none of our addresses
+        self.stranger: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
         self.send_errors: list[str] = []  # of the last own advert
         self.socket_problem = ""
         self.failed_trackers: Mapping[str, str] = {}
-        self.listens_since = math.inf  # in this state, with a link and a socket for the adverts of others
-        self.heard_until = -math.inf  # for how long the last advert in FAULT or INIT shows a master
+        self.listens_since = math.inf  # since when it could receive adverts in its present state
+        self.heard_until = -math.inf  # in FAULT or INIT: until when the last advert proves a master
         self.last_advert: object = None
         self._attempts: dict[str, log.attempt] = {}
         self._read_adverts = read_adverts
@@ -64,8 +71,10 @@ class Port:
     def configure(self, settings: RouterSettings, instance: VrrpInstance) -> None:
         self.instance = instance
         if self.router.settings != settings:
-            before, self.reader = self.reader, AdvertReader(settings)
-            self.reader.sequence, self.reader.sequences = before.sequence, before.sequences
+            before = self.reader
+            self.reader = AdvertReader(settings)
+            self.reader.sequence = before.sequence
+            self.reader.sequences = before.sequences
             self.writer = None
         self.router.configure(settings, self._loop.time())
         self.schedule()
@@ -80,7 +89,8 @@ class Port:
 
     def depends_on(self, interface: str) -> bool:
         """Tell whether the state of an interface can matter to the router."""
-        settings, instance = self.router.settings, self.instance
+        settings = self.router.settings
+        instance = self.instance
         return (
             interface == (settings.interface or instance.vrf)
             or (settings.source or instance.virtual_mac or instance.ipvlan) is not None
@@ -88,8 +98,11 @@ class Port:
         )
 
     def schedule(self) -> None:
-        """Set the timer. One that fires too early is cheaper than one set with each advert."""
-        wake_at, timer = self.router.wake_at, self._timer
+        """Set the timer, unless it is set to an earlier time: firing early is cheaper than setting it each
+        time.
+        """
+        wake_at = self.router.wake_at
+        timer = self._timer
         if timer is not None and timer.when() <= wake_at and not timer.cancelled():
             return
         self.reset_timer()
@@ -129,14 +142,18 @@ class Port:
             self.router.on_timer(now)
             self.schedule()
             return
+        # Reached only if `attempt` has caught an exception.
         self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
 
     def listen_anew(self) -> None:
+        """Restart `listens_since` after a change of state. It stays infinite if the router cannot receive."""
         self.listens_since = max(self.listens_since, self._loop.time())
 
     def attempt(self, step: str) -> log.attempt:
-        """Guard a step, so that the others of a transition follow. Its exception is a problem until the same
-        step succeeds, or the router ends."""
+        """Return a context manager that catches the exception of a step, so that the next steps still run.
+
+        The exception is reported as a problem until the same step succeeds, or the router ends.
+        """
         if step not in self._attempts:
             self._attempts[step] = log.attempt(f"the {step} of vrrp_instance {self.instance.name}", self)
         return self._attempts[step]

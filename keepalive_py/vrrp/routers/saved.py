@@ -42,16 +42,21 @@ def export_port(port: Port, now: float) -> Saved:
 
 
 def resume_port(port: Port, saved: Saved, now: float) -> None:
-    router, reader = port.router, port.reader
-    router.state, router.priority = RouterState[saved["state"]], saved["priority"]
+    router = port.router
+    reader = port.reader
+    router.state = RouterState[saved["state"]]
+    router.priority = saved["priority"]
     router.faults = dict(saved["faults"])
     router.statistics = Statistics(
         **{name: saved["statistics"].get(name, 0) for name in Statistics.__slots__}
     )
-    port.changed_at, port.reason, port.sequence = saved["changed_at"], saved["reason"], saved["sent_sequence"]
+    port.changed_at = saved["changed_at"]
+    port.reason = saved["reason"]
+    port.sequence = saved["sent_sequence"]
     age = max(time.time() - port.changed_at, 0.0)  # releases up to 0.5 hand over only the time of day
     port.changed_monotonic = saved.get("changed_monotonic", time.monotonic() - age)
-    reader.sequence, reader.uses_old_checksum = saved["received_sequence"], saved["old_checksum"]
+    reader.sequence = saved["received_sequence"]
+    reader.uses_old_checksum = saved["old_checksum"]
     reader.sequences = {parse_address(source): number for source, number in saved["sequences"].items()}
     if router.state is RouterState.MASTER:
         router.continue_as_master(now)

@@ -1,6 +1,8 @@
-"""All virtual routers of this host: packets, timers and links in, adverts and addresses out.
+"""The `Speaker` runs all virtual routers of this host, in the VRRP process.
 
-After each event `evaluate` computes faults and priorities anew, and the states follow. No method awaits.
+It gives them their configuration, the state of links and the results of tracked objects. Each router is
+wrapped in a `Port`, which has its timer and sockets. After each event `evaluate` computes faults and
+priorities anew, and the states follow. No method awaits.
 """
 
 from __future__ import annotations
@@ -36,11 +38,13 @@ from keepalive_py.vrrp.routers.saved import Saved, export_port, match_saved, res
 
 __all__ = ["STATES", "Speaker"]
 
-HOST_FAULTS: Final = ("interface", "address", "socket", "host")  # the beginnings of their keys
-DEAF_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))  # with them no advert arrives
+# The keys of `VirtualRouter.faults`: prefixes of those that depend on the host's interfaces, and the keys of
+# those with which no advert can arrive.
+HOST_FAULTS: Final = ("interface", "address", "socket", "host")
+DEAF_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))
 LAST_PRIORITY: Final = 1
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
-STATES: Final = "the states of VRRP"  # the place of an exception that no single instance has
+STATES: Final = "the states of VRRP"  # names this code in the report of an internal error
 
 
 def read_uptime() -> float:
@@ -48,7 +52,10 @@ def read_uptime() -> float:
 
 
 class Speaker:
-    """`interfaces` sets addresses, `notify` sends messages to the main process."""
+    """All virtual routers and sync groups.
+
+    `interfaces` sets addresses, `notify` sends messages to the main process.
+    """
 
     def __init__(
         self,
@@ -78,7 +85,8 @@ class Speaker:
 
     def configure(self, message: messages.Configure, saved: Saved | None = None) -> None:
         """Use new settings. `saved`: the result of `export` in the process that this one continues."""
-        settings, now = message.settings, self._loop.time()
+        settings = message.settings
+        now = self._loop.time()
         is_first = not self.settings.is_used
         self.links.configure(settings.link_delays)
         self.adverts.logs_unknown_routers = settings.logs_unknown_routers
@@ -95,7 +103,9 @@ class Speaker:
             self.starts_at = (
                 saved["starts_at"] if saved else now + max(delay, settings.boot_delay - since_boot)
             )
-        self.yielding, self.unfit, self.values = message.yielding, message.unfit, dict(message.values)
+        self.yielding = message.yielding
+        self.unfit = message.unfit
+        self.values = dict(message.values)
         kept = {new: self.ports[old] for new, old in former.items()}
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
@@ -104,8 +114,9 @@ class Speaker:
             for name, state in match_saved(saved, settings.routers).items():
                 resume_port(self.ports[name], state, now)
         else:
-            for name in filter(self.ports.__contains__, message.masters):
-                self.ports[name].router.continue_as_master(now)
+            for name in message.masters:
+                if name in self.ports:
+                    self.ports[name].router.continue_as_master(now)
         masters = {name for name, port in self.ports.items() if port.router.state is RouterState.MASTER}
         self.interfaces.configure(settings.interfaces, masters, renamed)
         self._join_groups(is_first=is_first)
@@ -183,6 +194,7 @@ class Speaker:
     # ------------------------------------------------------------ links and trackers
 
     def _look_again(self) -> None:
+        """Open the sockets that are needed now, and evaluate all routers."""
         with log.attempt(STATES):
             self.adverts.open_sockets(self.ports.values())
             self.evaluate(self.ports.values())
@@ -205,6 +217,7 @@ class Speaker:
             self._look_at(self._loop.time())  # once for all links that have changed together
 
     def _look_at(self, when: float) -> None:
+        """Schedule an evaluation of all routers, unless an earlier one is scheduled."""
         if self._timer is None or when < self._timer.when():
             if self._timer is not None:
                 self._timer.cancel()
@@ -236,10 +249,10 @@ class Speaker:
                 port.router.as_master.offer(self._loop.time())
 
     def _is_in_doubt(self, port: Port) -> bool:
-        group = port.router.group
+        """Tell whether the router or its sync group tracks a result that is too old."""
         return self._has_stale_values and any(
             tracked.kind != "interface"
-            for member in ((port.router,) if group is None else group.members())
+            for member in port.router.with_group
             for tracked in member.settings.trackers
         )
 
@@ -315,7 +328,8 @@ class Speaker:
 
     def yield_mastership(self, reasons: Mapping[str, str], unfit: Collection[str] = ()) -> None:
         """Hand the addresses of these instances over to other nodes, those of `unfit` only to a fit one."""
-        self.yielding, self.unfit = reasons, unfit
+        self.yielding = reasons
+        self.unfit = unfit
         self.evaluate(self.ports.values())
 
     def export(self) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""The state of virtual routers as JSON values."""
+"""Describe the virtual routers as JSON values, for the main process: its status, and the dump files."""
 
 from __future__ import annotations
 
@@ -57,19 +57,28 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
 
 def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
     """Tell whether another node has the addresses. None: this node cannot know, or not yet."""
-    router, patience = port.router, port.time_to_replace()
+    router = port.router
+    timeout = port.time_to_replace()  # without an advert in this time, there is no other master
     if router.state is RouterState.MASTER:
-        is_recent = time.monotonic() - port.refused_monotonic < patience
+        is_recent = time.monotonic() - port.refused_monotonic < timeout
         is_refused = port.refused.get("has_our_address") and is_recent
         return bool(is_refused or router.as_master.rival.evidence(now))
     if router.state is RouterState.BACKUP:
         master = router.as_backup.master
         if router.as_backup.wants_master:  # it waits for its group
-            return False if now > port.listens_since + 2 * patience else None
-        return None if master is None else port.stranger.get("address") != str(master)
+            if now > port.listens_since + 2 * timeout:
+                return False
+            return None
+        if master is None:
+            return None
+        # A master of another cluster that uses the same VRID does not have our addresses.
+        return port.stranger.get("address") != str(master)
+    # In FAULT or INIT the router only listens.
     if now < port.heard_until:
         return True
-    return False if now > max(port.listens_since, starts_at) + patience else None
+    if now > max(port.listens_since, starts_at) + timeout:
+        return False
+    return None
 
 
 def next_timer(router: VirtualRouter, now: float) -> float | None:
@@ -81,7 +90,9 @@ def next_timer(router: VirtualRouter, now: float) -> float | None:
 
 def details(port: Port, speaker: Speaker, interfaces: HostInterfaces) -> Mapping[str, Any]:
     """Return what the dump files have beyond `describe`."""
-    instance, backup, plan = port.instance, port.router.as_backup, interfaces.writer.plan
+    instance = port.instance
+    backup = port.router.as_backup
+    plan = interfaces.writer.plan
     effect = speaker.effect_on(port)
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
     return {
@@ -101,7 +112,7 @@ def links(interfaces: HostInterfaces) -> tuple[Mapping[str, Any], ...]:
         {
             **link._asdict(),
             "hardware_address": link.hardware_address.hex(":"),
-            "addresses": [str(ip_address(place[1])) for place in table.on_interface(name)],
+            "addresses": [str(ip_address(packed)) for _, packed, _ in table.on_interface(name)],
         }
         for name, link in table.links.items()
     )
@@ -110,9 +121,10 @@ def links(interfaces: HostInterfaces) -> tuple[Mapping[str, Any], ...]:
 def set_routes(interfaces: HostInterfaces) -> frozenset[tuple[str | None, str]]:
     """Return the routes and rules that the kernel has taken: the instance, None if static, and the text."""
     writer = interfaces.writer
-    return frozenset(
-        (None if owner == STATIC else owner, item.text)
-        for owner, holding in writer.layout.holdings.items()
-        for route, item in holding.routes.items()
-        if route in writer.routes.possible and route not in writer.routes.failed
-    )
+    routes = set()
+    for owner, holding in writer.layout.holdings.items():
+        instance = None if owner == STATIC else owner
+        for route, item in holding.routes.items():
+            if route in writer.routes.possible and route not in writer.routes.failed:
+                routes.add((instance, item.text))
+    return frozenset(routes)

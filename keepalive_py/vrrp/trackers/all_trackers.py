@@ -1,4 +1,8 @@
-"""All tracked objects of a configuration. Links are not here: the VRRP process knows them itself."""
+"""Collect the results of everything that VRRP instances track: scripts, files, processes, BFD, services.
+
+This runs in the main process, and `VrrpComponent` sends the results to the VRRP process. A result is 1
+(good), 0 (bad), or the number in a file. Links are not tracked here: the VRRP process watches them itself.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,10 @@ OnValues = Callable[[Sequence[tuple[TrackedObject, int]]], None]
 
 
 class AllTrackers:
-    """`values` has the latest results; `on_values` gets the new ones."""
+    """The trackers of all kinds.
+
+    `values` has the latest results; `on_values` gets the new ones.
+    """
 
     def __init__(self, loop: Any, engine: Engine, on_values: OnValues, host: VrrpHost) -> None:
         self.values: dict[TrackedObject, int] = {}
@@ -39,7 +46,7 @@ class AllTrackers:
         self._services: Callable[[], Iterable[ServiceState]] = tuple
         self._tracked_services: frozenset[str] = frozenset()
         self._unchecked: dict[str, float] = {}  # services whose first checks are awaited, and until when
-        self._is_running = upgrade.IS_SUCCESSOR  # there may be masters
+        self._is_running = upgrade.IS_SUCCESSOR  # true after the first configuration: there may be masters
         self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(
             engine.launcher,
@@ -51,13 +58,15 @@ class AllTrackers:
         )
         self._loop = loop
         self._files: Watch | None = None  # from the first tracked file on
-        # While `keepalive-ctl takeover` can still go back, a script that fails only here moves no address.
+        # While `keepalive-ctl takeover` can still roll back, a script that fails only under this daemon must
+        # move no address. Its result waits in `withheld`.
         self.is_on_trial: Callable[[], bool] = lambda: False
         self.withheld: dict[TrackedObject, int] = {}
 
     def connect(self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]]) -> None:
         """Get the results of the load balancer. A configuration with BFD or virtual servers comes later."""
-        self._bfd, self._services = bfd, services
+        self._bfd = bfd
+        self._services = services
         bfd.on_session = self._on_session
 
     def configure(
@@ -68,7 +77,8 @@ class AllTrackers:
     ) -> None:
         """Track what `settings` needs, and nothing else. `inherited` has the results of the previous program,
         None for unknown ones: they count until there are new ones."""
-        names, before = names_of(settings), inherited or {}
+        names = names_of(settings)
+        before = inherited or {}
         known = {**before, **self.values}
         self.values = {key: value for key, value in known.items() if key in names and value is not None}
         self.withheld = {key: value for key, value in self.withheld.items() if key in names}
@@ -77,24 +87,25 @@ class AllTrackers:
             _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
         )
         services = frozenset(name for kind, name in names if kind == "service")
-        awaited = {
-            *_of_kind(before, "service"),
-            *(services - self._tracked_services if self._is_running else ()),
-        }
+        # A service that is newly tracked while masters may exist gets time for its first checks.
+        awaited = set(_of_kind(before, "service"))
+        if self._is_running:
+            awaited |= services - self._tracked_services
         self._unchecked.update(dict.fromkeys(awaited, time.monotonic() + MAX_CHECK_WAIT))
         self._watch_files(_select(config.track_files, names, "file"))
         for kind, name in names:
             verdict = self._bfd.speaker.verdict(name) if kind == "bfd" and self._bfd else None
             if verdict is not None:
                 self._on_session(name, verdict)
-        self._tracked_services, self._is_running = services, True
+        self._tracked_services = services
+        self._is_running = True
         self.evaluate_services()
 
     def _watch_files(self, files: Mapping[str, TrackFile]) -> None:
         if self._files is None:
             if not files:
                 return
-            from keepalive_py.track_file import Watch
+            from keepalive_py.track_file import Watch  # loaded only if a file is tracked
 
             self._files = Watch(
                 lambda name, value: self._set("file", name, value),
@@ -115,17 +126,20 @@ class AllTrackers:
         """Update the virtual servers that are a condition of mastership. One name may stand for several."""
         if not self._tracked_services:
             return
-        found: dict[str, bool] = {}
-        unchecked = {name: end for name, end in self._unchecked.items() if time.monotonic() < end}
+        is_up: dict[str, bool] = {}
+        deadlines = {name: end for name, end in self._unchecked.items() if time.monotonic() < end}
         self._unchecked = {}
         for service in self._services():
-            if (name := tracked_name(service.vs)) in self._tracked_services:
-                found[name] = found.get(name, True) and service.is_up
-                is_open = name in unchecked and (("service", name) in self.values or not service.is_up)
-                if is_open and not service.has_first_verdicts:
-                    self._unchecked[name] = unchecked[name]
+            name = tracked_name(service.vs)
+            if name not in self._tracked_services:
+                continue
+            is_up[name] = is_up.get(name, True) and service.is_up
+            # Until its first checks have run, a service keeps its old result, and is not reported as down.
+            may_wait = name in deadlines and (("service", name) in self.values or not service.is_up)
+            if may_wait and not service.has_first_verdicts:
+                self._unchecked[name] = deadlines[name]
         for name in self._tracked_services - self._unchecked.keys():
-            self._set("service", name, int(found.get(name, False)))
+            self._set("service", name, int(is_up.get(name, False)))
 
     def running_scripts(self) -> frozenset[str]:
         return frozenset(name for name, run in self._scripts.runs.items() if run.is_running)

@@ -28,6 +28,7 @@ def read_command_lines() -> list[tuple[str, list[str]]]:
     processes = []
     for pid in filter(str.isdecimal, os.listdir("/proc")):
         try:
+            # The file begins with `PID (NAME) STATE`, and the name may contain parentheses.
             name, _, status = read_process_file(pid, "stat").partition("(")[2].rpartition(") ")
             arguments = read_process_file(pid, "cmdline").split("\0")[:-1]
         except (FileNotFoundError, ProcessLookupError, PermissionError):  # it has ended, or is hidden
@@ -75,7 +76,8 @@ class ProcessTrackers:
     ) -> None:
         """Watch these processes and no others. `inherited`: the values of the previous program."""
         self._values.update((name, value) for name, value in (inherited or {}).items() if value is not None)
-        had_trackers, self._trackers = bool(self._trackers), trackers
+        had_trackers = bool(self._trackers)
+        self._trackers = trackers
         self._values = {name: value for name, value in self._values.items() if name in trackers}
         if not trackers:
             self._condition.cancel()

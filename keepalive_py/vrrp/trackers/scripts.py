@@ -19,13 +19,18 @@ from keepalive_py.system.conditions import Condition
 
 __all__ = ["BAD", "ScriptTrackers"]
 
-GOOD, BAD = 1, 0
+GOOD = 1
+BAD = 0
 OnValue = Callable[[str, int], None]
 RunCheck = Callable[[TrackScript, Report], Callable[[], None]]  # returns the function that ends it
 
 
 class ScriptRun:
-    """A script or check. `value` is what counts: the first result, then `rise` or `fall` in a row."""
+    """The repeated runs of one `vrrp_script`, which is a script or a built-in check.
+
+    `value` is the result that VRRP uses. The first run sets it; after that it changes with `rise` successes
+    or `fall` failures in a row.
+    """
 
     def __init__(
         self, script: TrackScript, launcher: Launcher, on_value: OnValue, run_check: RunCheck
@@ -36,7 +41,7 @@ class ScriptRun:
         self.launcher = launcher
         self.on_value = on_value
         self.value: int | None = BAD if script.init_fail else None
-        self.result = ""
+        self.result = ""  # the text that was logged last
         self.failure = ""  # why its last failed run has failed
         self._has_result = False
         self._streak = 0
@@ -53,7 +58,8 @@ class ScriptRun:
 
     def continue_with(self, value: int | None, *, has_result: bool) -> None:
         """Keep the value from before a reload or upgrade: `init_fail` is for the start."""
-        self.value, self._has_result = value, has_result and value is not None
+        self.value = value
+        self._has_result = has_result and value is not None
 
     def start(self) -> None:
         """Start the script, and again after each interval. Skip it while it runs."""
@@ -95,6 +101,7 @@ class ScriptRun:
             self._child = None
 
     def _is_due_to_pause(self, outcome: Outcome) -> bool:
+        """Tell whether a failure is explained by a pause of this host, and so must not count."""
         reactor = self.launcher.reactor
         if (
             not isinstance(outcome, Exit)
@@ -113,7 +120,8 @@ class ScriptRun:
         (check,) = self.script.checks
         target = f"{check.KIND} of {check.target if check.target.port else check.target.address}"
         if isinstance(verdict, Unknown):  # this says nothing about what it tests
-            what, where = "the check cannot run", f"vrrp_script {self.script.name}"
+            what = "the check cannot run"
+            where = f"vrrp_script {self.script.name}"
             evidence = f"{target}: {verdict.detail or verdict.reason.value}"
             remedy = "correct the check, or mend this node"
             self._condition.report(Problem("tracker_unknown", what, where, evidence, remedy))
@@ -137,8 +145,10 @@ class ScriptRun:
         elif isinstance(outcome, Exit):
             self._condition.clear()
         else:
-            name, command = self.script.name, self.script.script and self.script.script.command
-            evidence, remedy = f"{command}: {outcome}", "mend the script, or this node"
+            name = self.script.name
+            command = self.script.script and self.script.script.command
+            evidence = f"{command}: {outcome}"
+            remedy = "mend the script, or this node"
             self._condition.report(
                 Problem("tracker_unknown", "the script cannot run", f"vrrp_script {name}", evidence, remedy),
                 f"VRRP_Script({name}) did not run: {outcome}",
@@ -156,7 +166,8 @@ class ScriptRun:
     def _count(self, is_good: bool, text: str) -> None:
         """Count a result. The first one after the start decides alone."""
         value = GOOD if is_good else BAD
-        is_first, self._has_result = not self._has_result, True
+        is_first = not self._has_result
+        self._has_result = True
         if text != self.result:
             log.info(f"VRRP_Script({self.script.name}) {text}")
             self.result = text
@@ -165,7 +176,8 @@ class ScriptRun:
             return
         self._streak += 1
         if is_first or self._streak >= (self.script.rise if is_good else self.script.fall):
-            self.value, self._streak = value, 0
+            self.value = value
+            self._streak = 0
             self.on_value(self.script.name, value)
 
 
@@ -180,9 +192,9 @@ def describe(outcome: Exit | ProbeFailed) -> tuple[bool, str]:
         return False, "timed_out"
     if outcome.signal is not None:
         return False, f"failed (due to signal {outcome.signal})"
-    return (outcome.status == 0), (
-        "succeeded" if outcome.status == 0 else f"failed (exited with status {outcome.status})"
-    )
+    if outcome.status == 0:
+        return True, "succeeded"
+    return False, f"failed (exited with status {outcome.status})"
 
 
 class ScriptTrackers:
@@ -208,7 +220,8 @@ class ScriptTrackers:
             run = self.runs[name] = ScriptRun(script, self._launcher, self._on_value, self._run_check)
             if name in stopped:
                 run.continue_with(stopped[name].value, has_result=bool(stopped[name].result))
-                run.result, run.failure = stopped[name].result, stopped[name].failure
+                run.result = stopped[name].result
+                run.failure = stopped[name].failure
             elif inherited and name in inherited:
                 run.continue_with(inherited[name], has_result=True)
             if run.value is not None:
