@@ -1,9 +1,11 @@
 """Safe writing of files, as root or as another user.
 
-If another user can write to a directory (/tmp, a home, a spool), the file there may be his symbolic link,
-hard link, FIFO or regular file. So paths are followed name by name: a link is followed only if root or we
-created it, or if others cannot write to its directory. An existing file in a directory of others must be a
+If another user can write to a directory (/tmp, a home, a spool), the file there may be that user's symbolic
+link, hard link, FIFO or regular file. So paths are followed name by name: a link is followed only if root or
+we created it, or if others cannot write to its directory. An existing file in a directory of others must be a
 regular one that belongs to root or us, with one name.
+
+A *draft* is the temporary file that `write_atomic` renames to its target.
 
 No other module opens files for writing (tests/unit/test_architecture.py).
 """
@@ -75,7 +77,7 @@ def open_for_writing(path: str, flags: int = 0, mode: int = PRIVATE_MODE) -> int
     """
     if not flags & os.O_RDWR:
         flags |= os.O_WRONLY
-    open_flags = flags & ~os.O_TRUNC | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
+    open_flags = (flags & ~os.O_TRUNC) | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     with _locate(path, follow=not flags & os.O_NOFOLLOW) as location:
         if not location.magic:
             open_flags |= os.O_NOFOLLOW
@@ -163,7 +165,8 @@ def _set_attributes(descriptor: int, attributes: Mapping[str, bytes]) -> None:
     present = attributes_of(descriptor)
     if ACCESS_ACL in present and ACCESS_ACL not in attributes:  # from the default of the directory
         os.removexattr(descriptor, ACCESS_ACL)
-    for name in sorted(attributes, key=ACCESS_ACL.__eq__):  # the ACL can end our right to set the others
+    # The ACL is set last, because it can take away our right to set the others.
+    for name in sorted(attributes, key=lambda name: name == ACCESS_ACL):
         try:
             if present.get(name) != attributes[name]:
                 os.setxattr(descriptor, name, attributes[name])
@@ -188,7 +191,8 @@ def write_atomic(
     unchanged.
     """
     with _locate(path) as location:
-        draft, directory = f".{location.name}.{threading.get_native_id()}", location.directory
+        draft = f".{location.name}.{threading.get_native_id()}"
+        directory = location.directory
         with contextlib.suppress(FileNotFoundError):  # of a process that was killed while it wrote
             os.unlink(draft, dir_fd=directory)
         descriptor = os.open(draft, DRAFT_FLAGS, PRIVATE_MODE, dir_fd=directory)
@@ -279,8 +283,11 @@ def _locate(path: str, follow: bool = False) -> Iterator[Location]:
 
 
 def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
-    """Open the directory and return its descriptor, the name in it, and whether the name is `magic` (see
-    Place)."""
+    """Resolve a path name by name, and refuse symbolic links that another user could have placed.
+
+    Return the descriptor of the last directory, the name in it, and whether that name is `magic` (see
+    Location).
+    """
     if not IS_LINUX:  # only Linux can open a link itself, so the system follows those of the directories
         parent, name = os.path.split(os.path.realpath(path) if follow else path)
         return os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY), name, False
@@ -297,7 +304,7 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
                 if not stat.S_ISLNK(status.st_mode):
                     if len(names) == 1:
                         break
-                    directory, entry = entry, directory
+                    directory, entry = entry, directory  # descend; `finally` closes the parent
                     names.pop()
                     continue
                 if len(names) == 1 and os.fstat(directory).st_dev == os.stat("/proc/self").st_dev:
@@ -322,7 +329,7 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
 
 
 def _names(path: str) -> list[str]:
-    """Return the names of a path, the first one last."""
+    """Return the components of a path as a stack: the first component is at the end."""
     return [name for name in reversed(path.split("/")) if name not in ("", ".")] or ["."]
 
 

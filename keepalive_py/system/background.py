@@ -1,7 +1,8 @@
-"""Go into the background in two steps, so that the daemon can have children before it knows whether it runs.
+"""Go into the background in two steps, so that the command's exit status tells whether the start worked.
 
-The process that was started waits. It exits with 0 when the daemon calls `detach`, and with the daemon's
-status if that ends before. On a terminal it also waits for `finish`, and prints why the start has failed.
+`leave_starter` forks early, so that the daemon can have children of its own. The original process, the
+*starter*, waits on a pipe. It exits with 0 when the daemon calls `detach`, and with the daemon's status if
+the daemon ends before that. On a terminal it also waits for `finish`, and prints why the start has failed.
 """
 
 from __future__ import annotations
@@ -16,7 +17,9 @@ from keepalive_py.system.atomic_write import open_null
 
 __all__ = ["Starter", "leave_starter"]
 
-DETACHED, RESULT_FOLLOWS = b"\0", b"\1"
+# The first byte on the pipe. After RESULT_FOLLOWS come the exit status as one byte, and a message.
+DETACHED = b"\0"
+RESULT_FOLLOWS = b"\1"
 RESULT_TIMEOUT = 10.0  # seconds; a start may wait for DPVS without a limit
 
 
@@ -28,7 +31,10 @@ class Starter:
         self.awaits_result = False
 
     def detach(self, *, awaits_result: bool = False) -> None:
-        """Give up directory and terminal, and let it exit. Raises BrokenPipeError if it was interrupted."""
+        """Give up the working directory and the terminal, and let the starter exit.
+
+        Raises BrokenPipeError if the starter was interrupted.
+        """
         os.chdir("/")
         null = open_null()
         for descriptor in (0, 1, 2):
@@ -70,5 +76,9 @@ def leave_starter() -> Starter:
         reply = os.read(reading, select.PIPE_BUF) if is_ready else DETACHED
     if message := reply[1:]:
         print(os.fsdecode(message), file=sys.stderr, flush=True)
-    status = reply[0] if reply else os.waitstatus_to_exitcode(os.waitpid(daemon, 0)[1])
-    os._exit(status if status >= 0 else 128 - status)
+    if reply:
+        status = reply[0]
+    else:  # the daemon has ended without a reply
+        _, wait_status = os.waitpid(daemon, 0)
+        status = os.waitstatus_to_exitcode(wait_status)
+    os._exit(status if status >= 0 else 128 - status)  # as a shell reports a signal

@@ -1,9 +1,12 @@
-"""A failure that lasts is a condition: a problem in the status, a log line for each change, and retries.
+"""`Condition`: the way to report a failure that lasts, and to retry the job that has failed.
+
+A condition shows its problems in the status, writes a log line when one begins or ends, and retries:
 
     attempt -> works
             -> fails -> problem -> back-off -> attempt ... until its owner ends it
 
-A failure that is over when it is logged is an event: see `log.event`.
+The owner either makes the attempts itself and calls `set`, `report` and `clear`, or lets the condition make
+them with `do`, `keep` or `start`. A failure that is over when it is logged is an event: see `log.event`.
 """
 
 from __future__ import annotations
@@ -64,34 +67,38 @@ class Condition:
         self.problems: list[Problem] = []
         self._keeper = keeper.current()
         self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}
-        self._actions: dict[str, Callable[[], None]] = {}  # that `do` repeats, by place
+        self._actions: dict[str, Callable[[], None]] = {}  # that `do` repeats, by `Problem.where`
         self._pause = 0.0
         self._retry: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
         self._woken: asyncio.Event | None = None
         self._failure: Problem | None = None  # of the last attempt of `keep`
 
-    # ------------------------------------------------------------ the owner looks
+    # ------------------------------------------------------------ the owner makes the attempts
 
     def set(self, problems: Iterable[Problem]) -> None:
         """Replace all problems."""
-        before, after = self.problems, list(problems)
-        known, remaining = {_cause(each) for each in before}, {each.kind for each in after}
+        before = self.problems
+        after = list(problems)
+        known_causes = {_cause(problem) for problem in before}
+        remaining_kinds = {problem.kind for problem in after}
         self._hold(after)
-        for problem in merged(each for each in after if _cause(each) not in known):
+        for problem in merged(new for new in after if _cause(new) not in known_causes):
             log.condition(problem.kind, _line(problem))
-        _log_ends(each for each in before if each.kind not in remaining)
+        _log_ends(old for old in before if old.kind not in remaining_kinds)
 
     def report(
         self, problem: Problem, text: str = "", /, *, lasts: float | None = None, **fields: object
     ) -> None:
-        """Add a problem, in place of that with the same kind and place. `text` and `fields` are its log line.
+        """Add a problem, replacing one with the same `kind` and `where`. `text` and `fields` are logged.
 
         `lasts` is for a failure whose end cannot be seen: it ends so many seconds after its last report.
         """
         key = problem.kind, problem.where
-        is_new = all(_cause(each) != _cause(problem) for each in self.problems)
-        self._hold({**{(each.kind, each.where): each for each in self.problems}, key: problem}.values())
+        is_new = all(_cause(present) != _cause(problem) for present in self.problems)
+        by_key = {(present.kind, present.where): present for present in self.problems}
+        by_key[key] = problem
+        self._hold(by_key.values())
         if is_new:
             log.condition(problem.kind, text or _line(problem), **fields)
         if key in self._expiries:
@@ -101,15 +108,18 @@ class Condition:
             self._expiries[key] = loop.call_later(lasts, self.clear, problem.where, problem.kind)
 
     def clear(self, where: str | None = None, kind: str | None = None) -> None:
-        """Remove all problems, or those of a place or kind, because the job has worked."""
-        if ended := [
-            each for each in self.problems if where in (None, each.where) and kind in (None, each.kind)
-        ]:
-            self._hold(each for each in self.problems if each not in ended)
+        """Remove all problems, or those with this `where` or `kind`, because the job has worked."""
+        ended = [
+            problem
+            for problem in self.problems
+            if where in (None, problem.where) and kind in (None, problem.kind)
+        ]
+        if ended:
+            self._hold(problem for problem in self.problems if problem not in ended)
             _log_ends(ended)
 
     def retain(self, locations: Iterable[str]) -> None:
-        """Forget the problems of all other places, which are no longer configured."""
+        """Forget the problems whose `where` is not one of these, because it is no longer configured."""
         if self.problems:
             kept = frozenset(locations)
             self._hold(problem for problem in self.problems if problem.where in kept)
@@ -130,7 +140,7 @@ class Condition:
             self._retry = asyncio.get_running_loop().call_later(self._pause, run)
 
     async def back_off(self) -> None:
-        """Wait before the next attempt, in a loop that a protocol needs anyway."""
+        """Wait before the next attempt. This is for an owner that has a retry loop of its own."""
         self._pause = next_pause(self._pause)
         await asyncio.sleep(self._pause)
 
@@ -139,18 +149,24 @@ class Condition:
         self._hold(())
 
     def _hold(self, problems: Iterable[Problem]) -> None:
+        """Replace the problems. If none is left, cancel the timers and reset the back-off."""
         self.problems = list(problems)
         self._keeper.hold(self, self.problems)
         if not self.problems:
             for timer in filter(None, (self._retry, *self._expiries.values())):
                 timer.cancel()
-            self._pause, self._retry, self._expiries, self._actions = 0.0, None, {}, {}
+            self._pause = 0.0
+            self._retry = None
+            self._expiries = {}
+            self._actions = {}
 
-    # ------------------------------------------------------------ the condition looks
+    # ------------------------------------------------------------ the condition makes the attempts
 
     def do(self, action: Callable[[], object], failure: Problem, text: str = "") -> None:
-        """Call `action`, which is quick, now and until it raises no more. A later action for the same place
-        replaces it. `text` begins the log line."""
+        """Call `action`, which must be quick, now and then again until it raises no more.
+
+        A later action for the same `failure.where` replaces it. `text` begins the log line.
+        """
         try:
             action()
         except Exception as error:
@@ -164,7 +180,8 @@ class Condition:
             self.clear(failure.where)
 
     def _do_again(self) -> None:
-        actions, self._actions = self._actions, {}
+        actions = self._actions
+        self._actions = {}
         for problem in self.problems:
             if problem.where in actions:
                 actions[problem.where]()
@@ -179,10 +196,12 @@ class Condition:
     ) -> None:
         """Run `attempt` now, and again until `pause`, `end` or the next `keep`.
 
-        The attempt returns the problems that it has found, or None. If it raises, `failure` is held with the
-        error as evidence, beside the earlier findings. It is repeated `every` seconds and after `wake`, and
-        with the back-off if it has raised, or has found problems and there is no `every`. Without `waits`
-        the first attempt runs in the background too.
+        The attempt returns the problems that it has found, or None. If it raises, `failure` is reported with
+        the error as evidence, beside the earlier problems.
+
+        It is repeated `every` seconds and after `wake`. The back-off applies instead if it has raised, or if
+        it has found problems and there is no `every`. Without `waits` the first attempt runs in the
+        background too.
         """
         await self.pause()
         woken = self._woken = asyncio.Event()
@@ -196,7 +215,7 @@ class Condition:
     def start(
         self, attempt: Attempt, failure: Problem, *, every: Interval = None, is_due: bool = True
     ) -> None:
-        """Like `keep` in the background, while no attempts run. Unless it `is_due`, a pause comes first."""
+        """Like `keep`, but return at once. No attempts may be running. Unless `is_due`, pause first."""
         woken = self._woken = asyncio.Event()
         if is_due:
             woken.set()
@@ -239,13 +258,18 @@ class Condition:
 
     async def pause(self) -> None:
         """Cancel the attempts of `keep`. The problems stay until they are examined again."""
-        task, self._task, self._woken, self._pause = self._task, None, None, 0.0
+        task = self._task
+        self._task = None
+        self._woken = None
+        self._pause = 0.0
         if task is not None:
             await cancel_and_wait([task])
 
     def cancel(self) -> None:
         """Like `end`, for an owner that cannot wait."""
-        task, self._task, self._woken = self._task, None, None
+        task = self._task
+        self._task = None
+        self._woken = None
         if task is not None:
             task.cancel()
         self.forget()

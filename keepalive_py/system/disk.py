@@ -8,8 +8,8 @@ waits for a limited time and goes on. A job that takes STALL_TIME is the problem
     content = disk.call(path, read)               # the same, for code that cannot await
     disk.start(path, write, key="status").wait()  # happens later if it must, and the newest write wins
 
-A path has a thread only while it has jobs, or lingers. Waits are counted in short steps, so a pause of the
-whole host is not taken for a stalled disk.
+A path has a thread only while it has jobs, or for LINGER_TIME afterwards. Waits are counted in short steps,
+so a pause of the whole host is not taken for a stalled disk.
 
 A configuration test uses this module too, so asyncio and the log are imported only where they are needed.
 """
@@ -50,8 +50,8 @@ __all__ = [
 T = TypeVar("T")
 
 STALL_TIME: Final = 3.0  # s after which a job is a problem, and no caller waits for it any longer
-BRIEF_WAIT: Final = 0.5  # s for an action on traffic, and for the event loop
-MOMENT: Final = 0.02  # s for a status file, and for the event loop while any path is slow
+BRIEF_WAIT: Final = 0.5  # s of waiting in the event loop, or before an action that affects traffic
+MOMENT: Final = 0.02  # s of waiting for a status file, and in the event loop while any path is slow
 STEP: Final = 0.1  # s that the watchdog adds to the age of each running job at a time
 # A job begins with this age, because the watchdog's next step may come at once and must not count.
 NEW: Final = -STEP
@@ -124,7 +124,7 @@ class Job(Generic[T]):
 
     async def wait_async(self, seconds: float = STALL_TIME) -> bool:
         """Like `wait`, while the event loop goes on."""
-        import asyncio
+        import asyncio  # see the module's docstring
 
         return self.is_done or await asyncio.get_running_loop().run_in_executor(_waiters, self.wait, seconds)
 
@@ -192,9 +192,10 @@ class _Queue:
 
 
 class _Watchdog:
-    """Counts the age of the running jobs and holds their problems, in a thread that runs while there are any.
+    """A thread that counts the age of the running jobs, and reports the stalled ones as problems.
 
-    It takes no action on traffic."""
+    It runs only while there are jobs or problems, and takes no action on traffic.
+    """
 
     def __init__(self) -> None:
         self._is_running = False
@@ -227,6 +228,7 @@ class _Watchdog:
         return bool(self._conditions) or any(queue.running or queue.waiting for queue in _queues.values())
 
     def _look(self) -> None:
+        """Age the running jobs by one step, and begin or end the problems of stalled paths."""
         for job in _running_jobs():
             if job.path:
                 job.age += STEP
@@ -390,7 +392,8 @@ def _current_job() -> Job[Any] | None:
 def _fail_outer_job(path: str) -> DiskStalled:
     """Return the error for a path. A job that goes on without that file must not deliver its result."""
     error = DiskStalled(path)
-    if (job := _current_job()) is not None:
+    job = _current_job()
+    if job is not None:
         job.error = error
     return error
 

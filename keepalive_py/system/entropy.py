@@ -37,7 +37,8 @@ def is_available() -> bool:
 
 async def wait_available() -> None:
     """Wait until OpenSSL can be used. That is a problem meanwhile."""
-    what, condition = "Control API, webhooks and DPVS are waiting", Condition()
+    what = "Control API, webhooks and DPVS are waiting"
+    condition = Condition()
     try:
         while not is_available():
             condition.report(Problem("no_random_numbers", what, evidence=MISSING), f"{what}: {MISSING}")

@@ -1,7 +1,10 @@
-"""A worker that is a fork of the main process, and so shares the interpreter and its modules with it.
+"""Start a worker by forking the main process, so that both share the memory of interpreter and modules.
 
-The fork happens before the main process has threads, an event loop or a configuration. The child imports its
-module after `confirm`, runs after `take`, and ends if the main process does not need it.
+The steps, all called in the main process:
+
+- `prepare` forks, before the main process has threads, an event loop or a configuration. The child waits.
+- `confirm` sends it the umask, limits and namespace. The child imports its module, and waits again.
+- `take` sends it its descriptors, and it runs. `dismiss` ends it instead if it is not needed.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ __all__ = ["Forked", "confirm", "dismiss", "prepare", "take"]
 MAX_DESCRIPTORS: Final = 8
 SETTINGS: Final = struct.Struct("II")  # umask, and the length of the namespace's name, which follows
 LIMITS: Final = (resource.RLIMIT_NOFILE, resource.RLIMIT_CORE)
-NUMBERS: Final = struct.Struct(f"{MAX_DESCRIPTORS}i")  # that the descriptors have in the main process
+NUMBERS: Final = struct.Struct(f"{MAX_DESCRIPTORS}i")  # the numbers of the descriptors in the main process
 
 _waiting: dict[str, tuple[Forked, socket.socket]] = {}  # by module
 
@@ -70,8 +73,9 @@ def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr:
 
 
 def confirm(namespace: str) -> None:
-    """Let the waiting processes follow this one: its umask, its limits, and `namespace` unless that is ""."""
-    os.umask(umask := os.umask(0o777))
+    """Give the waiting processes the umask and the limits of this one, and `namespace` unless that is ""."""
+    umask = os.umask(0o777)  # it can only be read by setting it
+    os.umask(umask)
     name = os.fsencode(namespace)
     try:
         for process, connection in _waiting.values():
@@ -111,19 +115,21 @@ def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket
 def _run(
     connection: socket.socket, module: str, name: str, enter: Callable[[str], None], has_stderr: bool
 ) -> NoReturn:
-    """Become what `subprocesses.start_python` starts. Never return into the code of the main process."""
+    """Run the child, in the state that `subprocesses.start_python` would give it. This never returns."""
     status = 1
     try:
         gc.disable()
         os.setpgid(0, 0)
         os.chdir("/")
-        environment, words = tool_environment(), identity.command_line()
+        environment = tool_environment()
+        words = identity.command_line()
         os.environ.clear()
         os.environ.update(environment)
         with contextlib.suppress(OSError):
             identity.set_command_line(words or [name])
         null = open_null()
-        for number in (0, 1) if has_stderr else (0, 1, 2):
+        silenced = (0, 1) if has_stderr else (0, 1, 2)
+        for number in silenced:
             os.dup2(null, number)
         for number in map(int, os.listdir("/proc/self/fd")):  # such as those of an upgrade
             if number > 2 and number != connection.fileno():
@@ -146,7 +152,7 @@ def _run(
 
 
 def _follow_settings(connection: socket.socket, enter: Callable[[str], None]) -> bool:
-    """Return False if the main process has ended."""
+    """Receive and apply what `confirm` sends. Return False if the main process has ended."""
     content = connection.recv(SETTINGS.size, socket.MSG_WAITALL)
     if not content:
         return False
@@ -158,12 +164,16 @@ def _follow_settings(connection: socket.socket, enter: Callable[[str], None]) ->
 
 
 def _receive_descriptors(connection: socket.socket) -> int | None:
-    """Return the new number of `end`, or None if the main process has closed it."""
+    """Receive the descriptors of `take`, and give them the numbers that they have in the main process.
+
+    Return the new descriptor of `connection`, or None if the main process has closed it.
+    """
     content, received, _, _ = socket.recv_fds(connection, NUMBERS.size, MAX_DESCRIPTORS)
     if not content:
         return None
     numbers = NUMBERS.unpack(content)
     moved: list[int] = []
+    # First move all of them above the wanted numbers, so that `dup2` overwrites none.
     for descriptor in (connection.detach(), *received):
         moved.append(fcntl.fcntl(descriptor, fcntl.F_DUPFD_CLOEXEC, max(numbers) + 1))
         os.close(descriptor)

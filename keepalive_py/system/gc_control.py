@@ -26,7 +26,9 @@ __all__ = ["gc_frozen_after", "loading_config", "map_large_blocks"]
 
 THAW_INTERVAL: Final = 64  # loads; a collection takes 0.1 s with 10,000 real servers
 MAX_COLLECTED: Final = 200_000  # new objects; a walk over more would delay the checks
-M_TRIM_THRESHOLD, M_MMAP_THRESHOLD = -1, -3  # of mallopt(3)
+# of mallopt(3)
+M_TRIM_THRESHOLD = -1
+M_MMAP_THRESHOLD = -3
 LARGE_BLOCK: Final = 512 * 1024  # bytes; more than the buffer of each read of asyncio
 
 _loads = count(1)

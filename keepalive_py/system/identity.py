@@ -1,6 +1,7 @@
-"""Started as `keepalived`, the program looks like it to tools that search for a process or read a version.
+"""Imitate keepalived when the program is started under that name: process name, version and syslog tags.
 
-Our processes stay recognizable: they catch the signal for an upgrade, which keepalived does not.
+Tools that search for the process or read its version then keep working. Our processes stay recognizable: they
+catch the signal for an upgrade, which keepalived does not.
 """
 
 from __future__ import annotations
@@ -30,9 +31,11 @@ KEEPALIVED: Final = "keepalived"
 FORKED_VRRP: Final = "keepalive-vrrp"  # the command line of that process under our own name
 OUR_SIGNAL: Final = 44  # RTMIN+10, see `signals`
 SENDER: Final = "_sender"  # a field of a log line: the title and the pid of the worker that sent it
-PR_SET_MM, PR_SET_MM_ARG_END = 35, 9  # linux/prctl.h
+# linux/prctl.h
+PR_SET_MM = 35
+PR_SET_MM_ARG_END = 9
 ARGUMENTS: Final = slice(45, 47)  # arg_start and arg_end among the fields behind the name, see proc(5)
-# Lines of the main process that keepalived writes in another one, by their first words.
+# The first words of the log lines that keepalived writes in its parent process, and in its VRRP process.
 PARENT_LINES: Final = (
     "Starting ", "Running on ", "Command line: ", "Configuration file ", "Opening file ", "Startup complete",
     "Reloading ", "Reload ", "Printing parent ", "Stopping", "Stopped ", "daemon is already running",
@@ -62,8 +65,9 @@ def set_command_line(words: Sequence[str]) -> None:
 def catches_our_signal(pid: int) -> bool:
     """Return whether a process with the name keepalived is one of ours."""
     with contextlib.suppress(OSError), open(f"/proc/{pid}/status", "rb") as file:
-        caught = next(line for line in file if line.startswith(b"SigCgt:"))
-        return bool(int(caught.split()[1], 16) >> (OUR_SIGNAL - 1) & 1)
+        mask_line = next(line for line in file if line.startswith(b"SigCgt:"))
+        caught_signals = int(mask_line.split()[1], 16)
+        return bool(caught_signals & (1 << (OUR_SIGNAL - 1)))
     return False
 
 

@@ -1,7 +1,8 @@
-"""The problems that the conditions of one daemon hold. `conditions` is the interface for those that report.
+"""The registry of a daemon's present problems, which the status shows. Report them through `conditions`.
 
-Like the log, the keeper is not passed around: a process has one. Only the test kit runs several daemons in a
-process, each within `use`.
+It also carries two states that several components share: the busy period and the overload. Like the log, the
+registry is not passed around: a process has one, which `current` returns. Only the test kit runs several
+daemons in a process, each within `use`.
 """
 
 from __future__ import annotations
@@ -21,7 +22,10 @@ ERROR_TIME: Final = 120.0  # s for which an exception is a problem; one that rec
 
 
 class Overload(NamedTuple):
-    """Where this node drops new connections for lack of room, so that a server's silence proves nothing."""
+    """The servers for which this node drops new connections itself, because it has no room for them.
+
+    Unanswered connections to such a server say nothing about its health.
+    """
 
     is_table_full: bool = False  # of conntrack; that concerns all servers
     servers_without_ports: frozenset[tuple[bytes, int]] = frozenset()  # by packed address and TCP port
@@ -31,7 +35,7 @@ class Overload(NamedTuple):
 
 
 class Keeper:
-    """Any thread may call it. `on_change` lets a child process pass its problems on."""
+    """The problems of all owners. Any thread may call it. `on_change` lets a worker pass its problems on."""
 
     def __init__(self) -> None:
         self.on_change: Callable[[], object] = lambda: None
@@ -42,7 +46,8 @@ class Keeper:
 
     def hold(self, owner: object, problems: Iterable[Problem]) -> None:
         """Replace the problems of `owner`."""
-        if (held := tuple(problems)) == self._held.get(owner, ()):
+        held = tuple(problems)
+        if held == self._held.get(owner, ()):
             return
         if held:
             self._held[owner] = held
@@ -62,7 +67,8 @@ class Keeper:
 
     def problems(self) -> list[Problem]:
         """Return those that are held, and the recent exceptions."""
-        now, what = time.monotonic(), "a part of the daemon has failed in the last two minutes"
+        now = time.monotonic()
+        what = "a part of the daemon has failed in the last two minutes"
         return self.held() + [
             Problem("internal_error", what, where, evidence, "see the log")
             for where, (evidence, end) in list(self._errors.items())
@@ -76,7 +82,7 @@ class Keeper:
 
     @contextlib.contextmanager
     def use(self) -> Iterator[None]:
-        """Make this the keeper of the body, and of all that it starts."""
+        """Make this the current registry for the body, and for all tasks that it starts."""
         token = _current.set(self)
         try:
             yield

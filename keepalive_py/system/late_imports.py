@@ -1,7 +1,7 @@
 """Imports after the start. The files may have been replaced by then, and a process never runs two versions.
 
-`guard` makes every import of this package compare the installed files with those of the start. It is a finder
-in `sys.meta_path` that finds nothing, so no import can forget it.
+`guard` makes every import of this package compare the installed files with those of the start. It installs a
+finder in `sys.meta_path` that only checks and finds nothing, so no import can bypass the comparison.
 """
 
 from __future__ import annotations
@@ -35,7 +35,11 @@ class ProgramReplaced(KeepaliveError):
 
 
 class VersionGuard:
-    """The sizes of the files tell apart builds that have the same version, such as a patched one."""
+    """An import finder that raises ProgramReplaced if the installed package has changed since the start.
+
+    It compares the version, and the sizes of the files: those tell apart builds that have the same version,
+    such as a patched one.
+    """
 
     def __init__(self, package: str = PACKAGE) -> None:
         self._package = package
@@ -97,8 +101,11 @@ def obstacle() -> str:
 
 
 async def load(module: str) -> None:
-    """Import a large module in a thread, once aiohttp would not wait for random numbers. Its objects stay for
-    good: without `freeze`, each full garbage collection would hold the event loop for 50 ms."""
+    """Import a large module in a thread. First wait for random numbers, which aiohttp needs at its import.
+
+    The module's objects are never freed: without `freeze`, each full garbage collection would block the event
+    loop for 50 ms.
+    """
     present = sys.modules.get(module)
     # While another thread imports it, `import` here would hold the event loop until the end.
     if present is not None and not getattr(present.__spec__, "_initializing", False):

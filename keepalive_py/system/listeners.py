@@ -1,4 +1,4 @@
-"""Who is at the other end of a Unix socket. Only root and the user of this process are trusted."""
+"""Identify the process at the other end of a Unix socket. Only root and our own user are trusted."""
 
 from __future__ import annotations
 

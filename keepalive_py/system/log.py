@@ -105,8 +105,9 @@ def warning(text: str, **fields: object) -> None:
 
 
 def event(text: str, /, **fields: object) -> None:
-    """Warn of something that is over, and leaves nothing to mend. `is_error=True` makes it an error."""
-    (logger.error if fields.pop("is_error", False) else warning)(text, **fields)
+    """Warn of something that is over, and leaves nothing to fix. `is_error=True` makes it an error."""
+    write = logger.error if fields.pop("is_error", False) else warning
+    write(text, **fields)
 
 
 def frequent_event(text: str, /, **fields: object) -> None:
@@ -116,8 +117,11 @@ def frequent_event(text: str, /, **fields: object) -> None:
 
 
 def condition(problem: str, text: str, /, **fields: object) -> None:
-    """Warn of a state that the status shows as a problem of this kind. Call it directly only if a component's
-    `problems` derives that from state which it keeps anyway."""
+    """Warn of a state that the status shows as a problem of this kind.
+
+    Prefer `conditions.Condition`. Call this directly only if the component's `problems` method derives the
+    problem from state that the component has anyway.
+    """
     event(text, problem=problem, **fields)
 
 
@@ -193,10 +197,8 @@ class guard(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `context
 def hold_failure(where: str, error: BaseException, owner: object = None) -> None:
     """Log a programming error whose damage lasts. It is critical until `end_failure`."""
     traceback_of(where, error)
-    what, remedy = (
-        "it has failed, and has not succeeded since",
-        "see the log; if it stays, restart the daemon",
-    )
+    what = "it has failed, and has not succeeded since"
+    remedy = "see the log; if it stays, restart the daemon"
     problem = Problem("internal_error", what, where, type(error).__name__, remedy, Urgency.CRITICAL)
     keeper.current().hold((where, owner), [problem])
 
@@ -206,11 +208,16 @@ def end_failure(where: str, owner: object = None) -> None:
 
 
 class attempt(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `guard`)
-    """Like `guard`, for work that leaves a state behind: an exception is a problem until the same work of the
-    same `owner` succeeds. Unless it `mends`, the body does only a part, and its success ends nothing."""
+    """Like `guard`, for work whose failure leaves wrong state behind.
+
+    An exception is a problem until the same work of the same `owner` succeeds. Pass `mends=False` if the body
+    does only a part of that work: its success then does not end the problem.
+    """
 
     def __init__(self, where: str, owner: object = None, *, mends: bool = True) -> None:
-        self._where, self._owner, self._mends = where, owner, mends
+        self._where = where
+        self._owner = owner
+        self._mends = mends
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
         if isinstance(error, Exception):

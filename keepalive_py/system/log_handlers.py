@@ -87,14 +87,18 @@ class NonBlockingWriter:
             return
         self.unwatch()
         if self.lost:
-            count, self.lost = self.lost, 0
+            count = self.lost
+            self.lost = 0
             self.put(self.lost_lines_notice(count))
 
     def close(self) -> None:
         """Wait up to CLOSE_TIMEOUT for the backlog."""
         self.unwatch()
         deadline = time.monotonic() + CLOSE_TIMEOUT
-        while self.waiting and (left := deadline - time.monotonic()) > 0:
+        while self.waiting:
+            left = deadline - time.monotonic()
+            if left <= 0:
+                break
             with contextlib.suppress(OSError):
                 select.select([], [self.fileno()], [], left)
             self.drain()
@@ -160,8 +164,10 @@ class FileWriter:
             job.wait(disk.BRIEF_WAIT)  # before and after its loop, the process may fork or end at any time
 
     def _wait_in_loop(self, job: disk.Job[None]) -> None:
-        """Let a healthy disk take the line before the daemon goes on. A script that sees the next effect then
-        finds the line, and a crash does not lose it."""
+        """Wait briefly for the write, so that on a healthy disk the line is there before the daemon goes on.
+
+        A script that sees the next effect then finds the line, and a crash does not lose it.
+        """
         began = time.monotonic()
         if began - self._wait_renewed_at >= 1.0:
             self._wait_renewed_at = began
@@ -172,8 +178,10 @@ class FileWriter:
 
     def _write_backlog(self) -> None:
         with self._lock:
-            lines, self._waiting = self._waiting, []
-            lost, self._lost = self._lost, 0
+            lines = self._waiting
+            self._waiting = []
+            lost = self._lost
+            self._lost = 0
         if not lines and not lost:
             return
         try:
@@ -371,7 +379,8 @@ class LogFile:
         disk.start(self.path, self._close_descriptor).wait(CLOSE_TIMEOUT)
 
     def _close_descriptor(self) -> None:
-        descriptor, self._writer.descriptor = self._writer.descriptor, -1
+        descriptor = self._writer.descriptor
+        self._writer.descriptor = -1
         if descriptor >= 0:
             with contextlib.suppress(OSError):  # the error of an earlier write, on a network file system
                 os.close(descriptor)
@@ -397,7 +406,9 @@ class Syslog:
 
     def _tag_of_keepalived(self, line: LogLine) -> str:
         """Return the identifier and the pid of the process of keepalived that would write the line."""
-        worker, self._vrrp_pid = line.sender or ("", self._vrrp_pid)
+        worker = ""
+        if line.sender is not None:
+            worker, self._vrrp_pid = line.sender
         part = identity.syslog_part(line.text, worker)
         pid = self._vrrp_pid if part == "_vrrp" else 0
         return f"{self.ident.replace('_healthcheckers', part, 1)}[{pid or os.getpid()}]"

@@ -97,7 +97,7 @@ def add_server_address(_logger: object, _level: str, fields: EventDict) -> Event
 
 
 def add_socket_option(control: str | None, _logger: object, _level: str, fields: EventDict) -> EventDict:
-    """A command in a hint of `--checks-only` must not address the daemon that serves this host."""
+    """Add `--control` to the commands in a hint of `--checks-only`, or they would address the real daemon."""
     command = f"`keepalive-ctl --control {shlex.quote(str(control))} "
     fields["event"] = re.sub("`keepalive-ctl (?!--)", lambda _: command, str(fields["event"]))
     return fields

@@ -1,4 +1,4 @@
-"""The duty of process 1, which the daemon is in a container: reap the orphans of scripts."""
+"""Reap the orphaned children of scripts. In a container the daemon is process 1, which inherits them."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 __all__ = ["reap_orphans"]
 
 INTERVAL: Final = 0.5  # s
-OWNER_ROUNDS: Final = 10  # for which an exit status is left to the code that may have started the child
+OWNER_ROUNDS: Final = 10  # for which a child that we may have started is left to the code that waits for it
 
 
 async def reap_orphans() -> None:
@@ -22,12 +22,20 @@ async def reap_orphans() -> None:
 
 
 def _reap(rounds: dict[int, int]) -> dict[int, int]:
-    """`rounds` and the result say how often each ended child was left alone."""
+    """Reap the children that have ended, until one is found that our own code may still wait for.
+
+    `rounds` and the result have, by pid, the number of rounds for which such a child was left alone.
+    """
     with contextlib.suppress(OSError):
-        while (ended := os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)) is not None:
+        while True:
+            ended = os.waitid(
+                os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT
+            )  # only looks, without reaping
+            if ended is None:
+                break
             pid = ended.si_pid
             if _may_be_ours(pid) and rounds.get(pid, 0) < OWNER_ROUNDS:
-                return {each: rounds.get(each, 0) + 1 for each in (pid, *_ended_children())}
+                return {child: rounds.get(child, 0) + 1 for child in (pid, *_ended_children())}
             os.waitpid(pid, os.WNOHANG)
     return {}
 
@@ -38,7 +46,7 @@ def _may_be_ours(pid: int) -> bool:
 
 
 def _ended_children() -> list[int]:
-    """Return all of them: waitid(2) shows only the first until that is reaped."""
+    """Return all children that have ended: waitid(2) shows only the first until that is reaped."""
     ended = []
     for name in filter(str.isdecimal, os.listdir("/proc")):
         with contextlib.suppress(ChildProcessError):

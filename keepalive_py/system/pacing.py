@@ -1,4 +1,8 @@
-"""Bounds the processor time of the work that the daemon does in the background."""
+"""Limit the processor time of the work that the daemon does in the background.
+
+A periodic job measures what a run has cost, and asks its `Pace` how long to pause before the next. Several
+jobs share a `Budget`. During a busy period (`Rush`) routine jobs do not run at all.
+"""
 
 from __future__ import annotations
 
@@ -10,9 +14,9 @@ from typing import Final
 
 __all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "Pace", "ProcessorClock", "Rush"]
 
-RUSH_TIME: Final = 2.0  # s for which a rush outlasts its cause
+RUSH_TIME: Final = 2.0  # s for which a busy period outlasts its cause
 RUSH_PERIOD: Final = 60.0  # s
-MAX_RUSH_TIME: Final = 40.0  # s of each period; routine work has the rest in any case
+MAX_RUSH_TIME: Final = 40.0  # s of each RUSH_PERIOD; routine work gets the rest in any case
 
 
 class Budget:
@@ -23,20 +27,25 @@ class Budget:
         self._uses: dict[Pace, tuple[float, float]] = {}  # the share of each job, and until when it counts
 
     def share_for(self, job: Pace) -> float:
-        """Return what the other jobs leave, and at least an equal part. They yield that at their next run."""
+        """Return the share that the other jobs leave unused, and at least an equal part of the budget.
+
+        If the jobs exceed the budget by that, the others slow down at their next run.
+        """
         now = time.monotonic()
         self._uses = {
-            other: use for other, use in list(self._uses.items()) if other is not job and use[1] > now
+            other: (share, expires_at)
+            for other, (share, expires_at) in list(self._uses.items())
+            if other is not job and expires_at > now
         }
         left = self.share - sum(share for share, _ in self._uses.values())
         return max(left, self.share / (len(self._uses) + 1))
 
     def note(self, job: Pace, cost: float, pause: float) -> None:
-        """Record the share that a job uses. It lapses if the job misses a turn, since it may have ended."""
+        """Record the share that a job uses. The record expires if the job misses a run: it may have ended."""
         self._uses[job] = (cost / pause, time.monotonic() + 2 * pause)
 
 
-ROUTINE: Final = Budget(0.02)  # for looks that nobody waits for
+ROUTINE: Final = Budget(0.02)  # for periodic readings that nobody waits for
 FOLLOW_UP: Final = Budget(0.15)  # for work after a change, such as saving health and counting for a drain
 
 
@@ -72,7 +81,7 @@ class Pace:
 
 
 class Rush:
-    """A period in which clients wait for the daemon, so that routine work skips its turns.
+    """A busy period: clients are waiting for the daemon to act, so routine jobs skip their runs.
 
     A small share is not enough then: while a thread computes, the event loop has to wait for the interpreter
     after each system call, and one reading of a large node's counters takes seconds."""
@@ -87,6 +96,7 @@ class Rush:
         return time.monotonic() < self._ends
 
     def prolong(self) -> None:
+        """Begin the busy period or extend it to RUSH_TIME from now, unless MAX_RUSH_TIME is used up."""
         now = time.monotonic()
         if now >= self._period_ends:
             self._period_ends = now + RUSH_PERIOD
@@ -97,7 +107,7 @@ class Rush:
 
 
 class ProcessorClock:
-    """The processor time of this process, without the periods for which nobody else should be charged."""
+    """A clock of the processor time of this process, which does not count what runs within `stopped`."""
 
     def __init__(self) -> None:
         self._left_out = 0.0

@@ -89,7 +89,8 @@ class OwnProcess:
         )
         os.umask(self.umask)
         set_name(settings, self._warn)
-        nice, realtime = settings.checker_priority, settings.checker_rt_priority
+        nice = settings.checker_priority
+        realtime = settings.checker_rt_priority
         if self._is_new("nice", nice):
             with self._setting("checker_priority", f"set the process priority to {nice}"):
                 set_nice(self._inherited_nice if nice is None else nice)
@@ -107,7 +108,9 @@ class OwnProcess:
                 lock_memory(settings.checker_no_swap)
 
     def _is_new(self, name: str, value: object) -> bool:
-        before, self._applied[name] = self._applied.get(name), value
+        """Record a setting, and return whether it differs from the one that was applied last."""
+        before = self._applied.get(name)
+        self._applied[name] = value
         return value != before
 
     @contextlib.contextmanager
@@ -127,7 +130,10 @@ def refused_setting(keyword: str, error: Exception) -> Problem:
 
 
 def threads() -> list[int]:
-    """Linux has a priority and CPUs for each thread. After a fork, Python has a wrong id for the caller."""
+    """Return the ids of all threads, since Linux has a priority and CPUs for each.
+
+    The caller is given as 0: after a fork, Python has a wrong id for it.
+    """
     others = (thread for thread in threading.enumerate() if thread is not threading.current_thread())
     return [0, *(thread.native_id for thread in others if thread.native_id is not None)]
 
@@ -151,14 +157,16 @@ def go_realtime(priority: int) -> None:
 
 def scheduler() -> tuple[int, int]:
     """Return the policy and the real-time priority of this thread."""
-    policy, parameters = ctypes.c_int(), SchedParam()
+    policy = ctypes.c_int()
+    parameters = SchedParam()
     ctypes.CDLL(None).pthread_getschedparam(_this_thread(), ctypes.byref(policy), parameters)
     return policy.value, parameters[0]
 
 
 def set_scheduler(policy: int, priority: int) -> None:
     """Set them for this thread. Raises OSError. In musl, os.sched_setscheduler always fails with ENOSYS."""
-    if number := ctypes.CDLL(None).pthread_setschedparam(_this_thread(), policy, SchedParam(priority)):
+    number = ctypes.CDLL(None).pthread_setschedparam(_this_thread(), policy, SchedParam(priority))
+    if number:
         raise OSError(number, os.strerror(number))
 
 
@@ -168,7 +176,8 @@ def _this_thread() -> ctypes.c_ulong:
 
 def lock_memory(is_locked: bool) -> None:
     libc = ctypes.CDLL(None, use_errno=True)
-    if (libc.mlockall(LOCK_CURRENT_AND_FUTURE) if is_locked else libc.munlockall()) != 0:
+    result = libc.mlockall(LOCK_CURRENT_AND_FUTURE) if is_locked else libc.munlockall()
+    if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 
@@ -179,7 +188,7 @@ def set_name(settings: GlobalDefs, warn: Warn) -> None:
     if name is None:
         name = "keepalived_lvs" if settings.process_names else "keepalive-py"
     words = identity.command_line()
-    if words:  # this process is the parent for those who search
+    if words:  # started as keepalived: tools look for the name of its parent process
         name = settings.process_name or identity.KEEPALIVED
     with warn_on_error(warn, f"set the process name to {name}"):
         if words:

@@ -1,4 +1,8 @@
-"""What a configuration needs of this Python. A build by hand can lack modules, and OpenSSL algorithms."""
+"""Find out whether this Python lacks something that a configuration needs.
+
+A Python that was built by hand can lack modules, and its OpenSSL can lack algorithms. Each function returns
+the reason for the operator, or "".
+"""
 
 from __future__ import annotations
 

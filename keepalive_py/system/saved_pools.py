@@ -1,7 +1,10 @@
-"""The registered real servers in the state directory: a file for each pool to include, and one for templates.
+"""Save and load the real servers that have registered themselves in etcd, grouped by pool.
 
-They hold only what the configuration has accepted, so a start without etcd can rely on them.
-The JSON file decides. The texts are made from it, and are read only if it is damaged.
+The state directory has them in two forms: a text file for each pool, which a configuration includes, and one
+JSON file, for templates. The JSON file is authoritative. The texts are made from it, and are read only if it
+is damaged.
+
+The files hold only what the configuration has accepted, so a start without etcd can rely on them.
 """
 
 from __future__ import annotations
@@ -26,12 +29,16 @@ Entries = Iterable[tuple[str, Json]]  # servers with their pools
 
 
 class PoolsFormat(Format):
-    """Each field is a pool, and earlier releases fail on any other. So the version is the name of an empty
-    pool, `format_version N`, which no real one can have."""
+    """The format of the JSON file, which stores its version in an unusual way.
+
+    Each field of the file is a pool, and earlier releases fail on any other field. So the version is stored
+    as the name of an empty pool, `format_version N`, which no real pool can have.
+    """
 
     def pop_version(self, value: Json) -> int:
         if not isinstance(value.get(self.marker, []), list):
             return super().pop_version(value)
+        # Without such a pool the version is 1.
         name = next((name for name in value if name.startswith(f"{self.marker} ")), f"{self.marker} 1")
         value.pop(name, None)
         return super().pop_version({self.marker: int(name.partition(" ")[2])})
@@ -53,6 +60,7 @@ def read_registered(state: StateDirectory) -> Pools:
 
 
 def read_pools(state: StateDirectory) -> PoolTexts:
+    """Return the texts of all pools. If the JSON file is damaged, intact text files are preferred to it."""
     saved = state.load(FILE, lambda value: _by_pool(_parse(value)))
     is_whole = isinstance(saved, Pools)  # of a damaged file we get the list of its valid entries
     registered = saved if isinstance(saved, Pools) else _by_pool(cast(Entries, saved or ()))
@@ -119,13 +127,14 @@ def write_pools(state: StateDirectory, pools: PoolTexts) -> None:
 
 
 def _parse(saved: Json) -> list[tuple[str, Json]]:
-    return parse_each(
-        ((pool, server) for pool, servers in saved.items() for server in typed(servers, list)), _checked
-    )
+    entries: list[tuple[str, Json]] = []
+    for pool, servers in saved.items():
+        entries += [(pool, server) for server in typed(servers, list)]
+    return parse_each(entries, _checked)
 
 
 def _checked(entry: tuple[str, Json]) -> tuple[str, Json]:
-    server = entry[1]
+    _, server = entry
     parse_address(typed(server["address"], str))
     typed(server["port"], int)
     typed(server["weight"], int)

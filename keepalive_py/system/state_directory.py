@@ -43,8 +43,11 @@ def state_directory(
 
 
 class StateDirectory:
-    """`path` "" saves nothing. Names of files are relative; their directories are created when needed.
-    With `read_only`, `load` changes nothing for a damaged file."""
+    """The files of the state directory.
+
+    `path` "" saves nothing. Names of files are relative; their directories are created when needed. With
+    `read_only`, `load` changes nothing for a damaged file.
+    """
 
     def __init__(
         self, path: str, warn: Callable[[str], None] | None = None, *, read_only: bool = False
@@ -106,7 +109,8 @@ class StateDirectory:
             write_atomic(file, content, durable=True)
         except OSError as error:
             self._log_error(error)
-            self.unsaved[name], self.error = content, str(error.strerror)
+            self.unsaved[name] = content
+            self.error = str(error.strerror)
             self.on_failure()
             return False
         self.unsaved.pop(name, None)
@@ -159,10 +163,12 @@ class StateDirectory:
         return True
 
     def _change(self, name: str, change: Callable[[], bool]) -> bool:
+        """Run a write or a removal as a job of `disk`. Return False if it fails, or does not end in time."""
         job = disk.start(self.path, change, key=self._file(name))
         return job.wait() and job.result()
 
     def _ask(self, read: Callable[[], T]) -> T | None:
+        """Run a read as a job of `disk`. Return None if the disk stalls."""
         if not self.path:
             return None
         try:

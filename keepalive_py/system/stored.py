@@ -33,7 +33,9 @@ class Unreadable(Exception):
 
 @dataclass(frozen=True)
 class Format:
-    """`name` is that of the file or key. `migrations[N]` turns version N into N + 1, where they differ.
+    """The versioned format of one file or etcd key.
+
+    `name` is that of the file or key. `migrations[N]` turns version N into N + 1, where they differ.
 
     Data without the field `marker` is read as version 1. Versions 1 and 2 of the state directory were both
     written without it, so `migrations[1]` has to leave data of version 2 as it is.

@@ -30,7 +30,7 @@ KEPT_NAME: Final = re.compile(rf"(.+)\.({DAMAGED}|{NEWER})-\d+-\d+\.\d+")
 
 
 class UnreadableFile(NamedTuple):
-    """`kept` is the path that has the content now."""
+    """A file that could not be read. `kept` is the path that has its content now."""
 
     path: str
     why: str
@@ -69,7 +69,8 @@ def load(
         failure = Unreadable(DAMAGED, error.strerror or str(error))
     except Unreadable as error:
         failure = error
-    entry = _unreadable[path] = UnreadableFile(path, str(failure), _kept_path(path, failure.kind))
+    entry = UnreadableFile(path, str(failure), _kept_path(path, failure.kind))
+    _unreadable[path] = entry
     if read_only:
         warn(f"{path} is {failure}")
     else:

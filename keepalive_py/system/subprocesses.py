@@ -41,7 +41,7 @@ TOOL_UMASK: Final = 0o022  # the daemon's own would leave directories that canno
 # Python ignores these for itself and restores them in each child (`restore_signals`).
 IGNORED_BY_PYTHON: Final = frozenset({signal.SIGPIPE, signal.SIGXFSZ})
 
-CLEAN: Final[dict[str, Any]] = {
+CLEAN: Final[dict[str, Any]] = {  # the arguments of Popen for every child
     "stdin": DEVNULL, "close_fds": True, "restore_signals": True, "process_group": 0,
 }  # fmt: skip
 

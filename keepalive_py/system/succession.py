@@ -1,10 +1,12 @@
-"""Child processes that go on during an upgrade in place, and hand their state to the new program.
+"""The handover from a child process (VRRP, BFD) that keeps running during an upgrade to the new program.
 
-The old program leaves a socket to each open when it executes the new one. The new program can LOOK at the
-state at any time. When it is ready it TAKEs the state, and the child ends without undoing anything. If the
-socket closes before that, no program continues, and the child cleans up. No file is needed.
+When the old program executes the new one, it leaves a socket to each such child open. To the new program the
+child is a `Predecessor`. It can ask for the child's state at any time with LOOK. When it is ready it asks
+with TAKE, and the child then ends without undoing anything. If the socket closes before that, no program
+continues, and the child cleans up. No file is needed.
 
-The two ends run different versions, so the state is stored data: JSON with the version of its format.
+The two ends run different versions, so the state is treated as stored data: JSON with the version of its
+format.
 """
 
 from __future__ import annotations
@@ -24,7 +26,8 @@ from keepalive_py.system.stored import Format, Json, Unreadable
 __all__ = ["LOOK", "TAKE", "Predecessor", "answer", "ask", "find", "next_request", "obstacle"]
 
 STATE: Final = Format("state of an upgrade", 1)
-LOOK, TAKE = b"?", b"!"
+LOOK = b"?"
+TAKE = b"!"
 VARIABLE: Final = "KEEPALIVE_PY_PREDECESSOR_{}"
 HEADER: Final = struct.Struct("!II")  # bytes of JSON, number of sockets
 MAX_SOCKETS: Final = 250  # of one message; SCM_MAX_FD is 253 (unix(7))
@@ -32,20 +35,24 @@ TIMEOUT: Final = 5.0  # s
 
 
 class Predecessor(NamedTuple):
-    """A child of this process, and the socket to it."""
+    """A child of the previous program that is still running. `end` is our end of the socket to it."""
 
     pid: int
     end: socket.socket
 
     def leave(self, name: str) -> None:
-        """Leave it to the program that this process executes next."""
+        """Pass the child on to the program that this process executes next, in an environment variable."""
         self.end.set_inheritable(True)
         os.environ[VARIABLE.format(name)] = f"{os.getpid()} {self.pid} {self.end.detach()}"
 
     def dismiss(self, *, cleans_up: bool) -> None:
-        """End it, and reap it in the background."""
+        """End the child, and reap it in the background.
+
+        If it `cleans_up`, its socket is closed, so that it undoes its changes. Otherwise it is killed.
+        """
         with contextlib.suppress(ChildProcessError):
-            if os.waitpid(self.pid, os.WNOHANG)[0] == 0:  # so the pid is still its own
+            reaped_pid, _ = os.waitpid(self.pid, os.WNOHANG)
+            if reaped_pid == 0:  # it is still running, so no other process has its pid
                 if not cleans_up:
                     os.kill(self.pid, signal.SIGKILL)
                 threading.Thread(target=self._reap, name="predecessor", daemon=True).start()
@@ -58,7 +65,7 @@ class Predecessor(NamedTuple):
 
 def obstacle() -> str:
     """Return why the program on the disk could not continue the work of a child, or ""."""
-    if os.path.exists(__file__):
+    if os.path.exists(__file__):  # a version without this module has no handover
         return ""
     return "the installed version cannot continue VRRP and BFD without a gap: restart the daemon instead"
 
@@ -90,7 +97,7 @@ def ask(
     content = _read(end, length)
     sockets: list[socket.socket] = []
     while len(sockets) < count:
-        descriptors = socket.recv_fds(end, 1, MAX_SOCKETS)[1]
+        _, descriptors, _, _ = socket.recv_fds(end, 1, MAX_SOCKETS)
         if not descriptors:
             raise ConnectionError("its sockets did not arrive")
         sockets += (socket.socket(fileno=descriptor) for descriptor in descriptors)
@@ -106,7 +113,8 @@ def ask(
 def _read(end: socket.socket, length: int) -> bytes:
     content = b""
     while len(content) < length:
-        if not (part := end.recv(length - len(content))):
+        part = end.recv(length - len(content))
+        if not part:
             raise ConnectionError("it has ended")
         content += part
     return content

@@ -33,7 +33,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 class UnknownProcessor(OSError):
-    """Nothing is known about the kernel after this error."""
+    """The numbers of system calls are not known for this processor. That says nothing about the kernel."""
 
     def __init__(self, name: str) -> None:
         super().__init__(errno.ENOTSUP, f"keepalive-py does not support {name} on {processor()} processors")

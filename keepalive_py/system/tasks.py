@@ -18,11 +18,16 @@ RESTART_PAUSE: Final = 1.0  # s
 
 
 def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-    """Start work whose result no task awaits. If it raises, that is a problem until it is started again:
-    asyncio itself says nothing for as long as the task is referred to."""
+    """Start a task that no other task awaits. If it raises, that is a problem until it is started again.
+
+    asyncio itself does not report the exception for as long as a reference to the task exists.
+    """
 
     def on_done(task: asyncio.Task[None]) -> None:
-        if not task.cancelled() and (error := task.exception()) is not None:
+        if task.cancelled():
+            return
+        error = task.exception()
+        if error is not None:
             log.hold_failure(name, error, start_task)
 
     log.end_failure(name, start_task)
@@ -91,7 +96,8 @@ class LookupLoop(asyncio.SelectorEventLoop):
                 future.set_exception(error)
 
         def look_up() -> None:
-            addresses, failure = None, None
+            addresses = None
+            failure = None
             try:
                 addresses = socket.getaddrinfo(host, port, **options)
             except Exception as error:

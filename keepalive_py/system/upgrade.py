@@ -36,7 +36,8 @@ EXIT_UPGRADE: Final = -1  # the process does not end, but executes another progr
 CONFIG_TEST_TIMEOUT: Final = 120.0  # s, for the new program to read a large configuration
 # The first two releases answer as `-t` does. With these statuses they start, unless --strict is set.
 TOLERATED_STATUSES: Final = frozenset({4, 5, 6})
-# What the new program inherits: PID_VARIABLE, the command line, descriptors. The check gets its version.
+# The version of what the new program inherits: PID_VARIABLE, the command line and descriptors. The new
+# program's configuration test gets it in this variable; see `check_handover`.
 HANDOVER: Final = Format("KEEPALIVE_PY_HANDOVER", 1)
 PID_VARIABLE: Final = "KEEPALIVE_PY_UPGRADE"
 STARTED_VARIABLE: Final = "KEEPALIVE_PY_STARTED"
@@ -93,7 +94,10 @@ async def obstacle() -> str:
 
 
 def check_handover() -> None:
-    """Raise KeepaliveError if the daemon that asks would leave something that this program cannot take."""
+    """Raise KeepaliveError if this program cannot take over what the running daemon would leave to it.
+
+    The new program calls this in the configuration test that `obstacle` runs.
+    """
     try:
         HANDOVER.decode(os.environ.get(HANDOVER.name, "{}"), dict)
     except Unreadable as error:

@@ -62,7 +62,7 @@ class LogRecord:
 
 @dataclass(frozen=True, slots=True)
 class HeldProblems:
-    """All that the keeper of a worker holds."""
+    """All present problems of a worker."""
 
     problems: tuple[Problem, ...]
 
@@ -334,10 +334,13 @@ def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoo
         with contextlib.suppress(OSError):
             identity.set_command_line(words)
         parent = os.getppid()
+
+        def forward_to_parent(number: int, _frame: object) -> None:
+            if os.getppid() == parent:
+                os.kill(parent, number)
+
         for number in DUMP_SIGNALS:  # keepalived's child processes answer them
-            signal.signal(
-                number, lambda number, _: os.kill(parent, number) if os.getppid() == parent else None
-            )
+            signal.signal(number, forward_to_parent)
     connection = socket.socket(fileno=int(sys.argv[-1]))
     connection.set_inheritable(False)
     with asyncio.Runner(loop_factory=loop_factory) as runner:
@@ -367,8 +370,10 @@ def _as_record(_logger: object, level: str, fields: EventDict) -> tuple[tuple[Lo
 
 
 def _pass_on_problems(channel: Channel) -> None:
-    """Send one message for all changes of a turn of the loop."""
-    loop, registry, is_due = asyncio.get_running_loop(), keeper.current(), False
+    """Send the worker's problems to the main process: one message for all changes of a loop iteration."""
+    loop = asyncio.get_running_loop()
+    registry = keeper.current()
+    is_due = False
 
     def send() -> None:
         nonlocal is_due
