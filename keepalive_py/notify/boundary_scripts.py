@@ -28,7 +28,8 @@ async def run_boundary_script(
         failures.note(script, str(error))
         return
     outcome = await result
-    log.info(text := describe(title, outcome))
+    text = describe(title, outcome)
+    log.info(text)
     if not isinstance(outcome, Exit) or outcome.timed_out or outcome.status != 0:
         failures.note(script, text)
 

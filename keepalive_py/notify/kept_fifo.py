@@ -1,4 +1,8 @@
-"""Keep a notify FIFO open and its script running."""
+"""Keep a notify FIFO open and its script running, and report a problem while that fails.
+
+The script (`notify_fifo_script`) is the FIFO's reader. It may exit and leave a child in the background that
+reads on. `Notifier` has one `KeptFifo` for each configured FIFO.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +29,11 @@ STABLE_TIME: Final = 5.0  # s after which a script that was started again counts
 
 
 def _is_forked(script: Script, path: str) -> bool:
-    """Return whether a subshell of the script runs. One that opens the FIFO for each line has it closed while
-    it works."""
+    """Return whether a subshell of the script is running.
+
+    Looking for a reader is not enough: a subshell that opens the FIFO for each line has it closed while it
+    works.
+    """
     words = os.fsencode("\0".join((*script.argv, path, "")))
     for pid in filter(str.isdigit, os.listdir("/proc")):
         with contextlib.suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
@@ -36,8 +43,11 @@ def _is_forked(script: Script, path: str) -> bool:
 
 
 class KeptFifo:
-    """`open_fifo` raises FifoError. `objection` returns why a script must not be started again, or "": its
-    file may have changed since the configuration was checked."""
+    """A FIFO that is opened again, and whose script is started again, whenever that is needed.
+
+    `open_fifo` raises FifoError. `objection` returns why a script must not be started again, or "": its file
+    may have changed since the configuration was checked.
+    """
 
     def __init__(
         self,
@@ -48,7 +58,8 @@ class KeptFifo:
     ) -> None:
         self.fifo: Fifo | None = None
         self.lost = 0  # lines
-        self._path, self._script = settings.path, settings.script
+        self._path = settings.path
+        self._script = settings.script
         self._open_fifo = open_fifo
         self._launch = launch
         self._objection = objection
@@ -76,7 +87,11 @@ class KeptFifo:
         self._timer = asyncio.get_running_loop().call_later(READ_TIME, self.repair)
 
     def repair(self, *, is_vetted: bool = False) -> None:
-        """Open what is missing. A FIFO that was removed is created again, since no reader could open it."""
+        """Open the FIFO and start its script if needed. `is_vetted`: the script has just passed script
+        security.
+
+        A FIFO that was removed is created again, since no reader could open it.
+        """
         try:
             self._repair(is_vetted=is_vetted)
         except disk.DiskStalled as error:
@@ -84,8 +99,10 @@ class KeptFifo:
             self._fail("fifo_unusable", "the notify FIFO cannot be examined", text, "mend the disk")
 
     def _open(self) -> Fifo:
-        """Raises FifoError, DiskStalled. A FIFO that is opened too late serves the next attempt."""
-        job = self._opening = self._opening or disk.start(self._path, self._open_fifo)
+        """Open the FIFO. Raises FifoError, DiskStalled. After a stall the next call gets the late result."""
+        if self._opening is None:
+            self._opening = disk.start(self._path, self._open_fifo)
+        job = self._opening
         if job.wait():
             self._opening = None
         return job.result()
@@ -109,7 +126,9 @@ class KeptFifo:
         self._condition.retry(self.repair)
 
     def _replace_reader(self, script: Script, fifo: Fifo, *, is_read: bool, is_vetted: bool) -> None:
-        """Start the script unless it has left a reader. Two would apply the lines in any order."""
+        """Start the script unless its last run has left a reader. Two readers would apply the lines in any
+        order.
+        """
         if self._ended is not None:
             if disk.call(self._path, fifo.has_other_reader) or _is_forked(script, self._path):
                 self._condition.clear(kind="fifo_script_ended")
@@ -130,7 +149,8 @@ class KeptFifo:
         def on_exit() -> None:
             if reader is None or reader is not self._reader:
                 return
-            self._reader, self._ended = None, reader
+            self._reader = None
+            self._ended = reader
             text = f"notify fifo script of {self._path} terminated"
             if reader.failure:
                 self._report_reader(f"{text}: {script.command}: {reader.failure}")
@@ -140,9 +160,12 @@ class KeptFifo:
 
         reader = None
         try:
-            if not is_vetted and (why := disk.call(script.argv[0], partial(self._objection, script))):
-                raise LaunchFailed(why)
-            reader = self._reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)
+            if not is_vetted:
+                refusal = disk.call(script.argv[0], partial(self._objection, script))
+                if refusal:
+                    raise LaunchFailed(refusal)
+            reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)
+            self._reader = reader
         except LaunchFailed as failure:
             self._report_reader(f"Call of script {script.command} failed: {failure}")
         else:
@@ -159,7 +182,9 @@ class KeptFifo:
         self._condition.retry(self.repair)
 
     def _close_fifo(self) -> None:
-        reader, self._reader, self._ended = self._reader, None, None
+        reader = self._reader
+        self._reader = None
+        self._ended = None
         if reader is not None:
             reader.kill(signal.SIGTERM)
         if self.fifo is not None:
@@ -171,5 +196,6 @@ class KeptFifo:
             self._timer.cancel()
         self._condition.forget()
         self._close_fifo()
-        if (job := self._opening) is not None and not job.withdraw():
+        job = self._opening
+        if job is not None and not job.withdraw():
             disk.start(self._path, lambda: job.result().close())

@@ -96,7 +96,8 @@ class Mailer:
     async def _deliver(self, message: MailMessage) -> None:
         recipients: Sequence[str] | None = None  # all, as they are configured at each attempt
         loop = asyncio.get_running_loop()
-        deadline, has_lost = loop.time() + self.retry_time, False
+        deadline = loop.time() + self.retry_time
+        has_lost = False
         while self.configured:
             try:
                 refused = await self.transmit(self.settings, message, recipients)
@@ -105,7 +106,8 @@ class Mailer:
                         has_lost = True
                         log.event(f"mail '{message.subject}' dropped for {recipient}: {refusal}")
                         self._report(f"{recipient}: {refusal}")
-                if recipients := [name for name, refusal in refused.items() if not refusal.permanent]:
+                recipients = [name for name, refusal in refused.items() if not refusal.permanent]
+                if recipients:  # only these get the next attempt
                     raise refused[recipients[0]]
             except SmtpFailed as failure:
                 self._report(
@@ -121,14 +123,14 @@ class Mailer:
                 return
 
     def _report(self, evidence: str, text: str = "") -> None:
-        if (server := server_address(self.settings)) is not None:
-            where, remedy = (
-                f"smtp_server {server[0]} {server[1]}",
-                "mend the server, or correct the addresses",
+        server = server_address(self.settings)
+        if server is not None:
+            host, port = server
+            remedy = "mend the server, or correct the addresses"
+            problem = Problem(
+                "mail_not_sent", "mails do not arrive", f"smtp_server {host} {port}", evidence, remedy
             )
-            self.condition.report(
-                Problem("mail_not_sent", "mails do not arrive", where, evidence, remedy), text
-            )
+            self.condition.report(problem, text)
 
     async def close(self, timeout: float) -> None:
         """Wait `timeout` seconds for the queue, then drop it."""

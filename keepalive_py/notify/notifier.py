@@ -35,8 +35,12 @@ def _script_account(defs: GlobalDefs) -> object:
 
 
 class Notifier(Component):
-    """The component. `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError),
-    `wall_time` is the time in mails. `objection` returns why a script may no longer run, or ""."""
+    """The component that owns the notify scripts, FIFOs and mails.
+
+    `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError), and `wall_time` is
+    the time in mails. `objection` returns why a script may no longer run, or "". `unmet_needs` is the
+    function of `script_needs`.
+    """
 
     name = "notifications"
 
@@ -123,7 +127,10 @@ class Notifier(Component):
             self.fifos.pop(settings).close()
 
     def _write_to_fifos(self, event: Event) -> None:
-        if self.fifos and (line := event_messages.fifo_line(event)) is not None:
+        if not self.fifos:
+            return
+        line = event_messages.fifo_line(event)
+        if line is not None:
             for settings, fifo in self.fifos.items():
                 if settings != self.settings.vrrp_notify_fifo:
                     fifo.write(f"{line}\n")
@@ -144,7 +151,8 @@ class Notifier(Component):
             self.mailer.send(MailMessage(text.subject, text.body, self.wall_time()))
 
     def _configured_fifos(self) -> list[NotifyFifo]:
-        common, lvs = self.settings.notify_fifo, self.settings.lvs_notify_fifo
+        common = self.settings.notify_fifo
+        lvs = self.settings.lvs_notify_fifo
         if common is not None and lvs is not None and common.path == lvs.path:
             log.event(
                 f"notify FIFO {lvs.path} has been specified for global and LVS FIFO - ignoring LVS FIFO"

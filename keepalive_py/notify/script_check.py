@@ -1,4 +1,7 @@
-"""The check of all scripts in a configuration, before one of them runs.
+"""Apply script security to all scripts of a configuration, before any of them runs.
+
+`ScriptChecker.run` walks the configuration, asks `security.vet` about each script, and returns a copy in
+which paths are resolved and the scripts that may not run are removed.
 
 A MISC_CHECK whose script cannot run is removed, as in keepalived: the missing script says nothing about the
 server. A script that 10,000 servers share is checked once.
@@ -42,10 +45,15 @@ K = TypeVar("K", bound=StateKeywords)
 
 @dataclass(slots=True)
 class ScriptChecker:
-    """The check of one configuration. `remarks` are log lines without repetitions, `disabled` those about
-    removed checks. `wrong`: the host lacks an account (except of a notify script) or a track script, which is
-    an error for keepalived. `unproven` counts the servers that have to wait for a removed check. `retried`
-    are the scripts that could not run before."""
+    """The walk over one configuration, and its results.
+
+    - `remarks`: log lines without repetitions. `disabled` has those about removed checks.
+    - `known`: the decision about each script.
+    - `wrong`: the host lacks an account (except that of a notify script) or a track script, which is an error
+      for keepalived.
+    - `unproven`: the number of servers that stay down, because their alpha check was removed.
+    - `retried`: the scripts that could not run before. They get the stricter `vet_unattended`.
+    """
 
     policy: ScriptPolicy
     remarks: dict[str, None] = field(default_factory=dict)
@@ -72,7 +80,8 @@ class ScriptChecker:
             if decision.script is None
         }
         for program, reason in reasons.items():
-            kind, what = "script_disabled", "the script is left out"
+            kind = "script_disabled"
+            what = "the script is left out"
             if program in self.of_checks:
                 kind = "check_cannot_run"
                 what = "a check cannot run, so a failure of the server goes unnoticed"
@@ -114,12 +123,12 @@ class ScriptChecker:
         )
 
     def vrrp(self, config: Config) -> dict[str, Any]:
-        """Return the blocks of VRRP. A tracked script that cannot run is removed: it says nothing."""
-        scripts = {
-            name: replace_fields(tracker, script=script)
-            for name, tracker in config.vrrp_scripts.items()
-            if (script := tracker.script and self.track_script(name, tracker.script)) or tracker.checks
-        }
+        """Return the checked blocks of VRRP. A tracked script that cannot run is removed."""
+        scripts = {}
+        for name, tracker in config.vrrp_scripts.items():
+            script = self.track_script(name, tracker.script) if tracker.script else None
+            if script or tracker.checks:
+                scripts[name] = replace_fields(tracker, script=script)
         self.wrong |= bool(config.vrrp_instances) and len(scripts) < len(config.vrrp_scripts)
         return {
             "vrrp_scripts": scripts,
@@ -134,19 +143,15 @@ class ScriptChecker:
         return None if vetted is None else vetted.script
 
     def with_notify_scripts(self, blocks: Mapping[str, K]) -> dict[str, K]:
-        return {
-            name: replace_fields(
-                block,
-                **{
-                    field: self.script(getattr(block, field))
-                    for field in SCRIPT_FIELDS
-                    if hasattr(block, field)
-                },
-            )
-            for name, block in blocks.items()
-        }
+        checked = {}
+        for name, block in blocks.items():
+            keywords = [keyword for keyword in SCRIPT_FIELDS if hasattr(block, keyword)]
+            scripts = {keyword: self.script(getattr(block, keyword)) for keyword in keywords}
+            checked[name] = replace_fields(block, **scripts)
+        return checked
 
     def boundary_script(self, script: Script | None) -> Script | None:
+        """Return the checked startup_script or shutdown_script."""
         vetted = self.script(script)
         self.wrong |= script is not None and self.require(script).status is ScriptStatus.NO_USER
         return vetted
@@ -167,7 +172,8 @@ class ScriptChecker:
     def real_server(self, rs: RealServer) -> RealServer:
         unproven = any(map(self.never_passes, rs.checks))
         self.unproven += unproven
-        notify_up, notify_down = self.script(rs.notify_up), self.script(rs.notify_down)
+        notify_up = self.script(rs.notify_up)
+        notify_down = self.script(rs.notify_down)
         checks = map_values(rs.checks, self.check)
         return replace_fields(
             rs,
@@ -240,7 +246,7 @@ def map_checks(config: Config, change: Callable[[CheckConfig], CheckConfig]) -> 
 def map_values(values: tuple[T, ...], change: Callable[[T], T | None]) -> tuple[T, ...]:
     """Apply `change` to the values and drop those that become None. Return the same tuple if nothing
     changed."""
-    after = tuple(result for value in values if (result := change(value)) is not None)
+    after = tuple(result for result in map(change, values) if result is not None)
     if len(after) == len(values) and all(new is old for new, old in zip(after, values, strict=True)):
         return values
     return after

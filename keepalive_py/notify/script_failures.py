@@ -22,7 +22,7 @@ Version = tuple[int, int] | None  # of a file; None: it cannot be executed
 
 
 class ScriptFailures:
-    """A problem ends when the same command succeeds, or the program is mended or no longer configured."""
+    """The failed programs. A problem ends when the command succeeds, or its file changes or is not used."""
 
     def __init__(self) -> None:
         self._condition = Condition()
@@ -32,7 +32,8 @@ class ScriptFailures:
         """Take the result of a run: how it has failed, or ""."""
         program = script.argv[0]
         if failure:
-            self._failed[program] = script, (version := version_of(program))
+            version = version_of(program)
+            self._failed[program] = script, version
             evidence = f"{script.command}: {failure}"
             line = f"the command at {script.where.file}:{script.where.line}" if script.where else program
             remedy = with_rights_remedy(f"fix {line}, and do what it should have done")
@@ -46,8 +47,10 @@ class ScriptFailures:
         self._condition.retain(script.argv[0] for script in scripts if script.argv)
 
     def _look(self) -> None:
+        """End the problem of each program whose file has changed and can be executed."""
         for problem in self._condition.problems:
-            if version_of(problem.where) not in (None, self._failed[problem.where][1]):
+            _, failed_version = self._failed[problem.where]
+            if version_of(problem.where) not in (None, failed_version):
                 self._condition.clear(problem.where)
         self._condition.retry(self._look)
 

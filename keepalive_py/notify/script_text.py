@@ -1,7 +1,8 @@
-"""Read the configured scripts for what they need of their surroundings. None of them runs here.
+"""Search the text of the configured scripts for commands that may not work under this daemon.
 
-This searches text: it follows plain variables and the scripts that a script names, but no computed names.
-Results name places and never quote a line, which may have a password.
+`script_needs` passes a test for one line, such as `addresses_keepalived`, to `find_places`. No script runs
+here. The search follows plain shell variables and the scripts that a script names, but no computed names.
+Results are locations (`FILE:LINE`), and never quote a line, which may contain a password.
 """
 
 from __future__ import annotations
@@ -35,18 +36,23 @@ OF_THE_SYSTEM: Final = ("/bin/", "/sbin/", "/lib/", "/usr/bin/", "/usr/sbin/", "
 NO_FILES: Final = ("/proc/", "/sys/", "/dev/")
 
 # The patterns are compiled at their first use, which most nodes never have.
+# The name `keepalived`, also as `[k]eepalived` or `keepalived.service`.
 NAME: Final = r"(?:\[k\]|k)eepalive(?:d|\[d\])?(?:\.service)?(?![\w/.-])"
+# Programs that find a process or unit by its name.
 FINDERS: Final = (
     "killall|pkill|pgrep|pidof|killproc|ps|e?grep(?! +-v)|systemctl|service|journalctl|invoke-rc.d"
     "|start-stop-daemon|supervisorctl|monit"
 )
+# What can precede the name of a command in a shell, including its directory.
 COMMAND: Final = (
     r"(?:^|[;&|()`{!\[]|\s-c|\b(?:if|then|else|do|exec|nohup|sudo|timeout \w+)\s)[\s'\"]*(?:/[\w/]*/)?"
 )
+# Commands that need more than the capabilities of our unit.
 PRIVILEGED: Final = (
     "sudo|su|runuser|u?mount|drbdadm|exportfs|vgchange|lvchange|nsenter|unshare|podman|ip netns|reboot"
     r"|sendmail|mailx?|mutt|crontab|dmesg|ntpdate|lsof|fuser|(?:ss|netstat) +-\w*p\w*|chown|install .*-o"
 )
+# An absolute path.
 PATH: Final = r"(?<![\w$})./:-])/[\w./+@-]+"
 
 
@@ -77,25 +83,28 @@ def is_privileged(line: str) -> bool:
 
 def writes_in_vain(line: str) -> bool:
     """Return whether the line writes where this process cannot."""
-    written = re.findall(rf">\s*[\"']?({PATH})", line)
+    written = re.findall(rf">\s*[\"']?({PATH})", line)  # targets of redirections
     writers = r"cp|mv|ln|rm|tee|touch|mkdir|chmod|chown|install|rsync|sed +-i\S*"
     for words in re.findall(rf"{COMMAND}(?:{writers})\s+((?:'[^']*'|\"[^\"]*\"|[^;&|<>)'\"])+)", line):
-        written += re.findall(rf"({PATH})\S*[\s\d]*$", words)
+        written += re.findall(rf"({PATH})\S*[\s\d]*$", words)  # the last argument is the target
     written += re.findall(r"(/(?:usr/local|opt|home|srv)/[\w./-]+)/sbin/\w", line)  # a server's own prefix
     return any(map(is_read_only, written))
 
 
 def is_read_only(path: str) -> bool:
+    """Return whether the path, or its nearest ancestor that exists, is on a read-only file system."""
     while True:
         try:
             return bool(os.statvfs(path).f_flag & os.ST_RDONLY)
         except OSError:
-            if path == (path := os.path.dirname(path)):
+            parent = os.path.dirname(path)
+            if parent == path:
                 return False
+            path = parent
 
 
 def find_places(scripts: Iterable[Script], matches: Callable[[str], bool]) -> dict[str, str]:
-    """Return the places of the lines that match, by the configured program."""
+    """Return the locations of the lines that match, as one text for each configured program."""
     variants: dict[str, dict[tuple[str, ...], Script]] = {}
     for script in scripts:
         known = variants.setdefault(script.argv[0], {})
@@ -103,17 +112,22 @@ def find_places(scripts: Iterable[Script], matches: Callable[[str], bool]) -> di
             known.setdefault(script.argv, script)
     locations = {}
     for program, known in variants.items():
-        origins = [origin for script in known.values() for origin, line in _lines(script) if matches(line)]
+        origins = []
+        for script in known.values():
+            origins += [origin for origin, line in _lines(script) if matches(line)]
         if origins:
             locations[program] = ", ".join(dict.fromkeys(origins))
     return locations
 
 
 def _lines(script: Script) -> Iterator[tuple[str, str]]:
-    """Yield the command and the lines of its files, each with its place."""
+    """Yield location and text of the command, and of each line of the files that it names."""
     command = " ".join((script.link or script.argv[0], *script.argv[1:]))[:MAX_LINE]
     yield (f"{script.where.file}:{script.where.line}" if script.where else "its command"), command
-    values = {str(number): word for number, word in enumerate(script.argv)}
+    values = {
+        str(number): word for number, word in enumerate(script.argv)
+    }  # shell variables; first $0, $1...
+    # The files that were found, each with whether it counts as a script even without `#!`.
     files = dict.fromkeys((script.argv[0], *re.findall(PATH, " ".join(script.argv[1:]))), True)
     waiting = list(files)
     for _ in range(MAX_FILES):
@@ -141,8 +155,9 @@ def _lines(script: Script) -> Iterator[tuple[str, str]]:
 def _expand(line: str, values: dict[str, str], directory: str) -> str:
     """Return the line without its comment and messages, and with the known variables."""
     line = re.sub(r"(^|\s)#.*", "", line).strip()
+    # Remove the text of commands that only print, but keep command substitutions in it.
     line = re.sub(r"""\b(echo|logger|printf?|log)\b(?:"(?:[^"`$]|\$(?!\())*"|[^;&|>"`(])*""", r"\1 ", line)
-    line = re.sub(r'(?:\$\(|`)dirname "?\$0"?[)`]"?', lambda _: directory, line)
+    line = re.sub(r'(?:\$\(|`)dirname "?\$0"?[)`]"?', lambda _: directory, line)  # $(dirname $0)
     return re.sub(r"\$\{?(\w+)\}?", lambda name: values.get(name[1], name[0]), line)[:MAX_LINE]
 
 

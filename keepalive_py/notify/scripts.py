@@ -141,7 +141,8 @@ class NotifyScripts:
         number = self.started
 
         def on_end() -> None:
-            if (running := self.running.get(number)) is not None:
+            running = self.running.get(number)
+            if running is not None:
                 self.failures.note(script, running.failure)
                 if running.failure and running.was_held_up:
                     self.waiting.appendleft(script)

@@ -44,9 +44,8 @@ class ScriptStatus(enum.Enum):
     NO_USER = "disabled, no user to run it as"
 
 
-NO_SCRIPT = frozenset(
-    {ScriptStatus.NOT_FOUND, ScriptStatus.NO_USER, ScriptStatus.OPENS}
-)  # scripts that are no violation of script security
+# The results that are no violation of script security.
+NO_SCRIPT = frozenset({ScriptStatus.NOT_FOUND, ScriptStatus.NO_USER, ScriptStatus.OPENS})
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,7 +79,8 @@ class ScriptPolicy:
     def of(cls, settings: GlobalDefs) -> ScriptPolicy:
         """Return the policy of a configuration. The default account is script_user, else `keepalived_script`,
         else that of the daemon unless script security is enabled."""
-        user, group = settings.script_user or DEFAULT_USER, settings.script_group
+        user = settings.script_user or DEFAULT_USER
+        group = settings.script_group
         remarks: tuple[str, ...] = ()
         unknown_user = False
         try:
@@ -123,7 +123,7 @@ def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
     """Find the script and check whether it may run. A list runs only if each of its commands may."""
     if not script.then:
         return vet_command(script, policy)
-    decisions = [vet_command(decision, policy) for decision in (script, *script.then)]
+    decisions = [vet_command(command, policy) for command in (script, *script.then)]
     remarks = tuple(dict.fromkeys(text for decision in decisions for text in decision.remarks))
     worst = max(
         decisions, key=lambda decision: (decision.script is None, decision.status is ScriptStatus.INSECURE)
@@ -162,6 +162,7 @@ def vet_command(script: Script, policy: ScriptPolicy) -> ScriptDecision:
 def decide(
     script: Script, written: str, runs_as: Account, policy: ScriptPolicy, remarks: tuple[str, ...]
 ) -> ScriptDecision:
+    """Decide about a script that was found at the path `written`, which may have symbolic links."""
     try:
         real = os.path.realpath(written, strict=True)
         status = os.stat(real)
@@ -184,11 +185,14 @@ def decide(
     )
     if not runs_with_root(status, runs_as):
         return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
-    unsafe = "" if is_safe(written, policy.accepted_directories) else f"script '{written}'"
-    for argument in () if unsafe else named_files(script.argv[1:]):
-        if not is_safe(argument, policy.accepted_directories):
-            unsafe = f"'{argument}', an argument of script '{written}'"
-            break
+    unsafe = ""
+    if not is_safe(written, policy.accepted_directories):
+        unsafe = f"script '{written}'"
+    else:
+        for argument in named_files(script.argv[1:]):
+            if not is_safe(argument, policy.accepted_directories):
+                unsafe = f"'{argument}', an argument of script '{written}'"
+                break
     if not unsafe:
         return ScriptDecision(ScriptStatus.RUNS, usable, remarks)
     text = f"Unsafe permissions found for {unsafe}"
@@ -277,7 +281,9 @@ def path_lookup(path: str) -> Iterator[str]:
 
     A link may lead through other links: each of them decides which file is opened in the end."""
     yield "/"
-    current, names, links = "/", path.split("/")[::-1], 0
+    current = "/"
+    names = path.split("/")[::-1]
+    links = 0
     while names:
         name = names.pop()
         if name == "..":
@@ -312,8 +318,9 @@ def only_root_writes(status: os.stat_result) -> bool:
 def prefixes(path: str) -> Iterator[str]:
     """Yield the directories of a path: `/`, `/a` and `/a/b` for `/a/b`."""
     yield "/"
-    at = 0
-    while (at := path.find("/", at + 1)) > 0:
-        yield path[:at]
+    slash = path.find("/", 1)
+    while slash > 0:
+        yield path[:slash]
+        slash = path.find("/", slash + 1)
     if path != "/":
         yield path
