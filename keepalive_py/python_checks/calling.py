@@ -26,7 +26,10 @@ from keepalive_py.python_checks.messages import Run
 __all__ = ["CLEAN_UP_TIME", "call", "count_threads", "describe", "end_calls", "secrets_of", "timed_out"]
 
 CLEAN_UP_TIME: Final = 1.0  # s
-NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)  # in the code of a user
+NOT_ONLY_OF_SOCKETS: Final = (
+    errno.EACCES,
+    errno.EINVAL,
+)  # in a user's code these need not be from the server
 
 _tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
 _threads: set[int] = set()  # of plain functions
@@ -64,12 +67,15 @@ def secrets_of(options: Iterable[Option]) -> list[str]:
 
 
 async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
-    options = {each.name: getattr(each.value, "text", str(each.value)) for each in run.options}
+    # A `Secret` has its value in `text`.
+    options = {option.name: getattr(option.value, "text", str(option.value)) for option in run.options}
     secrets = secrets_of(run.options)
     try:
         target = Target(run.address, run.port, options)
         result = function(target) if is_async(function) else await _call_in_thread(function, target)
-        return _verdict_of_result(await result if inspect.isawaitable(result) else result, secrets)
+        if inspect.isawaitable(result):
+            result = await result
+        return _verdict_of_result(result, secrets)
     except BaseException as error:  # sys.exit() must not end the worker
         return _verdict_of_error(error, secrets, is_ours=run.function.is_ours)
 
@@ -103,7 +109,8 @@ def _verdict_of_result(result: object, secrets: list[str]) -> Verdict:
         return PASSED if result else Failed(Reason.BAD_ANSWER, "the function returned False")
     if not isinstance(result, Result):
         return Failed(Reason.FAULT, f"the function returned {type(result).__name__}, not a bool or a Result")
-    reason, weight = hide(str(result.reason), secrets), result.weight
+    reason = hide(str(result.reason), secrets)
+    weight = result.weight
     if not result.passed:
         return Failed(Reason.BAD_ANSWER, reason)
     if weight is not None and not (type(weight) is int and 0 <= weight <= MAX_WEIGHT):
@@ -112,7 +119,11 @@ def _verdict_of_result(result: object, secrets: list[str]) -> Verdict:
 
 
 def _verdict_of_error(error: BaseException, secrets: list[str], *, is_ours: bool) -> Verdict:
-    """Libraries wrap the error of the socket, which tells whether the server or this host has failed."""
+    """Return the verdict for an exception.
+
+    Libraries wrap the error of the socket, which tells whether the server or this host has failed, so all
+    causes are examined.
+    """
     text = describe(error, secrets)
     for cause in _causes(error):
         number = cause.errno if isinstance(cause, OSError) else None
@@ -130,10 +141,12 @@ def _verdict_of_error(error: BaseException, secrets: list[str], *, is_ours: bool
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
+    """Yield an exception and the chain of its causes, each once."""
     chain = [error]
-    for each in chain:
-        yield each
-        if (cause := each.__cause__ or each.__context__) is not None and cause not in chain:
+    for link in chain:  # the list grows meanwhile
+        yield link
+        cause = link.__cause__ or link.__context__
+        if cause is not None and cause not in chain:
             chain.append(cause)
 
 

@@ -1,4 +1,9 @@
-"""The usual way of a worker: all runs share its event loop. It tells the daemon when that does not work."""
+"""The normal mode of a worker: all runs of its checks share one event loop.
+
+A function that blocks the loop or leaks resources harms the other runs. This module detects that, and tells
+the daemon, which then replaces the worker (see `supervisor`). A failure that the worker's own delay may have
+caused becomes an unknown verdict, so that it takes no server out.
+"""
 
 from __future__ import annotations
 
@@ -22,10 +27,12 @@ __all__ = ["MAX_THREADS", "ConcurrentRuns"]
 MAX_MEMORY: Final = 512  # MB more than after the imports
 MAX_DESCRIPTORS: Final = 4 * MAX_RUNNING
 MAX_THREADS: Final = MAX_RUNNING + 100
-MAX_BLOCKED: Final = 0.5  # s beyond the tolerated part of the time
+# The loop may be blocked for TOLERATED_PART of the time, and for MAX_BLOCKED seconds beyond that.
+MAX_BLOCKED: Final = 0.5
 TOLERATED_PART: Final = 0.1
-MIN_LOST_PART: Final = 0.25  # of a run, from which its failure may be due to the worker
-MIN_BLOCKED: Final = 0.1  # s, likewise
+# A failure may be the worker's fault if the run has lost this part of its time, and at least these seconds.
+MIN_LOST_PART: Final = 0.25
+MIN_BLOCKED: Final = 0.1
 THREAD_TIME: Final = 0.005  # s of a processor that an ordinary run takes in a thread
 CERTAIN: Final = (Reason.REFUSED, Reason.UNREACHABLE)  # no delay causes them
 HELD_UP: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check")
@@ -35,15 +42,17 @@ BLOCKS: Final = "blocks the event loop"
 class Totals(NamedTuple):
     """The worker's counters at one moment, or their growth during a run."""
 
-    seconds: float
-    stalled: float
-    blocked: float
-    thread_time: float
-    runs: float
-    modules: float
+    seconds: float  # monotonic time
+    stalled: float  # s in which the loop could not poll its sockets, whatever the cause
+    blocked: float  # s in which callbacks of runs have blocked the loop
+    thread_time: float  # s of processor time in other threads
+    runs: float  # that have ended
+    modules: float  # that are imported
 
 
 class ConcurrentRuns:
+    """The runs of a worker as tasks of its event loop. `send` sends a message to the daemon."""
+
     def __init__(
         self, loop: WorkerLoop, functions: Mapping[Function, CheckFunction], send: Callable[[object], None]
     ) -> None:
@@ -73,7 +82,8 @@ class ConcurrentRuns:
         await end_calls()
 
     async def _run(self, request: Request) -> None:
-        running, before = Running(request.run), self._read_totals()
+        running = Running(request.run)
+        before = self._read_totals()
         verdict = await perform(self._functions[request.run.function], running)
         self._runs += 1
         self.check_resources()
@@ -83,11 +93,12 @@ class ConcurrentRuns:
         self._send(["verdict", request.number, encode_verdict(verdict)])
 
     def _read_totals(self) -> Totals:
-        stalled, thread_time = self._loop.clock.stalled(), time.process_time() - time.thread_time()
+        stalled = self._loop.clock.stalled()
+        thread_time = time.process_time() - time.thread_time()
         return Totals(time.monotonic(), stalled, self._blocked, thread_time, self._runs, len(sys.modules))
 
     def _confirm(self, failure: Failed, running: Running, growth: Totals) -> Verdict:
-        """Return the failure only if the worker has let the run have its time."""
+        """Return the failure if the run has had its time, and HELD_UP if the worker has delayed it."""
         limit = max(MIN_BLOCKED, MIN_LOST_PART * growth.seconds)
         is_spinning = growth.thread_time - THREAD_TIME * growth.runs >= limit
         if growth.blocked - running.blocked >= limit:
@@ -102,7 +113,8 @@ class ConcurrentRuns:
     def _on_blocked(self, seconds: float) -> None:
         now = time.monotonic()
         self._excess = max(0.0, self._excess - TOLERATED_PART * (now - self._blocked_at)) + seconds
-        self._blocked, self._blocked_at = self._blocked + seconds, now
+        self._blocked = self._blocked + seconds
+        self._blocked_at = now
         if self._excess > MAX_BLOCKED:
             self._send(["stalled", BLOCKS])
 
@@ -121,7 +133,8 @@ def _peak_kilobytes() -> int:
 
 def _first_free_descriptor() -> int:
     try:
-        os.close(descriptor := os.dup(0))
+        descriptor = os.dup(0)
+        os.close(descriptor)
     except OSError:
         return resource.getrlimit(resource.RLIMIT_NOFILE)[0]
     return descriptor

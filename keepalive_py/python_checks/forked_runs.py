@@ -1,4 +1,4 @@
-"""The way of a worker whose function has stalled or killed it: a forked process for each run.
+"""The fallback mode of a worker, after a function has stalled or killed it: a forked process for each run.
 
 The child finds the libraries imported, but executes the user's file anew: the connections, threads and tasks
 of an import do not survive a fork. It writes an empty line when the run begins, and then the verdict.
@@ -37,13 +37,18 @@ __all__ = ["ForkedRuns", "end_with_parent"]
 
 PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
 MAX_PROCESSES: Final = 128  # for each function
-# Runs that compete for the processors would time out together. So only a few may compute at a time; one that
-# has had a processor for a part of its timeout may never end, and makes way at a lower priority.
+# Runs that compete for the processors would time out together. So only MAX_COMPUTING may compute at a time.
+# A run that has computed for COMPUTING_PART of its timeout may never end: it gets a lower priority, and no
+# longer counts.
 MAX_COMPUTING: Final = 2
 COMPUTING_PART: Final = 0.15
 POLL_INTERVAL: Final = 0.01  # s
 NICENESS: Final = 5
 TICKS: Final = os.sysconf("SC_CLK_TCK")  # in a second
+# Indexes among the fields of /proc/PID/stat that follow the name.
+STATE: Final = 0
+USER_TIME: Final = 11
+SYSTEM_TIME: Final = 12
 
 Load = Callable[[Function], CheckFunction]
 
@@ -53,7 +58,7 @@ def end_with_parent() -> None:
 
 
 class ForkedRuns:
-    """`load` is called in each child."""
+    """The runs of a worker as child processes, with a queue for each function. Each child calls `load`."""
 
     def __init__(self, load: Load, send: Callable[[object], None]) -> None:
         self._load = load
@@ -86,8 +91,11 @@ class ForkedRuns:
         self._poll = None
         processes = Counter(child.run.function.name for child in self._children)
         for name, requests in self._waiting.items():
-            if room := min(len(requests), MAX_PROCESSES - processes[name]):
-                computing = sum(each.compete() for each in self._children if each.run.function.name == name)
+            room = min(len(requests), MAX_PROCESSES - processes[name])
+            if room:
+                computing = sum(
+                    child.compete() for child in self._children if child.run.function.name == name
+                )
                 for _ in range(min(room, MAX_COMPUTING - computing)):
                     self._start(requests.popleft())
         self._start_in(POLL_INTERVAL)
@@ -129,13 +137,16 @@ class Child:
         self._timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_timeout)
 
     def compete(self) -> bool:
-        """Return whether it counts among those that compute. Lower its priority once it has had its part."""
+        """Return whether the child counts towards MAX_COMPUTING. Lower its priority if it has computed too
+        long.
+        """
         with contextlib.suppress(OSError):
             files = Path(f"/proc/{self._pid}/task").glob("*/stat")
-            threads = [each.read_bytes().rpartition(b") ")[2].split() for each in files]
-            ticks = sum(int(fields[11]) + int(fields[12]) for fields in threads)  # proc_pid_stat(5)
+            # The fields of each thread that follow its name (proc_pid_stat(5)).
+            threads = [file.read_bytes().rpartition(b") ")[2].split() for file in files]
+            ticks = sum(int(fields[USER_TIME]) + int(fields[SYSTEM_TIME]) for fields in threads)
             if self._began_at is None or ticks / TICKS < COMPUTING_PART * self.run.timeout:
-                return any(fields[0] == b"R" for fields in threads)
+                return any(fields[STATE] == b"R" for fields in threads)
             os.setpriority(os.PRIO_PGRP, self._pid, NICENESS)
         return False
 
@@ -162,7 +173,8 @@ class Child:
             self._timer = self._loop.call_later(seconds, self._on_timeout)
 
     def _report(self, verdict: Verdict) -> None:
-        on_verdict, self._on_verdict = self._on_verdict, None
+        on_verdict = self._on_verdict
+        self._on_verdict = None
         if on_verdict is not None:
             on_verdict(verdict)
 
@@ -205,7 +217,8 @@ def _run_child(run: Run, load: Load, writer: int) -> NoReturn:
     try:
         os.setpgid(0, 0)
         end_with_parent()
-        asyncio.set_event_loop(loop := WorkerLoop())
+        loop = WorkerLoop()
+        asyncio.set_event_loop(loop)
         loop.run_until_complete(main())
     finally:
         os._exit(0)

@@ -1,4 +1,4 @@
-"""Import the function that a `call` names."""
+"""Import the function of a Python check in a worker. Its `call` is `FILE:NAME` or `MODULE:NAME`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,11 @@ STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 
 
 class Importer:
-    """Executes each file once. `sources` has their bytes, as Latin-1; one that is there is not read."""
+    """The loader of check functions. It executes each file once.
+
+    `sources` has the bytes of the files by path, decoded as Latin-1. A file that is already there is not read
+    from the disk.
+    """
 
     def __init__(self, sources: Mapping[str, str] | None = None) -> None:
         self.sources = dict(sources or {})
@@ -67,7 +71,8 @@ class Importer:
             if os.path.dirname(path) not in sys.path:
                 sys.path.append(os.path.dirname(path))
             module = ModuleType(f"keepalive_check_{len(self._modules)}")
-            module.__file__, sys.modules[module.__name__] = path, module
+            module.__file__ = path
+            sys.modules[module.__name__] = module
             exec(compile(self.sources[path].encode("latin-1"), path, "exec", dont_inherit=True), vars(module))
             self._modules[path] = module
         return self._modules[path]
@@ -119,8 +124,10 @@ class SafeFilesOnly:
                 self.require_safe(file)
 
     def require_safe(self, file: str) -> None:
-        """Raise ImportError if a user other than root can change the file, or create it, unless it is as a
-        reload has accepted it."""
+        """Raise ImportError if a user other than root can change the file, or create it.
+
+        A file is exempt if it has not changed since a reload accepted it.
+        """
         self.seen.add(file)
         if not self._is_strict or self._accepted.get(file) == changed_at(file):
             return

@@ -1,8 +1,8 @@
-"""The event loop of a worker. It knows the run that each callback belongs to, and how long it was held up.
+"""The event loop of a worker, which knows the run that each callback belongs to, and measures delays.
 
-The tasks, timers and threads of a run inherit CURRENT. With it the connections of any library get the source
-of their check (`bindto`, `bind_if`, `fwmark`, its path), and those of our clients its address and
-`sni_name`.
+The tasks, timers and threads of a run inherit the context variable CURRENT. By that, the connections of any
+library get the source of their check (`bindto`, `bind_if`, `fwmark`, its path). Those of our own clients also
+get its address and `sni_name`.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from keepalive_py.python_checks.messages import HEARTBEAT, Run
 
 __all__ = ["MIN_STALL", "Running", "WorkerLoop", "perform"]
 
-MIN_STALL: Final = 0.25  # s without a look at the sockets
-MIN_SLEEP: Final = 0.005  # s of a callback that count as blocking
-MIN_WORK: Final = 0.04  # the same if it computes, or may have waited for the lock of the interpreter
+MIN_STALL: Final = 0.25  # s without polling the sockets, from which the loop counts as stalled
+MIN_SLEEP: Final = 0.005  # s from which a callback that sleeps counts as blocking
+MIN_WORK: Final = 0.04  # the same for one that computes, or may have waited for the interpreter's lock
 
 Ts = TypeVarTuple("Ts")
 
@@ -50,7 +50,8 @@ CURRENT: Final[ContextVar[Running | None]] = ContextVar("run", default=None)
 
 async def perform(function: CheckFunction, running: Running) -> Verdict:
     """Make `running` the run of the current task, and return its verdict."""
-    run, began = running.run, time.monotonic()
+    run = running.run
+    began = time.monotonic()
     CURRENT.set(running)
     if run.source != ANYWHERE:
         _watch_sockets()
@@ -70,19 +71,27 @@ def _watch_sockets() -> None:
 
 
 def _set_source(event: str, arguments: tuple[Any, ...]) -> None:
-    """Bind a socket that is about to reach the server, unless the function has bound it."""
-    if event in ("socket.connect", "socket.sendto") and (running := CURRENT.get()):
-        (sock, address), run = arguments, running.run
-        if address[:1] == (run.address,) and run.source != ANYWHERE and not sock.getsockname()[1]:
-            try:
-                set_source(sock, run.source)
-            except LocalProbeError as error:
-                running.local_error = error  # the function may catch it
-                raise
+    """Bind a socket that is about to reach the server, unless the function has bound it. An audit hook."""
+    if event not in ("socket.connect", "socket.sendto"):
+        return
+    running = CURRENT.get()
+    if running is None:
+        return
+    sock, address = arguments
+    run = running.run
+    if address[:1] != (run.address,) or run.source == ANYWHERE:
+        return
+    local_port = sock.getsockname()[1]
+    if not local_port:
+        try:
+            set_source(sock, run.source)
+        except LocalProbeError as error:
+            running.local_error = error  # the function may catch it
+            raise
 
 
 class StallClock(selectors.EpollSelector):
-    """Adds up the long times in which the loop could not look at its sockets, whatever the cause."""
+    """A selector that adds up the long times in which the loop did not poll, whatever the cause."""
 
     _total = 0.0
     _woken_at = 0.0
@@ -96,8 +105,11 @@ class StallClock(selectors.EpollSelector):
         return self._total + (busy if busy >= MIN_STALL else 0.0)
 
     def blocking_part(self, seconds: float) -> float:
-        """Return how much of the callback that has just ended is its own doing, and not a busy host's."""
-        before, now = self._usage, resource.getrusage(resource.RUSAGE_THREAD)
+        """Return how many of the `seconds` of the last callback are its own fault, and not that of a busy
+        host.
+        """
+        before = self._usage
+        now = resource.getrusage(resource.RUSAGE_THREAD)
         self._usage = now
         if now.ru_nvcsw == before.ru_nvcsw:  # it has never slept
             seconds = min(seconds, now.ru_utime + now.ru_stime - before.ru_utime - before.ru_stime)
@@ -106,7 +118,8 @@ class StallClock(selectors.EpollSelector):
         return seconds if seconds >= MIN_WORK else 0.0
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
-        self._total, began = self.stalled(), time.monotonic()
+        self._total = self.stalled()
+        began = time.monotonic()
         ready = super().select(timeout)
         # A process that was stopped wakes late.
         self._woken_at = time.monotonic() if timeout is None else min(time.monotonic(), began + timeout)
@@ -115,8 +128,11 @@ class StallClock(selectors.EpollSelector):
 
 
 class WorkerLoop(asyncio.SelectorEventLoop):
-    """`on_blocked` gets the seconds of each callback that has blocked. `on_progress` is called at each
-    HEARTBEAT while callbacks run, also within a long turn of the loop."""
+    """An event loop that times its callbacks.
+
+    `on_blocked` gets the seconds of each callback that has blocked. `on_progress` is called at each HEARTBEAT
+    while callbacks run, also within a long turn of the loop.
+    """
 
     def __init__(self) -> None:
         self.clock = StallClock()
@@ -136,14 +152,16 @@ class WorkerLoop(asyncio.SelectorEventLoop):
         return super().call_at(when, self._execute, callback, args, context=context)
 
     def _execute(self, callback: Callable[..., object], args: tuple[Any, ...]) -> None:
-        began, modules = time.monotonic(), len(sys.modules)
+        began = time.monotonic()
+        modules = len(sys.modules)
         try:
             callback(*args)
         except (SystemExit, KeyboardInterrupt):  # in a task of the function
             os._exit(1)
         ended = time.monotonic()
         if ended - began >= MIN_SLEEP:
-            seconds, running = self.clock.blocking_part(ended - began), CURRENT.get()
+            seconds = self.clock.blocking_part(ended - began)
+            running = CURRENT.get()
             if seconds and running and len(sys.modules) == modules:  # an import does not recur
                 running.blocked += seconds
                 self.on_blocked(seconds)
@@ -156,13 +174,16 @@ class WorkerLoop(asyncio.SelectorEventLoop):
     async def create_connection(
         self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any
     ) -> Any:
-        if (running := CURRENT.get()) and (tls := running.run.function.tls):
+        running = CURRENT.get()
+        if running and running.run.function.tls:
+            tls = running.run.function.tls
             host = host and running.run.address
             if options.get("ssl"):
                 options["server_hostname"] = tls.server_name or ""
         return await super().create_connection(protocol_factory, host, port, **options)
 
     async def start_tls(self, *arguments: Any, **options: Any) -> Any:
-        if (running := CURRENT.get()) and (tls := running.run.function.tls):
-            options["server_hostname"] = tls.server_name
+        running = CURRENT.get()
+        if running and running.run.function.tls:
+            options["server_hostname"] = running.run.function.tls.server_name
         return await super().start_tls(*arguments, **options)

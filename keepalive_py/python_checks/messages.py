@@ -75,7 +75,8 @@ class Run:
 
     @classmethod
     def of(cls, check: CalledCheck) -> Run:
-        address, port = str(check.target.address), check.target.port
+        address = str(check.target.address)
+        port = check.target.port
         return cls(
             check.function(), address, port, check.all_options(), check.connect_timeout, source_of(check)
         )

@@ -1,7 +1,8 @@
-"""Which functions of a file have to be in one process, because they can reach the same state.
+"""Find out which check functions of a file must share a worker, because they can reach the same state.
 
 The source is parsed, never executed. Each global name counts as state, except plain functions, literal
-constants and libraries. So a doubt keeps functions together, which costs isolation but not correctness.
+constants and libraries. So in an unclear case the functions stay together, which costs isolation but not
+correctness.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ CONSTANT_PARTS: Final = (ast.Constant, ast.Tuple, ast.BinOp, ast.UnaryOp, ast.op
 
 
 def find_groups(origin: str, names: set[str]) -> list[set[str]]:
-    """Group functions of the file or module `place`. If it cannot be read, its import will tell why."""
+    """Group functions of the file or module `origin`. If it cannot be read, its import will tell why."""
     file = origin if origin.startswith("/") else find_module(origin, [*sys.path, *search_path()])
     if len(names) == 1 or not file or not os.path.isfile(file):
         return [names]
@@ -56,13 +57,17 @@ def names_in(file: str) -> set[str] | None:
 
 
 def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]) -> list[set[str]]:
-    """`is_own` tells the user's packages from libraries."""
+    """Partition the functions `names` into groups that share no state.
+
+    `is_own` tells whether a package is the user's own, and not a library.
+    """
     if INDIRECT_ACCESS & _used(tree, is_own):
         return [names]
     state = {OWN_MODULES, *_assigned_later(tree)}
-    uses: defaultdict[str, set[str]] = defaultdict(set)
+    uses: defaultdict[str, set[str]] = defaultdict(set)  # the names that each global name refers to
     for statement in tree.body:
-        bound, used = set(_bound(statement)), _used(statement, is_own)
+        bound = set(_bound(statement))
+        used = _used(statement, is_own)
         if isinstance(statement, ast.Import | ast.ImportFrom):
             used = {OWN_MODULES} if bound & names else used & {OWN_MODULES}
         elif not _is_stateless(statement):
@@ -72,20 +77,27 @@ def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]
             uses[name] |= used
     groups: list[set[str]] = []
     for name in sorted(names):
-        reached = {name} | _reach([name], uses) & state
-        joined = reached.union(*(group for group in groups if group & reached))
-        groups = [*(group for group in groups if not group & reached), joined]
+        # The function and the state that it can reach are merged with every group that overlaps them.
+        reached = {name} | (_reach([name], uses) & state)
+        overlapping = [group for group in groups if group & reached]
+        groups = [group for group in groups if not group & reached]
+        groups.append(reached.union(*overlapping))
     return [group & names for group in groups]
 
 
 def _reach(names: Iterable[str], uses: defaultdict[str, set[str]]) -> set[str]:
+    """Return the names, and all that they refer to directly or indirectly."""
     reached = set(names)
-    while further := {each for name in reached for each in uses[name]} - reached:
+    pending = list(reached)
+    while pending:
+        further = uses[pending.pop()] - reached
         reached |= further
+        pending += further
     return reached
 
 
 def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
+    """Return the names that the code uses. An import of the user's own modules counts as OWN_MODULES."""
     names = set()
     for node in ast.walk(tree):
         match node:
@@ -124,6 +136,7 @@ def _assigned_later(tree: ast.Module) -> Iterator[str]:
 
 
 def _is_stateless(statement: ast.stmt) -> bool:
+    """Tell whether a statement defines a plain function or a literal constant."""
     if isinstance(statement, DEFINITIONS):
         values = [*statement.decorator_list, *statement.args.defaults, *statement.args.kw_defaults]
     elif isinstance(statement, ast.Assign | ast.AnnAssign):

@@ -43,7 +43,8 @@ __all__ = ["Supervisor", "Ticket"]
 
 MODULE: Final = "keepalive_py.python_checks.worker"
 MAX_SILENCE: Final = 1.5  # s until a worker with runs counts as blocked
-RELAPSE_TIME: Final = 600.0  # s; a single end can be the work of an operator, or of a very slow leak
+# Seconds in which a second crash or leak counts. A single one can be an operator's kill or a very slow leak.
+RELAPSE_TIME: Final = 600.0
 CTIME_STEP: Final = 10**9  # ns; the coarsest times of file systems
 MAX_WAIT: Final = 60.0  # s of a run in the queue
 INTERRUPTED: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or has ended during the check")
@@ -55,7 +56,7 @@ END_REMEDY: Final = "correct the function, and reload; keepalive-ctl checks try 
 
 
 class Ticket:
-    """A run from its request to its verdict. A cancelled one that has begun goes on, to leave cleanly."""
+    """One requested run, until its verdict. A cancelled run that has begun goes on, to leave cleanly."""
 
     __slots__ = ("_engine", "_on_result", "_timer", "is_cancelled", "run")
 
@@ -80,9 +81,12 @@ class Ticket:
 
 
 class Supervisor(WorkerProcess):
-    """`errors` has the functions that cannot be used. `setup` gains the files that the worker has read, so
-    that a restart continues with the code that the last reload has accepted. `on_error` is called if an
-    import fails at a restart."""
+    """One worker process, and the queue of its runs.
+
+    `errors` has the functions that cannot be used, with the reason. The texts of the files that the worker
+    has read are added to `setup`, so that a restart continues with the code that the last reload has
+    accepted. `on_error` is called if an import fails at a restart.
+    """
 
     def __init__(self, name: str, setup: Setup, on_error: Callable[[], None]) -> None:
         super().__init__(f"Check worker of {name}", MODULE, self._on_message, self._on_start)
@@ -105,7 +109,7 @@ class Supervisor(WorkerProcess):
         self._silence = 0.0
         self._started_at = 0  # ns of Unix time
         self._files: set[str] = set()  # on which its imports depend
-        self._lost_at: float | None = None
+        self._lost_at: float | None = None  # when the worker was last replaced
         self._starting = start_task(self.start(), self.title)
 
     async def start(self) -> None:
@@ -127,8 +131,10 @@ class Supervisor(WorkerProcess):
 
     def _send_waiting(self) -> None:
         while self.waiting and self.is_ready and len(self._running) < MAX_RUNNING:
-            del self.waiting[ticket := next(iter(self.waiting))]
-            if (error := self.errors.get(ticket.run.function)) or ticket.is_cancelled:
+            ticket = next(iter(self.waiting))
+            del self.waiting[ticket]
+            error = self.errors.get(ticket.run.function)
+            if error or ticket.is_cancelled:
                 ticket.finish(Unknown(Reason.LOCAL_ERROR, error or ""))
                 continue
             number = next(self._numbers)
@@ -147,13 +153,15 @@ class Supervisor(WorkerProcess):
     # Failures of the worker.
 
     def _watch(self) -> None:
-        """Count calls instead of reading the clock, so that a pause of the daemon is no silence."""
+        """Replace a worker that is silent. Calls are counted, so that a pause of the daemon is no silence."""
         self._silence += HEARTBEAT
-        if self._running and self._silence > (IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE):
+        max_silence = IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE
+        if self._running and self._silence > max_silence:
             self._replace("blocks the event loop", is_stall=True)
         self._watchdog = self._loop.call_later(HEARTBEAT, self._watch) if self._running else None
 
     def _replace(self, cause: str, *, is_stall: bool) -> None:
+        """Kill the worker, decide whether the next one forks, and queue the interrupted runs for it."""
         if not self.is_ready:
             return
         self.is_ready = False
@@ -168,8 +176,10 @@ class Supervisor(WorkerProcess):
             self._isolation.report(Problem("check_isolated", what, self.name, remedy=remedy))
         elif cause != CRASHES:
             log.event(f"{self.title} {cause}: replacing it", kind="worker")
-        self._lost_at, self._delay = self._loop.time(), 0.0
-        interrupted, self._running = self._running, {}
+        self._lost_at = self._loop.time()
+        self._delay = 0.0
+        interrupted = self._running
+        self._running = {}
         for ticket in interrupted.values():
             self.submit(ticket)
 
@@ -205,7 +215,8 @@ class Supervisor(WorkerProcess):
                 if self.setup.accepted is None:
                     self.setup = replace(self.setup, accepted=files)
                 self._end_imports()
-                self.setup, self.is_ready = replace(self.setup, sources=sources), True
+                self.setup = replace(self.setup, sources=sources)
+                self.is_ready = True
                 self.imported.set()
                 self._send_waiting()
             case ["stalled" | "exhausted" as word, str(text)]:
@@ -233,6 +244,7 @@ class Supervisor(WorkerProcess):
         self._started_at = other._started_at if other.is_ready else self._started_at
 
     def _limit_import(self, function: Function | None) -> None:
+        """Start the timeout for the import of a function, or (None) for the start of the worker."""
         self._end_imports()
         self._importing = function
         self._import_timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_import_timeout)

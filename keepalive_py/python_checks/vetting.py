@@ -1,6 +1,7 @@
-"""What the host says about the Python checks of a configuration. None of their code runs here.
+"""Validate the Python checks of a configuration against this host: accounts, files, libraries, security.
 
-A check that cannot run gets an error, which refuses a reload. At a start it stays, and is unknown.
+None of their code runs here. A check that cannot run gets an error, which refuses a reload. At a start the
+check stays, and its result is unknown.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ def read_option(option: Option) -> Option:
 
 
 class _Vetting:
-    """Looks once at what a thousand servers share, and reports it once."""
+    """The validation of one configuration. What a thousand servers share is examined and reported once."""
 
     def __init__(self, config: Config, running: Config | None) -> None:
         self._running = None if running is None else _running_functions(running)
@@ -112,7 +113,9 @@ class _Vetting:
         if not isinstance(check, CalledCheck):
             return check
         function = check.function()
-        self.files.update(filter(None, (function.file, *(str(each.value) for each in check.option_files()))))
+        if function.file:
+            self.files.add(function.file)
+        self.files.update(filter(None, (str(option.value) for option in check.option_files())))
         try:
             runs_as = self._find_account(check.user, function.is_ours)
             if check.fwmark and runs_as.uid != 0:
@@ -138,7 +141,9 @@ class _Vetting:
         return Option(option.name, file.secret)
 
     def _look_up_account(self, written: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
-        """Our own functions read what servers send, so they are root only on request."""
+        """Return the account of a check. Our own functions parse what servers send, so they are root on
+        request only.
+        """
         user, group = written or (None, None)
         try:
             runs_as = self._policy.account_of(Script((), "", user, group))

@@ -45,6 +45,8 @@ THREAD_STACK_BYTES: Final = 1 << 20
 
 
 class Worker:
+    """The worker's side: it imports the functions, and then runs them as the daemon requests."""
+
     def __init__(self, channel: Channel, setup: Setup, loop: WorkerLoop) -> None:
         self._channel = channel
         self._setup = setup
@@ -101,7 +103,8 @@ class Worker:
         if function.file and function.file not in self._setup.sources:
             self._gate.require_safe(function.file)
         loaded = self._importer.load(function)
-        if (tls := function.tls) is None:
+        tls = function.tls
+        if tls is None:
             return loaded
         context: ssl.SSLContext = client_context(self._setup.ssl_files, tls.verify, tls.ca_file)
         return partial(loaded, context=context, server_name=tls.server_name)
@@ -171,7 +174,8 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
     loop = asyncio.get_running_loop()
     assert isinstance(loop, WorkerLoop)
     try:
-        if (setup := await messages.get()) is not None:
+        setup = await messages.get()
+        if setup is not None:
             worker = Worker(channel, setup, loop)
             worker.start()
             while (request := await messages.get()) is not None:

@@ -1,6 +1,9 @@
-"""The workers that a configuration needs, replaced by each reload.
+"""Start the worker processes that the Python checks of a configuration need, and give them their runs.
 
-Each function has its own for each user. Only functions that share their globals also share a worker.
+Each function has its own worker for each user. Only functions that share their globals also share a worker.
+
+A reload replaces all workers. It first starts the new ones as a `Trial`, to see whether their imports work,
+while the old ones still run the checks.
 """
 
 from __future__ import annotations
@@ -92,8 +95,9 @@ class Workers:
         failures = []
         for key, worker in self._trial.workers.items():
             await worker.imported.wait()
-            error = worker.errors.get(key[1])
-            known = self._workers[key].errors.get(key[1]) if key in self._workers else None
+            _, function = key
+            error = worker.errors.get(function)
+            known = self._workers[key].errors.get(function) if key in self._workers else None
             if error not in (None, known) or not (worker.is_ready or worker.errors):
                 failures.append(_describe(needs[key], error or "no worker starts"))
         if failures:
@@ -107,7 +111,8 @@ class Workers:
         await self._imports.pause()
         kept = self._workers
         if self._trial is not None and self._trial.config is (config.filled_from or config):
-            kept, self._trial = self._trial.workers, None
+            kept = self._trial.workers
+            self._trial = None
         self._former.append(self._workers)
         self._workers = self._assign(needs_of(config), config, kept)
 
@@ -121,8 +126,12 @@ class Workers:
         await self._imports.keep(self._import_again, CANNOT_LOAD, waits=False)
 
     def _retire_former(self) -> None:
-        former, self._former = self._former, []
-        for worker in {each for workers in former for each in workers.values()} - {*self._workers.values()}:
+        former = self._former
+        self._former = []
+        unused: set[Supervisor] = set()
+        for workers in former:
+            unused.update(workers.values())
+        for worker in unused - set(self._workers.values()):
             self._retire(worker)
 
     async def close(self) -> None:
@@ -140,7 +149,8 @@ class Workers:
     def _assign(self, needs: Needs, config: Config, kept: Assignment) -> Assignment:
         """Start workers for the files that have a function without one in `kept`."""
         workers: Assignment = {}
-        path, environment = tuple(search_path()), script_environment()
+        path = tuple(search_path())
+        environment = script_environment()
         for (user, origin), functions in _by_origin(needs).items():
             if all((user, function) in kept for function in functions):
                 workers.update({(user, function): kept[user, function] for function in functions})
@@ -148,51 +158,58 @@ class Workers:
             names = {function: function.name.rpartition(":")[2] for function in functions}
             for group in find_groups(origin, set(names.values())):
                 members = tuple(function for function in functions if names[function] in group)
-                name = (
-                    needs[user, members[0]].KIND
-                    if members[0].is_ours
-                    else f"{origin}:{','.join(sorted(group))}"
-                )
+                if members[0].is_ours:
+                    name = needs[user, members[0]].KIND
+                else:
+                    name = f"{origin}:{','.join(sorted(group))}"
                 setup = Setup(user, members, {}, path, environment, config.ssl, self._shows_output)
                 worker = Supervisor(name, setup, self._imports.wake)
                 workers.update(dict.fromkeys(((user, function) for function in members), worker))
         return workers
 
     async def _import_again(self) -> list[Problem]:
-        """Replace each worker with errors if a new one has fewer. Return those that remain."""
+        """Replace each worker with import errors if a new one has fewer. Return the errors that remain."""
         await self.wait_imported()
-        for worker in {each for each in self._workers.values() if each.errors and self._imports.problems}:
-            if worker.would_fail_again():
-                continue
-            setup = replace(worker.setup, sources={}, forks=False, accepted=worker.setup.accepted or {})
-            spare = Supervisor(worker.name, setup, self._imports.wake)
-            try:
-                await spare.imported.wait()
-                if spare.is_ready and spare.errors.keys() < worker.errors.keys():
-                    self._workers = {
-                        key: spare if each is worker else each for key, each in self._workers.items()
-                    }
-                    spare = worker
-                else:
-                    worker.note_attempt(spare)
-            finally:
-                self._retire(spare)
-        errors = {
-            (each.name, each.errors[key[1]]) for key, each in self._workers.items() if key[1] in each.errors
-        }
+        if self._imports.problems:  # the first errors are only reported
+            for worker in {worker for worker in self._workers.values() if worker.errors}:
+                if not worker.would_fail_again():
+                    await self._try_replacement(worker)
+        errors = set()
+        for (_, function), worker in self._workers.items():
+            if function in worker.errors:
+                errors.add((worker.name, worker.errors[function]))
         return [replace(CANNOT_LOAD, where=name, evidence=error) for name, error in sorted(errors)]
+
+    async def _try_replacement(self, worker: Supervisor) -> None:
+        """Start a second worker for the same functions, and keep the one with fewer import errors."""
+        setup = replace(worker.setup, sources={}, forks=False, accepted=worker.setup.accepted or {})
+        candidate = Supervisor(worker.name, setup, self._imports.wake)
+        unneeded = candidate
+        try:
+            await candidate.imported.wait()
+            if candidate.is_ready and candidate.errors.keys() < worker.errors.keys():
+                self._workers = {
+                    key: candidate if old is worker else old for key, old in self._workers.items()
+                }
+                unneeded = worker
+            else:
+                worker.note_attempt(candidate)
+        finally:
+            self._retire(unneeded)
 
     def _end_trial(self) -> None:
         if self._trial_timer is not None:
             self._trial_timer.cancel()
-        trial, self._trial = self._trial, None
+        trial = self._trial
+        self._trial = None
         if trial is not None:
             for worker in set(trial.workers.values()):
                 self._retire(worker)
 
     def _retire(self, worker: Supervisor) -> None:
         """End a worker, and pass on the runs that it has not begun."""
-        waiting, worker.waiting = worker.waiting, {}
+        waiting = worker.waiting
+        worker.waiting = {}
         for ticket in waiting:
             self._submit(worker.setup.runs_as, ticket)
         task = asyncio.create_task(worker.retire())
@@ -208,7 +225,8 @@ class Workers:
 
     def _submit(self, user: RunsAs, ticket: Ticket) -> None:
         for workers in (self._workers, *self._former):
-            if (worker := workers.get((user, ticket.run.function))) is not None:
+            worker = workers.get((user, ticket.run.function))
+            if worker is not None:
                 return worker.submit(ticket)
         return ticket.finish(Unknown(Reason.LOCAL_ERROR, "the check has no worker"))
 

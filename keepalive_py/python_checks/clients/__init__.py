@@ -15,18 +15,19 @@ DEFAULT_QUERY = "SELECT 1"
 
 
 def judge_value(texts: Sequence[str], expected: str | None) -> Result:
-    """`texts` are the ways to write the first value of the first row, or none without a row."""
+    """Compare the first value of a query's first row with the expected one.
+
+    `texts` are the ways to write that value; there are none without a row.
+    """
     if expected is None or expected in texts:
         return Result(True)
     return Result(False, f"the query returned {texts[0] if texts else 'no row'}, expected {expected}")
 
 
 def judge_lag(seconds: float | None, limit: float) -> Result:
-    """`seconds` None: the replica does not know."""
+    """Compare the lag of a replica with its limit. `seconds` is None if the replica does not know its lag."""
     if seconds is None:
         return Result(False, "the replication is not running")
-    return (
-        Result(True)
-        if seconds <= limit
-        else Result(False, f"the lag is {seconds:.1f} s, more than {limit:g} s")
-    )
+    if seconds <= limit:
+        return Result(True)
+    return Result(False, f"the lag is {seconds:.1f} s, more than {limit:g} s")

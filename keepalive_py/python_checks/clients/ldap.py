@@ -69,7 +69,9 @@ def _create_connection(channel: socket.socket, target: Target) -> Any:
     connection.strategy.no_real_dsa = True  # it neither opens nor closes a socket
     connection.open(read_server_info=False)
     channel.setblocking(True)
-    connection.socket, connection.closed, connection.listening = channel, False, True
+    connection.socket = channel
+    connection.closed = False
+    connection.listening = True
     return connection
 
 

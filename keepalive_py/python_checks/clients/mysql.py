@@ -56,7 +56,8 @@ def _create_connection(target: Target, context: ssl.SSLContext | None) -> Connec
 async def check(
     target: Target, context: ssl.SSLContext | None = None, server_name: str | None = None
 ) -> Result:
-    connection, session = _create_connection(target, context), None
+    connection = _create_connection(target, context)
+    session = None
     try:
         await connection._connect()
         session = connection.thread_id()

@@ -49,7 +49,9 @@ async def judge_role(connection: Any, role: str, max_lag: str | None) -> Result:
     if state is not None:  # a secondary has the stopped channels that it would run as the primary
         [applier] = await _fetch(connection, GROUP_LAG)
         lags = [applier["age"] or 0, *filter(None, lags)]
-    return judge_lag(max(map(float, lags)) if lags and None not in lags else None, float(max_lag))
+    if not lags or None in lags:
+        return judge_lag(None, float(max_lag))
+    return judge_lag(max(map(float, lags)), float(max_lag))
 
 
 async def _fetch(connection: Any, query: str) -> Any:

@@ -51,16 +51,23 @@ async def check(
 
 async def _judge(connection: Any, target: Target, halfway: float) -> Result:
     options = target.options
-    if (role := options.get("role")) is not None:
+    role = options.get("role")
+    if role is not None:
         is_replica, is_read_only = await connection.fetchrow(ROLE)
-        state = "replica" if is_replica else "read-only primary" if is_read_only else "primary"
+        if is_replica:
+            state = "replica"
+        elif is_read_only:
+            state = "read-only primary"
+        else:
+            state = "primary"
         if state != role:
             return Result(False, f"the server is a {state}, expected a {role}")
     if role == "replica" and "max_lag" in options:
         result = await _judge_lag(connection, target, halfway)
         if not result.passed:
             return result
-    query, expected = options.get("query", DEFAULT_QUERY), options.get("expect")
+    query = options.get("query", DEFAULT_QUERY)
+    expected = options.get("expect")
     if expected is not None and CAN_BE_COPIED.match(query):
         columns = (await connection.prepare(query, name="")).get_attributes()
         if columns and columns[0].type.name not in PLAIN_TYPES:
@@ -93,7 +100,8 @@ async def _judge_as_printed(connection: Any, query: str, type_id: int, expected:
 
     statement = LAST_SEMICOLON.sub("", query)
     await connection.copy_from_query(f"{statement}\n", output=collect, format="csv", force_quote=True)
-    if (field := FIRST_FIELD.match(output.decode("utf-8", "replace"))) is None:
+    field = FIRST_FIELD.match(output.decode("utf-8", "replace"))
+    if field is None:  # NULL, which is not quoted, or no row
         return judge_value(_texts(None) if output else (), expected)
     texts = [field[1].replace('""', '"')]
     if texts != [expected]:

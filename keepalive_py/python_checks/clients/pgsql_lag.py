@@ -25,7 +25,11 @@ MAX_FRAGMENT_BYTES: Final = 3 * PAGE_BYTES
 
 
 class Sample(NamedTuple):
-    """`time` is by the clock of the replica, `committed_at` by that of the primary."""
+    """One result of the query SAMPLE. `received` and `replayed` are positions in the write-ahead log.
+
+    `time` is by the clock of the replica. `committed_at`, the last replayed commit, is by that of the
+    primary.
+    """
 
     time: float
     received: int
@@ -35,14 +39,20 @@ class Sample(NamedTuple):
     is_paused: bool
 
     def has_replayed(self, position: int) -> bool:
-        """Between commits the primary sends whole pages, whose last record lacks its end."""
+        """Tell whether the log is replayed up to `position`, apart from an incomplete last record.
+
+        Between commits the primary sends whole pages, whose last record lacks its end.
+        """
         is_cut = position % PAGE_BYTES == 0 and not self.is_paused
         return position - self.replayed <= (MAX_FRAGMENT_BYTES if is_cut else 0)
 
 
 class Replica:
-    """`lag` is the estimate in seconds, None if nothing is replicated. `is_certain`: another sample would not
-    move it to the other side of `limit`."""
+    """The estimate of one replica's lag, from its samples so far.
+
+    `lag` is the estimate in seconds, None if nothing is replicated. `is_certain`: another sample would not
+    move it to the other side of `limit`.
+    """
 
     def __init__(self, limit: float) -> None:
         self.lag: float | None = None
@@ -58,16 +68,22 @@ class Replica:
             self._pending.clear()
         least, most = self._find_bounds(sample)
         was_within = self._last is not None and self.lag is not None and self.lag <= self._limit
-        self._last, self.is_certain = sample, True
+        self._last = sample
+        self.is_certain = True
         if least > self._limit:
             self.lag = least
         elif not sample.is_connected or (most is not None and most <= self._limit):
             self.lag = most
-        else:  # it stays on its side of the limit
-            self.lag, self.is_certain = least if was_within else most, False
+        else:  # the limit is between the bounds, so the estimate stays on the side where it was
+            self.lag = least if was_within else most
+            self.is_certain = False
 
     def _find_bounds(self, sample: Sample) -> tuple[float, float | None]:
-        pending, last = self._pending, self._last
+        """Record a sample, and return the lower and the upper bound of the lag; None for an unknown upper
+        one.
+        """
+        pending = self._pending
+        last = self._last
         while pending and sample.has_replayed(pending[0].received):
             self._complete_at = pending.popleft().time
         least = sample.time - pending[0].time if pending else 0.0
@@ -77,5 +93,6 @@ class Replica:
             pending.append(sample)
         if last is not None and sample.committed_at and sample.committed_at != last.committed_at:
             least = max(least, last.time - sample.committed_at)  # this commit was invisible then
-        known = [each for each in (self._complete_at, sample.committed_at) if each is not None]
-        return least, sample.time - max(known) if known else None
+        known = [moment for moment in (self._complete_at, sample.committed_at) if moment is not None]
+        most = sample.time - max(known) if known else None
+        return least, most
