@@ -7,7 +7,7 @@ another program may add the same address after it.
 The file also lists the addresses of the host that the daemon has adopted, with the interface that they came
 from. So they can be withdrawn after a crash, and given back.
 
-A disk that does not answer holds no address back. The record in memory counts, and the file follows.
+A stalled disk does not delay adding an address: the record in memory is used, and the file is written later.
 """
 
 from __future__ import annotations
@@ -34,7 +34,8 @@ class Ownership:
 
     def __init__(self, directory: str, file: str = FILE.name) -> None:
         self.path = f"{directory}/{file}" if directory else None
-        self._directory, self._file = directory, FILE.named(file)
+        self._directory = directory
+        self._file = FILE.named(file)
         self.places: dict[Address, frozenset[str]] = {}
         self.adopted: frozenset[NamedPlace] = frozenset()
         self._late_write: disk.Job[None] | None = None
@@ -83,12 +84,14 @@ class Ownership:
 def _parse(record: Json) -> tuple[dict[Address, frozenset[str]], frozenset[NamedPlace]]:
     if typed(record["boot_id"], str) != boot_id():
         return {}, frozenset()
-    places = parse_each(
-        record["addresses"].items(),
-        lambda entry: (parse_address(entry[0]), frozenset(map(str, typed(entry[1], list)))),
-    )
+    places = parse_each(record["addresses"].items(), _parse_interfaces)
     adopted = parse_each(record.get("adopted", ()), _parse_place)
     return dict(places), frozenset(adopted)
+
+
+def _parse_interfaces(entry: tuple[str, object]) -> tuple[Address, frozenset[str]]:
+    address, names = entry
+    return parse_address(address), frozenset(map(str, typed(names, list)))
 
 
 def _parse_place(entry: list[str]) -> NamedPlace:

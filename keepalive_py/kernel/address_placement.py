@@ -1,13 +1,13 @@
-"""The addresses of the daemon on a few interfaces, each address on one of them.
+"""Put the daemon's addresses on the right interfaces, and move them from one interface to another.
 
-Virtual addresses are on the interface of their position, local addresses of FULLNAT on the interface that the
-configuration names.
+Each address has a *position*, and each position has an interface. A virtual address has one of `Position`.
+A local address of FULLNAT is on the interface that the configuration names.
 
 A move adds the address first and then removes it: a routing daemon that sees the removal first withdraws the
-route for a moment. With `gap` the order is the other one. Every call of `place` repairs what other programs
+route for a moment. With `gap` the removal comes first. Every call of `place` repairs what other programs
 changed. An address that another program added is reported and not touched, unless it is `adoptable`. On a
-link with neighbours, ours are announced when they are new, when the link comes up, and when it gets another
-MAC address.
+link with neighbours, our addresses are announced when they are new, when the link comes up, and when it gets
+another MAC address.
 
 An interface can be kept down. The kernel still delivers the packets to its addresses, and programs can bind
 them, but they are no connected routes, so no routing daemon exports them.
@@ -57,8 +57,11 @@ class Outcome:
 
 @dataclass(slots=True)
 class Reading:
-    """The names of the interfaces that have each address. `added` are those of the daemon, and `others` those
-    of other programs. `adopted` are the places among the latter that it treats as its own."""
+    """One reading of the host's addresses, each with the names of the interfaces that have it.
+
+    `added` are those of the daemon, and `others` those of other programs. `adopted` are those of `others`
+    that the daemon treats as its own.
+    """
 
     added: dict[Address, frozenset[str]] = field(default_factory=dict)
     others: dict[Address, frozenset[str]] = field(default_factory=dict)
@@ -177,7 +180,7 @@ class AddressPlacement(Generic[P]):
         """Return adopted addresses to the interfaces that they came from, as the host's own. Raises
         KeepaliveError, OSError."""
         _, _, index = self._read()
-        origins = {place for place in self.ownership.adopted if place[0] in addresses}
+        origins = {(address, name) for address, name in self.ownership.adopted if address in addresses}
         steps = []
         for address, origin in origins:
             steps += _steps(address, self.reading.added.get(address, ()), None, self.mark)
@@ -191,7 +194,8 @@ class AddressPlacement(Generic[P]):
         self._remember(lambda: self.ownership.replace_all(added, self.ownership.adopted - origins), outcome)
 
     def _announce(self, ours: Mapping[Address, frozenset[str]], outcome: Outcome) -> None:
-        before, self._announced = self._announced, {}
+        before = self._announced
+        self._announced = {}
         for link in filter(None, map(self._links.get, self.interfaces.values())):
             if link.mac and link.up and link.carrier:
                 present = {address for address, names in ours.items() if link.name in names}
@@ -286,6 +290,8 @@ class AddressPlacement(Generic[P]):
 
 @dataclass(frozen=True, slots=True)
 class Step:
+    """The addition or removal of an address on the interface `name`."""
+
     address: Address
     name: str
     add: bool

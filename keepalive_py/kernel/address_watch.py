@@ -48,7 +48,8 @@ class AddressWatch:
         """Read all addresses after each change. A lost notification does no harm, since the next one is
         enough."""
         await asyncio.sleep(SETTLE_TIME)
-        if (present := await self._read()) != self.known:
+        present = await self._read()
+        if present != self.known:
             self.known = present
             self.on_change(present)
 

@@ -1,5 +1,8 @@
-"""The optional parts of Linux that features need. The kernel is asked without changing anything: a version
-says little where distributions backport and leave out."""
+"""Find out whether the kernel has the optional parts of Linux that our features need.
+
+Each is tried without changing anything: a version number says little, since distributions backport features
+and leave others out.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ __all__ = ["Facility", "find_lack"]
 
 
 class Facility(enum.Enum):
-    """The value follows the word "needs"."""
+    """An optional part of the kernel. The value completes a sentence after the word "needs"."""
 
     RULES = "the nftables of Linux 5.10 (CONFIG_NF_TABLES_INET)"
     FIB = "Linux 5.10 with CONFIG_NFT_FIB_INET and CONFIG_NFT_NUMGEN"
@@ -40,9 +43,10 @@ class Facility(enum.Enum):
 
 
 def find_lack(facility: Facility, namespace: str | None = None) -> str | None:
-    """Return what shows that the kernel lacks it, or "". It blocks.
+    """Return the evidence that the kernel lacks a facility, or "" if it has it. Blocks.
 
-    Any other failure, such as a lack of privilege or descriptors, proves nothing: the result is None."""
+    Any other failure, such as a lack of privilege or descriptors, proves nothing: the result is None.
+    """
     try:
         return run_in(namespace, lambda: _ask(facility))
     except FeatureMissing as missing:
@@ -88,6 +92,7 @@ def _ask_for_ipv6() -> str:
 
 
 def _sample(facility: Facility) -> Objects:
+    """Return a small table that needs the facility."""
     table = Objects()
     hook = None
     address = rule.SOURCE[Family.INET]

@@ -73,7 +73,8 @@ class GenericNetlink(NetlinkSocket):
         return failed
 
     def _encode_batch(self, requests: Sequence[Request], first: int) -> bytes:
-        family, encode = self._family, netlink.request
+        family = self._family
+        encode = netlink.request
         messages = [
             encode(family, command, payload, sequence=sequence)
             for sequence, (command, payload) in enumerate(requests[:-1], first)
@@ -97,7 +98,8 @@ class GenericNetlink(NetlinkSocket):
     def dump(self, command: int, payload: bytes = b"") -> Generator[memoryview, None, None]:
         """Yield the payloads of all answers to a request, each valid until the next. Raises NetlinkError,
         ReceiveOverflow."""
-        sequence, flags = self.reserve(1), netlink.NLM_F_DUMP
+        sequence = self.reserve(1)
+        flags = netlink.NLM_F_DUMP
         self.send(netlink.request(self._family, command, payload, sequence=sequence, flags=flags))
         unfinished = True
         try:

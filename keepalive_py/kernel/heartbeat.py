@@ -1,5 +1,8 @@
-"""Tells our rules that a process is at work. Datagrams on loopback do that, since a changed set would have
-every table compared again. The rules know them by their firewall mark, and drop them."""
+"""Tell our nftables rules that this process is alive, by datagrams on the loopback interface.
+
+Changing a set instead would make every table be compared with the kernel again. The rules recognise the
+datagrams by their firewall mark, and drop them.
+"""
 
 from __future__ import annotations
 
@@ -12,8 +15,11 @@ from keepalive_py.kernel.namespaces import run_in
 
 
 class Heartbeat:
-    """Errors are ignored: the node may lack a family, and the rules expect nobody whom they have never
-    heard."""
+    """The sender of the datagrams, with one socket for each family.
+
+    Errors are ignored: the node may lack a family, and the rules do not wait for a sender that they have
+    never heard.
+    """
 
     def __init__(self, mark: int, port: int, namespace: str | None = None) -> None:
         self._senders: dict[tuple[str, int], socket.socket] = {}

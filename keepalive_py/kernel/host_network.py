@@ -18,18 +18,43 @@ from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket, ReceiveOverflow
 from keepalive_py.net import Address, Family, family_of
 
-GET_LINK, GET_ADDRESS, GET_ROUTE, GET_NEIGHBOUR, GET_RULE = 18, 22, 26, 30, 34
+GET_LINK = 18
+GET_ADDRESS = 22
+GET_ROUTE = 26
+GET_NEIGHBOUR = 30
+GET_RULE = 34
 LINK: Final = struct.Struct("=BxHiII")  # ifinfomsg: family, type, index, flags, change
 ADDRESS: Final = struct.Struct("=BBBBi")  # ifaddrmsg: family, prefix length, flags, scope, index
 ROUTE: Final = struct.Struct("=BBBBBBBBI")  # rtmsg: family, prefix length, ..., type, flags
+# indexes of the fields of ROUTE
+PREFIX_LENGTH = 1
+ROUTE_TYPE = 7
 NEIGHBOUR: Final = struct.Struct("=B3xiHBB")  # ndmsg: family, index, state, flags, type
-IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINKINFO, IFLA_INFO_KIND = 1, 3, 4, 18, 1
-IFA_ADDRESS, IFA_LOCAL = 1, 2
-RTA_DST, RTA_OIF, RTA_GATEWAY, RTA_PREFSRC, RTA_METRICS, RTA_VIA, RTAX_MTU = 1, 4, 5, 7, 8, 18, 2
-RTA_SRC, RTA_IIF, RTA_MARK, RTM_F_FIB_MATCH = 2, 3, 16, 0x2000
-NDA_DST, NDA_LLADDR = 1, 2
-RTN_UNICAST, RTN_LOCAL = 1, 2
-IFF_UP, IFF_LOOPBACK, IFF_NOARP = 0x1, 0x8, 0x80
+IFLA_ADDRESS = 1
+IFLA_IFNAME = 3
+IFLA_MTU = 4
+IFLA_LINKINFO = 18
+IFLA_INFO_KIND = 1
+IFA_ADDRESS = 1
+IFA_LOCAL = 2
+RTA_DST = 1
+RTA_OIF = 4
+RTA_GATEWAY = 5
+RTA_PREFSRC = 7
+RTA_METRICS = 8
+RTA_VIA = 18
+RTAX_MTU = 2
+RTA_SRC = 2
+RTA_IIF = 3
+RTA_MARK = 16
+RTM_F_FIB_MATCH = 0x2000
+NDA_DST = 1
+NDA_LLADDR = 2
+RTN_UNICAST = 1
+RTN_LOCAL = 2
+IFF_UP = 0x1
+IFF_LOOPBACK = 0x8
+IFF_NOARP = 0x80
 ARPHRD_ETHER: Final = 1
 NUD_INCOMPLETE: Final = 0x01
 NUD_VALID: Final = 0xDE
@@ -41,7 +66,7 @@ DEFAULT_RULES: Final = {Family.INET: 3, Family.INET6: 2}
 
 
 class Link(NamedTuple):
-    """`has_arp`: it is an Ethernet interface that resolves neighbours."""
+    """A network interface. `has_arp`: it is an Ethernet interface that resolves neighbours."""
 
     ifindex: int
     name: str
@@ -75,7 +100,10 @@ class Route(NamedTuple):
 
 
 class Host:
-    """What was read is kept, except the neighbours. The methods block, and raise KeepaliveError, OSError."""
+    """A reader of the host's network, which caches everything except the neighbours.
+
+    The methods block, and raise KeepaliveError, OSError.
+    """
 
     def __init__(self) -> None:
         self._socket = NetlinkSocket(NETLINK_ROUTE)
@@ -90,11 +118,15 @@ class Host:
         for (_, kind, index, flags, _), fields in self._dump(GET_LINK, LINK):
             info = netlink.attributes(fields[IFLA_LINKINFO]) if IFLA_LINKINFO in fields else {}
             links[index] = Link(
-                index, netlink.text(fields[IFLA_IFNAME]), netlink.number(fields[IFLA_MTU]),
-                netlink.text(info[IFLA_INFO_KIND]) if IFLA_INFO_KIND in info else "",
-                bool(flags & IFF_UP), bool(flags & IFF_LOOPBACK),
-                kind == ARPHRD_ETHER and not flags & IFF_NOARP, bytes(fields.get(IFLA_ADDRESS, b"")),
-            )  # fmt: skip
+                ifindex=index,
+                name=netlink.text(fields[IFLA_IFNAME]),
+                mtu=netlink.number(fields[IFLA_MTU]),
+                kind=netlink.text(info[IFLA_INFO_KIND]) if IFLA_INFO_KIND in info else "",
+                is_up=bool(flags & IFF_UP),
+                is_loopback=bool(flags & IFF_LOOPBACK),
+                has_arp=kind == ARPHRD_ETHER and not flags & IFF_NOARP,
+                mac=bytes(fields.get(IFLA_ADDRESS, b"")),
+            )
         return links
 
     @cached_property
@@ -142,7 +174,8 @@ class Host:
 
     def has_host_route(self, address: Address) -> bool:
         """Return whether the route of an address, which must have one, is for it alone."""
-        return self._get_route(address, b"", RTM_F_FIB_MATCH)[0][1] == address.max_prefixlen
+        values, _ = self._get_route(address, b"", RTM_F_FIB_MATCH)
+        return values[PREFIX_LENGTH] == address.max_prefixlen
 
     def route(self, address: Address, arrival: Arrival | None = None) -> Route | None:
         """Return the route of this host's own packets, or that of a forwarded one."""
@@ -170,7 +203,7 @@ class Host:
                 return None
             raise
         link = self.links.get(netlink.number(fields[RTA_OIF])) if RTA_OIF in fields else None
-        if link is None or values[7] not in (RTN_UNICAST, RTN_LOCAL):
+        if link is None or values[ROUTE_TYPE] not in (RTN_UNICAST, RTN_LOCAL):
             return None
         metrics = netlink.attributes(fields[RTA_METRICS]) if RTA_METRICS in fields else {}
         gateway = fields[RTA_VIA][2:] if RTA_VIA in fields else fields.get(RTA_GATEWAY)
@@ -179,7 +212,7 @@ class Host:
             ip_address(bytes(gateway)) if gateway else None,
             ip_address(bytes(fields[RTA_PREFSRC])) if RTA_PREFSRC in fields else None,
             (netlink.number(metrics[RTAX_MTU]) if RTAX_MTU in metrics else 0) or link.mtu,
-            values[7] == RTN_LOCAL,
+            values[ROUTE_TYPE] == RTN_LOCAL,
         )
 
     def neighbours(self) -> dict[tuple[int, Address], bytes]:
@@ -204,7 +237,8 @@ class Host:
     def _ask(
         self, kind: int, flags: int, head: struct.Struct, body: bytes
     ) -> Iterator[tuple[tuple[int, ...], netlink.Attributes]]:
-        sequence, length = self._socket.reserve(1), netlink.HEADER.size + len(body)
+        sequence = self._socket.reserve(1)
+        length = netlink.HEADER.size + len(body)
         self._socket.send(
             netlink.HEADER.pack(length, kind, netlink.NLM_F_REQUEST | flags, sequence, 0) + body
         )

@@ -15,14 +15,13 @@ from keepalive_py.net import Family
 
 NAMES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
 FILTERING: Final = ("filter", "mangle", "security")  # the tables that can drop at INPUT
-GET_INFO, GET_ENTRIES = 64, 65
+GET_INFO = 64
+GET_ENTRIES = 65
 # Of struct ipt_getinfo: where the rules of INPUT begin, where its policy is, and the size of all entries.
 INFO: Final = struct.Struct("=40xI16xI16xI")
 ENTRIES: Final = struct.Struct("@32sI0Q")  # the head of struct ipt_get_entries
-VERDICT_OFFSET: Final = {
-    Family.INET: 112 + 32,
-    Family.INET6: 168 + 32,
-}  # behind the heads of entry and target
+# The verdict follows the heads of the entry and of its target.
+VERDICT_OFFSET: Final = {Family.INET: 112 + 32, Family.INET6: 168 + 32}
 ACCEPT: Final = struct.pack("=i", -2)
 
 _libc = ctypes.CDLL(None, use_errno=True)
@@ -50,7 +49,8 @@ def _accepts_all(family: Family, table: bytes) -> bool:
 
 def _request(family: Family, option: int, head: bytes, size: int) -> bytes:
     """`socket.getsockopt` cannot pass the name of the table in."""
-    buffer, length = ctypes.create_string_buffer(head, size), ctypes.c_uint(size)
+    buffer = ctypes.create_string_buffer(head, size)
+    length = ctypes.c_uint(size)
     level = socket.IPPROTO_IP if family is Family.INET else socket.IPPROTO_IPV6
     with socket.socket(family, socket.SOCK_DGRAM) as channel:
         if _libc.getsockopt(channel.fileno(), level, option, buffer, ctypes.byref(length)):

@@ -15,6 +15,9 @@ from keepalive_py.net import Address, Endpoint, Protocol
 
 LISTENING: Final = {Protocol.TCP: "0A", Protocol.UDP: "07"}  # states in /proc/net
 NOT_CLOSING: Final = ("01", "02", "0A")  # established, connecting, listening
+LOCAL_COLUMN: Final = 1
+STATE_COLUMN: Final = 3
+INODE_COLUMN: Final = 9
 
 
 class Listener(NamedTuple):
@@ -32,8 +35,8 @@ def listeners(protocol: Protocol) -> Iterator[Listener]:
     """Raises OSError."""
     for suffix in ("", "6"):
         for words in _rows(f"{protocol.name.lower()}{suffix}"):
-            if words[3] == LISTENING[protocol]:
-                yield Listener(protocol, _endpoint(words[1]), int(words[9]))
+            if words[STATE_COLUMN] == LISTENING[protocol]:
+                yield Listener(protocol, _endpoint(words[LOCAL_COLUMN]), int(words[INODE_COLUMN]))
             elif protocol is Protocol.TCP:  # listeners come first
                 break
 

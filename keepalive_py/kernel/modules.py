@@ -26,9 +26,8 @@ async def load(module: str, **tuning: int) -> None:
     out if the module refuses it: before Linux 3.11 an unknown parameter is an error."""
     with contextlib.suppress(KeepaliveError):
         configured = await _modprobe("--show-depends", module) if tuning else ""
-        if parameters := [
-            f"{name}={value}" for name, value in tuning.items() if f" {name}=" not in configured
-        ]:
+        parameters = [f"{name}={value}" for name, value in tuning.items() if f" {name}=" not in configured]
+        if parameters:
             await _modprobe(module, *parameters)
             return
     await _modprobe(module)

@@ -33,7 +33,9 @@ T = TypeVar("T")
 
 CLONE_NEWNET: Final = 0x40000000  # linux/sched.h
 CLONE_NEWUSER: Final = 0x10000000
-SIOCSIFFLAGS, IFF_UP = 0x8914, 0x1  # linux/sockios.h, linux/if.h
+# linux/sockios.h, linux/if.h
+SIOCSIFFLAGS = 0x8914
+IFF_UP = 0x1
 NAMED_DIRECTORY: Final = "/run/netns/"  # of ip-netns(8)
 INIT_NAMESPACE: Final = "/proc/1/ns/net"
 
@@ -64,7 +66,8 @@ def enter_new() -> None:
 def enter_new_user(*, as_root: bool = True) -> None:
     """Move the process, which must have one thread, into a new user namespace: there it may make network
     namespaces. Raises OSError where that is forbidden."""
-    user, group = os.geteuid(), os.getegid()
+    user = os.geteuid()
+    group = os.getegid()
     _check(_libc.unshare(CLONE_NEWUSER))
     write_setting("/proc/self/setgroups", "deny")
     write_setting("/proc/self/uid_map", f"{0 if as_root else user} {user} 1")

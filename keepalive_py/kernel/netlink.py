@@ -24,11 +24,16 @@ from keepalive_py.kernel.codecs import netlink
 from keepalive_py.kernel.codecs.netlink import Message
 from keepalive_py.kernel.namespaces import run_in
 
-NETLINK_ROUTE, NETLINK_NETFILTER, NETLINK_GENERIC = 0, 12, 16
+NETLINK_ROUTE = 0
+NETLINK_NETFILTER = 12
+NETLINK_GENERIC = 16
 SOL_NETLINK: Final = 270
-NETLINK_ADD_MEMBERSHIP, NETLINK_DROP_MEMBERSHIP = 1, 2
-NETLINK_CAP_ACK, NETLINK_EXT_ACK = 10, 11
-SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33
+NETLINK_ADD_MEMBERSHIP = 1
+NETLINK_DROP_MEMBERSHIP = 2
+NETLINK_CAP_ACK = 10
+NETLINK_EXT_ACK = 11
+SO_SNDBUFFORCE = 32
+SO_RCVBUFFORCE = 33
 # Enough for 512 refused messages, whose answers take some 2 kB each as the kernel counts.
 QUEUE_BYTES: Final = 4 << 20
 # The kernel puts at most 32 kB into one datagram of a dump. But before Linux 4.3 an error echoes the whole

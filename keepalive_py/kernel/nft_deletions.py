@@ -1,7 +1,8 @@
-"""Finds out whether an element that a rule deletes from a set leaves room for another.
+"""Find out whether an element that a rule deletes from an nftables set leaves room for another.
 
-Until autumn 2023 it went on counting for the size of the set. The repair was backported, so a version says
-nothing, and the kernel accepts the rule either way. Only a packet shows the difference.
+In kernels until autumn 2023 such an element went on counting for the size of the set. The fix was backported,
+so the version says nothing, and the kernel accepts the rule either way. Only sending packets shows the
+difference.
 """
 
 from __future__ import annotations
@@ -44,8 +45,12 @@ def frees_deleted_elements() -> bool | None:
 
 
 def _rules(port: int) -> Objects:
-    """Each packet tries to add an element to two sets of size 1, and is counted where it finds room. A rule
-    deletes the element of the one. That of the other expires, which shows that the kernel sweeps them."""
+    """Return the table for the test.
+
+    Each packet tries to add an element to two sets of size 1, and is counted where it finds room. A rule
+    deletes the element of the set `deleted`. That of the set `expired` expires, which shows that the kernel
+    sweeps the sets.
+    """
     built = Objects()
     same_key = rule.next_number(1, 0)
     uses = {

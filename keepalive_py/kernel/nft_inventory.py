@@ -45,23 +45,29 @@ def named(namespace: str | None) -> list[OwnTable]:
 
 
 def signed(chains: frozenset[str], namespace: str | None) -> Iterator[OwnTable]:
-    """Yield our tables among those that the configuration names, as it does for keepalived. They have no
-    other chains than these, and a digest as the comment of each rule."""
+    """Yield those tables with a configured name, such as keepalived's for VRRP, that we have written.
+
+    They are recognised by their content: they have no other chains than these, and a digest as the comment of
+    each rule.
+    """
     with contextlib.closing(NfTables(namespace)) as kernel:
-        found = [
-            OwnTable(name, family) for family in nft.NFPROTO.values() for name in kernel.table_flags(family)
-        ]
-    for each in found:
-        with contextlib.closing(NamedTable(each.name, namespace, each.family)) as table:
-            if all(
-                nft.text_of(chain["name"]) in chains for chain in table.describe(nft.GET_CHAIN, nft.CHAIN)
-            ):
-                comments = list(map(decode_comment, table.describe(nft.GET_RULE, nft.RULE)))
-                if comments and all(map(DIGEST.fullmatch, comments)):
-                    yield each
+        candidates: list[OwnTable] = []
+        for family in nft.NFPROTO.values():
+            candidates += [OwnTable(name, family) for name in kernel.table_flags(family)]
+    for candidate in candidates:
+        with contextlib.closing(NamedTable(candidate.name, namespace, candidate.family)) as table:
+            names = (nft.text_of(chain["name"]) for chain in table.describe(nft.GET_CHAIN, nft.CHAIN))
+            if not all(name in chains for name in names):
+                continue
+            comments = list(map(decode_comment, table.describe(nft.GET_RULE, nft.RULE)))
+            if comments and all(map(DIGEST.fullmatch, comments)):
+                yield candidate
 
 
 def remove(tables: Iterable[OwnTable], namespace: str | None) -> None:
     """Remove them in one transaction."""
     with contextlib.closing(NfTables(namespace)) as kernel:
-        kernel.transact([message for each in tables for message in TableCodec(*each).deletion()])
+        messages: list[bytes] = []
+        for table in tables:
+            messages += TableCodec(table.name, table.family).deletion()
+        kernel.transact(messages)

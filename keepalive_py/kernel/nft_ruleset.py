@@ -32,7 +32,7 @@ FIRST_TRACKING_PRIORITY: Final = -200  # NF_IP_PRI_CONNTRACK
 
 
 class KernelRuleset(NfTables):
-    """What was read is kept. The methods raise KeepaliveError and OSError."""
+    """A reader of the ruleset, with a cache. The methods raise KeepaliveError and OSError."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -47,21 +47,26 @@ class KernelRuleset(NfTables):
         return [chain for family in FAMILIES for chain in self._chains_of(family)]
 
     def _chains_of(self, family: int) -> Iterator[BaseChain]:
-        tables = {
-            name
-            for fields in self._list(wire.GET_TABLE, wire.TABLE_OF, family)
-            if not number_in(fields, "flags") & TABLE_DORMANT
-            and not (name := text_of(fields["table"])).startswith(PREFIX)
-        }
-        for fields in self._list(wire.GET_CHAIN, wire.CHAIN, family) if tables else ():
-            if (table := text_of(fields["table"])) in tables and "hook" in fields:
+        """Yield the base chains of the tables that are neither ours nor dormant."""
+        tables = set()
+        for fields in self._list(wire.GET_TABLE, wire.TABLE_OF, family):
+            name = text_of(fields["table"])
+            if not number_in(fields, "flags") & TABLE_DORMANT and not name.startswith(PREFIX):
+                tables.add(name)
+        if not tables:
+            return
+        for fields in self._list(wire.GET_CHAIN, wire.CHAIN, family):
+            table = text_of(fields["table"])
+            if table in tables and "hook" in fields:
                 hook = wire.HOOK.read(fields["hook"])
                 yield BaseChain(
-                    Table(family, table), text_of(fields["name"]), number_in(hook, "number"),
-                    int.from_bytes(hook["priority"], signed=True),
-                    number_in(fields, "policy") if "policy" in fields else wire.ACCEPT,
-                    text_of(fields["type"]) == "nat",
-                )  # fmt: skip
+                    table=Table(family, table),
+                    name=text_of(fields["name"]),
+                    hook=number_in(hook, "number"),
+                    priority=int.from_bytes(hook["priority"], signed=True),
+                    policy=number_in(fields, "policy") if "policy" in fields else wire.ACCEPT,
+                    is_nat=text_of(fields["type"]) == "nat",
+                )
 
     @cached_property
     def may_skip_tracking(self) -> bool:
@@ -82,14 +87,13 @@ class KernelRuleset(NfTables):
     def flowtables_for_translated(self) -> frozenset[tuple[str, str]]:
         """Return table and name of the flowtables to which a rule adds connections without excluding those
         with source NAT."""
-        return frozenset(
-            (table, name)
-            for table in {
-                text_of(each["table"]) for each in self._list(wire.GET_FLOWTABLE, wire.FLOWTABLE, 0)
-            }
-            for fields in self._list(wire.GET_RULE, wire.RULE, 0, table=table)
-            if (name := offload_of(_rule(fields)))
-        )
+        tables = {text_of(fields["table"]) for fields in self._list(wire.GET_FLOWTABLE, wire.FLOWTABLE, 0)}
+        flowtables = set()
+        for table in tables:
+            for fields in self._list(wire.GET_RULE, wire.RULE, 0, table=table):
+                if name := offload_of(_rule(fields)):
+                    flowtables.add((table, name))
+        return frozenset(flowtables)
 
     def rules(self, table: Table, chain: str) -> Sequence[Rule]:
         if (table, chain) not in self._rules:
@@ -119,7 +123,10 @@ class KernelRuleset(NfTables):
         declarations = self._list(
             wire.GET_SET, wire.SET, table.family, NLM_F_ACK, table=table.name, name=name
         )
-        if not declarations or (flags := number_in(declarations[0], "flags")) & SET_CONCATENATION:
+        if not declarations:
+            return None
+        flags = number_in(declarations[0], "flags")
+        if flags & SET_CONCATENATION:
             return None
         elements: dict[bytes, Verdict | None] = {}
         bounds = []
@@ -128,7 +135,8 @@ class KernelRuleset(NfTables):
                 fields = wire.ELEMENT.read(raw)
                 if "key" not in fields or "key_end" in fields:  # it catches all keys, or a range
                     return None
-                key, is_start = wire.value_in(fields, "key"), not number_in(fields, "flags") & INTERVAL_END
+                key = wire.value_in(fields, "key")
+                is_start = not number_in(fields, "flags") & INTERVAL_END
                 bounds.append((key, is_start))
                 if is_start:
                     elements[key] = decode_verdict(fields.get("data", b""))

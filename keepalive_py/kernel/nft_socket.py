@@ -31,7 +31,7 @@ MODULE = "/sys/module/nf_tables"
 
 
 class _Kernel:
-    """Each request for a missing nf_tables makes the kernel run modprobe, so the answer is kept."""
+    """A cache of whether the kernel has nf_tables: each request for a missing one makes it run modprobe."""
 
     has_nftables: bool | None = None
 
@@ -126,9 +126,8 @@ class NfTables:
         for _ in range(MAX_RESTARTS):
             generation = self.generation() if self.prepare else 0
             is_exclusive = self.prepare is not None and self.prepare()
-            if (
-                failed := self._send(messages, generation if is_exclusive else 0, commit=commit)
-            ) != errno.ERESTART:
+            failed = self._send(messages, generation if is_exclusive else 0, commit=commit)
+            if failed != errno.ERESTART:
                 break
         if failed:
             raise self._kernel_error("change the nf_tables table", failed)
@@ -182,9 +181,11 @@ class RulesUnsupported(KernelError):
 
 
 class NftablesMonitor:
-    """Tells which of our tables another program has changed. Lost notifications count for all of them.
+    """A subscriber to the notifications of nf_tables, which tells which of our tables another program
+    changed.
 
-    Any thread may use it. `on_change` gets the names of the tables, in the thread that has found the change.
+    Lost notifications count for all of them. Any thread may use it. `on_change` gets the names of the tables,
+    in the thread that has found the change.
     """
 
     def __init__(self, namespace: str | None, on_change: Callable[[set[str]], None]) -> None:
@@ -215,7 +216,7 @@ class NftablesMonitor:
             table.monitor = self
 
     def forget(self, table: NfTables) -> None:
-        """Another program may get the port of its socket next."""
+        """Stop watching a table, because another program may get the port of its socket next."""
         with self._lock:
             table.monitor = None
             if table in self._tables:

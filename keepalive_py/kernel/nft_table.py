@@ -1,4 +1,8 @@
-"""One nf_tables table of ours, read and kept as the values of `codecs.nft_objects`. The calls block."""
+"""Read one of our nf_tables tables, write it, and repair it after other programs have changed it.
+
+The wanted content is an `Objects` value (see `codecs.nft_objects`). `NamedTable.keep` writes it, and `repair`
+compares a `Listing` of the kernel's table with it. The calls block.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +28,14 @@ UNSUPPORTED = (errno.ENOENT, errno.EOPNOTSUPP, errno.EAFNOSUPPORT, errno.ERANGE)
 
 @dataclass(slots=True)
 class Listing:
-    """The content of a table: the digests of the rules of each chain, and the elements of each set that
-    packets do not fill. `is_active`: the table exists, has no flags but ours, has no chain with the policy
-    `drop`, and has each set once. `is_loaded`: another program has created it in place of ours."""
+    """The content of a table, as read from the kernel.
+
+    - `chains`: the digests of the rules of each chain.
+    - `sets`: the elements of each set that packets do not fill.
+    - `is_active`: the table exists, has no flags but ours, has no chain with the policy `drop`, and has each
+      set once.
+    - `is_loaded`: another program has created it in place of ours.
+    """
 
     is_active: bool = False
     chains: dict[str, list[str]] = field(default_factory=dict)
@@ -35,22 +44,27 @@ class Listing:
     hooks: dict[str, Hook | None] = field(default_factory=dict)
 
     def can_become(self, wanted: Objects) -> bool:
-        """The kernel cannot move a chain to another hook or priority."""
-        return self.is_active and all(
-            self.hooks.get(name) == (chain.hook and chain.hook._replace(device=""))
-            for name, chain in wanted.chains.items()
-            if name in self.chains
-        )
+        """Return whether the table can be changed in place: a chain cannot change its hook or priority."""
+        if not self.is_active:
+            return False
+        for name, chain in wanted.chains.items():
+            if name in self.chains:
+                hook = chain.hook._replace(device="") if chain.hook else None  # listings have no devices
+                if self.hooks.get(name) != hook:
+                    return False
+        return True
 
     def has(self, part: Objects) -> bool:
-        return (
-            self.can_become(part)
-            and all(
-                self.chains.get(name) == [objects.digest(rule) for rule in chain.rules]
-                for name, chain in part.chains.items()
-            )
-            and part.sets.keys() <= self.sets.keys()
-            and all(each.items() <= self.sets.get(name, {}).items() for name, each in part.elements.items())
+        """Return whether the table has all chains, rules, sets and elements of `part`."""
+        if not self.can_become(part):
+            return False
+        for name, chain in part.chains.items():
+            if self.chains.get(name) != [objects.digest(rule) for rule in chain.rules]:
+                return False
+        if not part.sets.keys() <= self.sets.keys():
+            return False
+        return all(
+            elements.items() <= self.sets.get(name, {}).items() for name, elements in part.elements.items()
         )
 
     def remove(self, part: Objects) -> None:
@@ -65,7 +79,7 @@ class Listing:
 
 
 class NamedTable(NfTables):
-    """The methods raise KernelError, WireError and OSError."""
+    """One table, with a socket of its own. The methods raise KernelError, WireError and OSError."""
 
     def __init__(self, name: str, namespace: str | None = None, family: int = nft.NFPROTO_INET) -> None:
         super().__init__(namespace)
@@ -73,7 +87,7 @@ class NamedTable(NfTables):
         self.codec = TableCodec(name, family)
         self.owner_flags: int | None = None  # of the table, after `own`
         self._wanted = Objects()
-        self._compared: ChangeCount | None = None  # at which the table was as wanted
+        self._compared: ChangeCount | None = None  # the count of foreign changes when it was last as wanted
         self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
         self._is_replacing = False
         self._can_own = True
@@ -94,14 +108,17 @@ class NamedTable(NfTables):
 
     def remove(self) -> None:
         self._compared = None
-        self._note_flush(handle := self.read_handle())
+        handle = self.read_handle()
+        self._note_flush(handle)
         if handle is not None:
             self.transact(self.codec.deletion())
-        self.owner_flags, self._handle, self.codec.suffix = None, None, ""
+        self.owner_flags = None
+        self._handle = None
+        self.codec.suffix = ""
 
     def own(self) -> bool:
         """Create the table so that only this socket can change it, and so that it ends with the socket.
-        It must have an `owned_name`. Return False if the kernel cannot."""
+        Its name must end with PRIVATE. Return False if the kernel cannot."""
         if not self._can_own:
             return False
         try:
@@ -128,7 +145,8 @@ class NamedTable(NfTables):
         return [*self.codec.deletion(), self.codec.creation(self.owner_flags)]
 
     def transact(self, messages: Sequence[bytes], *, commit: bool = True) -> None:
-        is_replacing, self._is_replacing = self._is_replacing, False
+        is_replacing = self._is_replacing
+        self._is_replacing = False
         try:
             super().transact(messages, commit=commit)
         except KernelError as error:
@@ -190,9 +208,14 @@ class NamedTable(NfTables):
         """Write again what other programs have changed since `keep`, and return whether there was any. This
         reads nothing while the table is intact. Objects that the kernel cannot have are not sent again."""
         wanted = self._wanted
-        if self._unsupported is not None and self._unsupported[0] is wanted:
-            raise self._unsupported[1].with_traceback(None)
-        if not wanted.chains or (changes := self.foreign_changes()) == self._compared:
+        if self._unsupported is not None:
+            refused, refusal = self._unsupported
+            if refused is wanted:
+                raise refusal.with_traceback(None)
+        if not wanted.chains:
+            return False
+        changes = self.foreign_changes()
+        if changes == self._compared:
             return False
         before = self.transactions
         try:
@@ -215,39 +238,45 @@ class NamedTable(NfTables):
         return None
 
     def listing(self, without_elements: tuple[str, ...] = ()) -> Listing:
-        """Sets whose names begin with one of `without_elements` are returned as empty."""
-        found = Listing()
-        for table in self.describe(nft.GET_TABLE, nft.TABLE_OF):
-            self._note_flush(handle := number_in(table, "handle"))
-            found.is_active = not number_in(table, "flags") & ~objects.TABLE_OWNER
-            found.is_loaded, self._handle = self._handle not in (None, handle), handle
-        if not found.is_active:
-            return found
-        for each in self.describe(nft.GET_CHAIN, nft.CHAIN):
-            found.chains[text_of(each["name"])] = []
-            found.hooks[text_of(each["name"])] = objects.decode_hook(each)
-            found.is_active &= each.get("policy") != nft.DROP.to_bytes(4)
+        """Read the table. Sets whose names begin with one of `without_elements` are returned as empty."""
+        listing = Listing()
+        for table in self.describe(nft.GET_TABLE, nft.TABLE_OF):  # one, or none if it does not exist
+            handle = number_in(table, "handle")
+            self._note_flush(handle)
+            listing.is_active = not number_in(table, "flags") & ~objects.TABLE_OWNER
+            listing.is_loaded = self._handle not in (None, handle)
+            self._handle = handle
+        if not listing.is_active:
+            return listing
+        for chain in self.describe(nft.GET_CHAIN, nft.CHAIN):
+            name = text_of(chain["name"])
+            listing.chains[name] = []
+            listing.hooks[name] = objects.decode_hook(chain)
+            listing.is_active &= chain.get("policy") != nft.DROP.to_bytes(4)
         for rule in self.describe(nft.GET_RULE, nft.RULE):
-            found.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))
-        sets = {
-            text_of(each["name"]): flags
-            for each in self.describe(nft.GET_SET, nft.SET)
-            if not (flags := number_in(each, "flags")) & objects.SET_ANONYMOUS
-        }
-        self._adopt_suffix(sets)
-        for stored, flags in sets.items():
-            found.is_active &= stored.endswith(self.codec.suffix)
-            name = stored.removesuffix(PRIVATE)
+            listing.chains.setdefault(text_of(rule["chain"]), []).append(objects.decode_comment(rule))
+        set_flags: dict[str, int] = {}
+        for declaration in self.describe(nft.GET_SET, nft.SET):
+            flags = number_in(declaration, "flags")
+            if not flags & objects.SET_ANONYMOUS:
+                set_flags[text_of(declaration["name"])] = flags
+        self._adopt_suffix(set_flags)
+        for stored_name, flags in set_flags.items():
+            listing.is_active &= stored_name.endswith(self.codec.suffix)
+            name = stored_name.removesuffix(PRIVATE)
             is_skipped = flags & objects.SET_DYNAMIC or name.startswith(without_elements)
-            found.sets[name] = {} if is_skipped else self.elements(name)
-        return found
+            listing.sets[name] = {} if is_skipped else self.elements(name)
+        return listing
 
     def _adopt_suffix(self, sets: Iterable[str]) -> None:
         self.codec.suffix = PRIVATE if any(name.endswith(PRIVATE) for name in sets) else ""
 
     def lookups(self) -> dict[str, list[str]]:
-        """Return for each rule, by chain, the set that it uses or "". By them a table is known whose rules
-        have no digests, as those of keepalived and of earlier releases."""
+        """Return for each rule, by chain, the set that it uses or "".
+
+        This identifies a table whose rules have no digests, such as those of keepalived and of earlier
+        releases.
+        """
         chains = {text_of(chain["name"]): list[str]() for chain in self.describe(nft.GET_CHAIN, nft.CHAIN)}
         for rule in self.describe(nft.GET_RULE, nft.RULE):
             lookup = dict(nft.decode_expressions(rule.get("expressions", b""))).get("lookup", {})
@@ -264,18 +293,24 @@ class NamedTable(NfTables):
         )
 
     def _flowtables(self) -> dict[str, set[str]]:
-        return {
-            text_of(each["name"]): {
-                text_of(name) for _, name in nft.attributes(nft.HOOK.read(each["hook"]).get("device", b""))
-            }
-            for each in self.describe(nft.GET_FLOWTABLE, nft.FLOWTABLE)
-        }
+        """Return the interfaces of each flowtable."""
+        flowtables = {}
+        for flowtable in self.describe(nft.GET_FLOWTABLE, nft.FLOWTABLE):
+            devices = nft.HOOK.read(flowtable["hook"]).get("device", b"")
+            flowtables[text_of(flowtable["name"])] = {text_of(name) for _, name in nft.attributes(devices)}
+        return flowtables
 
     def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
-        """A reader that has not listed the table does not know which of the two names a set has."""
+        """Return the key and the other attributes of each element of a set.
+
+        The name is tried with and without PRIVATE: only a listing of the table shows which it has.
+        """
         suffixes = (PRIVATE, "") if self.codec.suffix else ("", PRIVATE)
-        dumps = (self._dump(self.codec.dump(nft.GET_ELEMENT, name + suffix)) for suffix in suffixes)
-        return itertools.chain.from_iterable(map(objects.split_elements, next(filter(None, dumps), ())))
+        for suffix in suffixes:
+            bodies = self._dump(self.codec.dump(nft.GET_ELEMENT, name + suffix))
+            if bodies:
+                return itertools.chain.from_iterable(map(objects.split_elements, bodies))
+        return iter(())
 
     def keys(self, name: str) -> set[bytes]:
         return {key for key, _ in self._split(name)}
@@ -303,12 +338,13 @@ class NamedTable(NfTables):
 
     def expiring(self, name: str, *, below: float = math.inf) -> list[tuple[bytes, bytes, int]]:
         """Return key, value and the milliseconds left of elements with a timeout below so many seconds."""
-        elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
-        return [
-            (key, value_in(each, "data"), left)
-            for key, each in elements
-            if (left := number_in(each, "expiration")) and number_in(each, "timeout") < below * 1000
-        ]
+        elements = []
+        for key, rest in self._split(name):
+            fields = nft.ELEMENT.read(rest)
+            left = number_in(fields, "expiration")
+            if left and number_in(fields, "timeout") < below * 1000:
+                elements.append((key, value_in(fields, "data"), left))
+        return elements
 
     def counters(self, name: str) -> dict[bytes, tuple[int, int]]:
         """Return the packets and bytes of each element of a set."""

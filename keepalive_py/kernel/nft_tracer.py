@@ -28,9 +28,11 @@ LAST_EVENTS_TIME: Final = 0.03  # s in which a packet gets through the kernel
 
 
 class Tracer:
-    """The table belongs to a socket, so it vanishes with `close` or with the process, however that ends.
+    """A trace in progress, with a temporary table of tracing rules.
 
-    `is_complete` is False once events were lost; a packet may then have got further than its trace."""
+    The table belongs to a socket, so it vanishes with `close` or with the process, however that ends.
+    `is_complete` is False once events were lost; a packet may then have got further than its trace.
+    """
 
     def __init__(
         self, services: Sequence[ServiceKey], client: Address | None, devices: Sequence[str], *,
@@ -51,10 +53,8 @@ class Tracer:
                 if error.errno in (errno.EINVAL, errno.EOPNOTSUPP):
                     raise FeatureMissing("tracing", NEEDS) from error
                 raise
-            plain, whole = (
-                nft_trace.tracing(services, client, each, with_conntrack=with_conntrack)
-                for each in ((), devices[:MAX_DEVICES])
-            )
+            plain = nft_trace.tracing(services, client, (), with_conntrack=with_conntrack)
+            whole = nft_trace.tracing(services, client, devices[:MAX_DEVICES], with_conntrack=with_conntrack)
             try:
                 owner.transact(list(codec.changes(Objects(), whole)))
             except KernelError:  # a kernel may lack the hook ingress, and a device may be gone
@@ -66,7 +66,10 @@ class Tracer:
 
     def read(self, seconds: float, *, may_begin: bool = True) -> None:
         deadline = time.monotonic() + seconds
-        while self.is_complete and (left := deadline - time.monotonic()) > 0:
+        while self.is_complete:
+            left = deadline - time.monotonic()
+            if left <= 0:
+                return
             select.select([self._events], [], [], left)
             for message in self._events.notifications():
                 self._count += 1

@@ -17,8 +17,15 @@ from keepalive_py.kernel.codecs.netlink import NETFILTER, NLM_F_ACK, attribute, 
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel_resources import QUEUES
 
-PACKET, VERDICT, CONFIG = (3 << 8 | kind for kind in range(3))
-PACKET_HEADER, VERDICT_HEADER, MARK, PAYLOAD = 1, 2, 3, 10  # enum nfqnl_attr_type
+SUBSYSTEM: Final = 3  # NFNL_SUBSYS_QUEUE
+PACKET: Final = SUBSYSTEM << 8
+VERDICT: Final = SUBSYSTEM << 8 | 1
+CONFIG: Final = SUBSYSTEM << 8 | 2
+# enum nfqnl_attr_type
+PACKET_HEADER = 1
+VERDICT_HEADER = 2
+MARK = 3
+PAYLOAD = 10
 # NFQA_CFG_CMD with BIND, NFQA_CFG_PARAMS with COPY_PACKET, and NFQA_CFG_QUEUE_MAXLEN
 BIND: Final = (
     attribute(1, b"\1\0\0\0") + attribute(2, struct.pack(">IB", 0xFFFF, 2)) + attribute(3, (8192).to_bytes(4))
@@ -33,11 +40,12 @@ class Queued(NamedTuple):
 
 
 class PacketQueue:
-    """Raises KernelError, OSError."""
+    """The first free queue of QUEUES. Raises KernelError, OSError."""
 
     def __init__(self) -> None:
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
-        for self.number in QUEUES:
+        for number in QUEUES:
+            self.number = number
             sequence = self._socket.reserve(1)
             self._socket.send(
                 netfilter_message(CONFIG, NLM_F_ACK, BIND, resource=self.number, sequence=sequence)

@@ -26,7 +26,13 @@ __all__ = ["RawPort", "attach", "to_port"]
 
 SO_ATTACH_FILTER: Final = 26  # asm-generic/socket.h
 SO_MARK: Final = 36
-PASS, DROP = (0x06, 0, 0, 0x40000), (0x06, 0, 0, 0)  # ret #n
+# Instructions of classic BPF: opcode, jump if true, jump if false, constant.
+PASS = (0x06, 0, 0, 0x40000)
+DROP = (0x06, 0, 0, 0)
+LOAD_HEADER_LENGTH: Final = (0xB1, 0, 0, 0)  # X = the length of the IPv4 header
+LOAD_HALF_WORD: Final = 0x28  # at the constant
+LOAD_HALF_WORD_AFTER_X: Final = 0x48  # at X + the constant
+JUMP_IF_EQUAL: Final = 0x15
 MAX_PACKET_BYTES: Final = 65535
 BATCH_SIZE: Final = 64
 Instruction = tuple[int, int, int, int]
@@ -112,19 +118,29 @@ def _sockaddr(address: Address, port: int, interface: str) -> tuple[Any, ...]:
 
 def between(target: Endpoint, source: Endpoint) -> list[Instruction]:
     """Return the filter that passes only segments from `target` to `source`."""
-    if target.address.version == 4:  # X: length of the IP header; then half words behind it
-        return [(0xB1, 0, 0, 0), *_ports(0x48, target.port, source.port)]
-    return _ports(0x28, target.port, source.port)
+    if target.address.version == 4:
+        return [LOAD_HEADER_LENGTH, *_ports(LOAD_HALF_WORD_AFTER_X, target.port, source.port)]
+    return _ports(LOAD_HALF_WORD, target.port, source.port)
 
 
 def to_port(source: Endpoint) -> list[Instruction]:
     """Return the filter that passes only segments to the port of `source`."""
-    load = [(0xB1, 0, 0, 0), (0x48, 0, 0, 2)] if source.address.version == 4 else [(0x28, 0, 0, 2)]
-    return [*load, (0x15, 0, 1, source.port), PASS, DROP]
+    if source.address.version == 4:
+        load = [LOAD_HEADER_LENGTH, (LOAD_HALF_WORD_AFTER_X, 0, 0, 2)]
+    else:
+        load = [(LOAD_HALF_WORD, 0, 0, 2)]
+    return [*load, (JUMP_IF_EQUAL, 0, 1, source.port), PASS, DROP]
 
 
 def _ports(load: int, from_port: int, to_port: int) -> list[Instruction]:
-    return [(load, 0, 0, 0), (0x15, 0, 3, from_port), (load, 0, 0, 2), (0x15, 0, 1, to_port), PASS, DROP]
+    return [
+        (load, 0, 0, 0),  # the source port
+        (JUMP_IF_EQUAL, 0, 3, from_port),
+        (load, 0, 0, 2),  # the destination port
+        (JUMP_IF_EQUAL, 0, 1, to_port),
+        PASS,
+        DROP,
+    ]
 
 
 def attach(to: SocketType, program: Sequence[Instruction]) -> None:

@@ -1,7 +1,7 @@
-"""The keeper of the sysctls that we need: it sets them, sets them again when a program such as
-`sysctl --system` changes them, and gives the host its values back.
+"""Set the sysctls that a feature needs, and restore the host's own values when it no longer does.
 
-Names are paths below /proc/sys/net.
+A value that another program changes, such as `sysctl --system`, is set again. Names are paths below
+/proc/sys/net.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ class SysctlKeeper:
         self.repair()
 
     def switch_on(self, *names: str) -> None:
-        """Require that just these are not 0."""
+        """Require that these settings, and no others, are not 0. A value that is not 0 already stays."""
         self.require(lambda: {name: self.original(name).lstrip("0") or "1" for name in names})
 
     def repair(self) -> None:
@@ -85,13 +85,16 @@ class SysctlKeeper:
         self.watch()
 
     def _write(self) -> list[Problem]:
-        before, found = dict(self.originals), {name: read(name) for name in self._in_force}
-        foreign = {name: value for name, value in found.items() if value not in ("", self._in_force[name])}
+        """Bring the kernel's settings to the wanted values, and return the refusals."""
+        before = dict(self.originals)
+        present = {name: read(name) for name in self._in_force}
+        # A value that another program has set over ours is the host's value from now on.
+        foreign = {name: value for name, value in present.items() if value not in ("", self._in_force[name])}
         self.originals.update(foreign)
         wanted = self._wanted()
-        found |= {name: read(name) for name in wanted.keys() - found.keys()}
-        differing = [name for name, value in wanted.items() if found[name] != value]
-        self.originals = {name: found[name] for name in differing if found[name]} | self.originals
+        present |= {name: read(name) for name in wanted.keys() - present.keys()}
+        differing = [name for name, value in wanted.items() if present[name] != value]
+        self.originals = {name: present[name] for name in differing if present[name]} | self.originals
         if self.originals != before:
             self._save()
         self.errors = {}
@@ -104,12 +107,11 @@ class SysctlKeeper:
             log.frequent_event(f"{dotted(name)} was changed to {foreign[name]}; set to {wanted[name]} again")
         self._restore([name for name in reversed(self.originals) if name not in wanted])
         values = {**self.originals, **wanted}
+        # FileNotFoundError is no problem: the interface is gone, or the kernel has no use for the setting.
         return [
             _refusal(name, values[name], error)
             for name, error in self.errors.items()
-            if not isinstance(
-                error, FileNotFoundError
-            )  # the interface is gone, or the kernel has no use for it
+            if not isinstance(error, FileNotFoundError)
         ]
 
     def _restore(self, names: list[str]) -> None:

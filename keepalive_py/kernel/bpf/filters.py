@@ -18,22 +18,17 @@ from keepalive_py.kernel_resources import TC_PRIORITY
 if TYPE_CHECKING:
     from pyroute2 import IPRoute
 
-INGRESS, EGRESS = (
-    0xFFFFFFF2,
-    0xFFFFFFF3,
-)  # TC_H_MIN_INGRESS and _EGRESS of the qdisc clsact, see linux/pkt_sched.h
+# TC_H_MIN_INGRESS and _EGRESS of the qdisc clsact, see linux/pkt_sched.h
+INGRESS = 0xFFFFFFF2
+EGRESS = 0xFFFFFFF3
 
 HANDLE: Final = 0x746F61
-PLACE: Final[dict[str, Any]] = {"prio": TC_PRIORITY, "protocol": 3}  # ETH_P_ALL
-IFF_UP, IFF_LOOPBACK = 0x1, 0x8
+FILTER_POSITION: Final[dict[str, Any]] = {"prio": TC_PRIORITY, "protocol": 3}  # ETH_P_ALL
+IFF_UP = 0x1
+IFF_LOOPBACK = 0x8
 ETHERNET: Final = 1  # ARPHRD_ETHER, linux/if_arp.h
-WITHOUT_HEADER: Final = (
-    768,
-    769,
-    776,
-    778,
-    65534,
-)  # IPv4 and IPv6 tunnels, sit, GRE, and none (WireGuard, tun)
+# The link types without an Ethernet header: IPv4 and IPv6 tunnels, sit, GRE, and none (WireGuard, tun).
+WITHOUT_HEADER: Final = (768, 769, 776, 778, 65534)
 
 
 class Interface(NamedTuple):
@@ -75,8 +70,8 @@ def attach(interface: Interface, program: int, name: str, direction: int = INGRE
     """Attach the program, in place of one that an earlier process has attached."""
     with iproute(f"attach {name} to {interface.name}") as route:
         _add_qdisc(route, interface.ifindex)
-        place = PLACE | {"parent": direction, "fd": program, "name": name, "direct_action": True}
-        route.tc("replace-filter", "bpf", interface.ifindex, HANDLE, **place)
+        options = FILTER_POSITION | {"parent": direction, "fd": program, "name": name, "direct_action": True}
+        route.tc("replace-filter", "bpf", interface.ifindex, HANDLE, **options)
 
 
 def _add_qdisc(route: IPRoute, index: int) -> None:
@@ -94,7 +89,7 @@ def detach(interfaces: Iterable[Interface], direction: int = INGRESS) -> None:
     for interface in interfaces:
         try:
             with iproute(f"remove the filter of {interface.name}") as route:
-                route.tc("del-filter", "bpf", interface.ifindex, HANDLE, parent=direction, **PLACE)
+                route.tc("del-filter", "bpf", interface.ifindex, HANDLE, parent=direction, **FILTER_POSITION)
         except KernelError as error:
             if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EINVAL):
                 raise
@@ -102,10 +97,10 @@ def detach(interfaces: Iterable[Interface], direction: int = INGRESS) -> None:
 
 def find_attached(interfaces: Iterable[Interface], direction: int = INGRESS) -> set[int]:
     """Return the indexes of the interfaces that have our filter."""
-    found = set()
+    indexes = set()
     for interface in interfaces:
         with iproute(f"read the filters of {interface.name}") as route:
             filters = route.get_filters(index=interface.ifindex, parent=direction)
-            if any(each["handle"] == HANDLE and each["info"] >> 16 == TC_PRIORITY for each in filters):
-                found.add(interface.ifindex)
-    return found
+            if any(entry["handle"] == HANDLE and entry["info"] >> 16 == TC_PRIORITY for entry in filters):
+                indexes.add(interface.ifindex)
+    return indexes

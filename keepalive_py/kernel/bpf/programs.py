@@ -44,14 +44,19 @@ class Kind(NamedTuple):
     attach: int
 
 
+# BPF_PROG_TYPE_...
+SCHED_CLS: Final = 3
+SOCK_OPS: Final = 13
+CGROUP_SOCK_ADDR: Final = 18
+
 KINDS: Final[Mapping[str, Kind]] = {
-    "toa_ethernet": Kind(3, 0),
-    "toa_tunnel": Kind(3, 0),
-    "toa_out": Kind(3, 0),
-    "toa_tunnel_out": Kind(3, 0),
-    "toa_accept": Kind(13, 3),
-    "toa_peer4": Kind(18, 29),
-    "toa_peer6": Kind(18, 30),
+    "toa_ethernet": Kind(SCHED_CLS, 0),
+    "toa_tunnel": Kind(SCHED_CLS, 0),
+    "toa_out": Kind(SCHED_CLS, 0),
+    "toa_tunnel_out": Kind(SCHED_CLS, 0),
+    "toa_accept": Kind(SOCK_OPS, 3),  # BPF_CGROUP_SOCK_OPS
+    "toa_peer4": Kind(CGROUP_SOCK_ADDR, 29),  # BPF_CGROUP_INET4_GETPEERNAME
+    "toa_peer6": Kind(CGROUP_SOCK_ADDR, 30),  # BPF_CGROUP_INET6_GETPEERNAME
 }
 
 
@@ -110,7 +115,7 @@ def load(
 def _with_maps(code: bytes, references: list[tuple[int, str]], maps: Mapping[str, Map]) -> bytes:
     """Insert the descriptors of the maps into the instructions that load their addresses."""
     patched = bytearray(code)
-    for index, name in references:
+    for index, name in references:  # an instruction has 8 bytes: opcode, registers, offset, constant
         patched[index * 8 + 1] |= PSEUDO_MAP_DESCRIPTOR
         struct.pack_into("<I", patched, index * 8 + 4, maps[name].descriptor)
     return bytes(patched)

@@ -110,13 +110,14 @@ class Map:
 
 
 def create_map(name: str, kind: int, key_size: int, value_size: int, max_entries: int, flags: int) -> Map:
-    types = (_load_btf(value_size), 1, 2) if kind == SOCKET_STORAGE else (0, 0, 0)
+    btf, key_type, value_type = (_load_btf(value_size), 1, 2) if kind == SOCKET_STORAGE else (0, 0, 0)
     head = struct.pack("5I8x16s4x", kind, key_size, value_size, max_entries, flags, name.encode()[:15])
     try:
-        return Map(bpf(Command.MAP_CREATE, head + struct.pack("3I", *types)), kind, key_size, value_size)
+        descriptor = bpf(Command.MAP_CREATE, head + struct.pack("3I", btf, key_type, value_type))
+        return Map(descriptor, kind, key_size, value_size)
     finally:
-        if types[0]:
-            os.close(types[0])
+        if btf:
+            os.close(btf)
 
 
 def _load_btf(value_size: int) -> int:
@@ -184,11 +185,13 @@ def program_by_id(number: int) -> int:
 def program_info(descriptor: int) -> tuple[str, str, tuple[int, ...]]:
     """Return name, tag (a digest of the code) and the ids of the maps."""
     ids = (ctypes.c_uint32 * MAX_MAPS)()
-    info = ctypes.create_string_buffer(80)
-    struct.pack_into("IQ", info, 52, MAX_MAPS, 0)
-    struct.pack_into("Q", info, 56, ctypes.addressof(ids))
+    info = ctypes.create_string_buffer(80)  # struct bpf_prog_info, up to its name
+    struct.pack_into("IQ", info, 52, MAX_MAPS, 0)  # nr_map_ids
+    struct.pack_into("Q", info, 56, ctypes.addressof(ids))  # map_ids
     bpf(Command.INFO, struct.pack("IIQ", descriptor, len(info), ctypes.addressof(info)))
-    tag, count, name = *struct.unpack_from("8s", info, 8), *struct.unpack_from("I", info, 52), info.raw[64:80]
+    (tag,) = struct.unpack_from("8s", info, 8)
+    (count,) = struct.unpack_from("I", info, 52)
+    name = info.raw[64:80]
     return name.rstrip(b"\0").decode(), tag.hex(), tuple(ids[:count])
 
 

@@ -1,7 +1,8 @@
-"""Decoding of thousands of netlink messages at once. Pure.
+"""Decode thousands of netlink messages at once, without a step of Python for each message. Pure.
 
-The kernel writes messages of one kind alike, so only the first one is parsed. The others are read as a table:
-one slice copies the same byte of all messages.
+The kernel gives messages of one kind the same layout, so only one example is parsed. All messages of that
+length are then joined and read as a table with one message in each row: one slice with a stride copies the
+same byte, a column, of all messages.
 """
 
 from __future__ import annotations
@@ -15,8 +16,11 @@ from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, ATTRIBUTE_TYPE, HEADER
 
 
 class Layout(NamedTuple):
-    """Offsets in a message. Messages of one length are alike if the bytes at `signature` are equal. The bytes
-    at `record` are the result."""
+    """Where the interesting bytes of a message are, as offsets.
+
+    Messages of one length have the same layout if their bytes at `signature` are equal. The bytes at `record`
+    are what is extracted from each.
+    """
 
     signature: Sequence[int]
     record: Sequence[int]
@@ -29,9 +33,11 @@ def expand(*fields: tuple[int, int]) -> list[int]:
 
 def split(data: bytes | bytearray, length: int) -> list[bytes]:
     """Cut data into records of this length. Raises struct.error if a rest remains."""
-    bulk = len(data) - len(data) % (50 * length)  # a tuple for each record would take three times as long
-    rows = struct.iter_unpack(f"{length}s" * 50, data[:bulk]), struct.iter_unpack(f"{length}s", data[bulk:])
-    return list(chain(*rows[0], *rows[1]))
+    # Most records are unpacked 50 at a time: a tuple for each record would take three times as long.
+    bulk_length = len(data) - len(data) % (50 * length)
+    bulk = struct.iter_unpack(f"{length}s" * 50, data[:bulk_length])
+    rest = struct.iter_unpack(f"{length}s", data[bulk_length:])
+    return list(chain(*bulk, *rest))
 
 
 def locate_attributes(message: bytes) -> dict[int, tuple[int, int]]:

@@ -115,7 +115,8 @@ def filter_out_ports(ports: Sequence[int]) -> list[tuple[int, int, int, int]]:
 
 def messages(datagram: memoryview) -> Iterator[Message]:
     """Yield the messages of a datagram. Raises WireError."""
-    offset, end = 0, len(datagram)
+    offset = 0
+    end = len(datagram)
     while offset < end:
         if offset + HEADER.size > end:
             raise WireError("netlink: a message header is cut short")
@@ -129,7 +130,8 @@ def messages(datagram: memoryview) -> Iterator[Message]:
 def attributes(payload: memoryview) -> Attributes:
     """Return the attributes by number, the last one of those that are repeated. Raises WireError."""
     attrs: Attributes = {}
-    offset, end = 0, len(payload)
+    offset = 0
+    end = len(payload)
     while offset < end:
         if offset + 4 > end:
             raise WireError("netlink: an attribute header is cut short")

@@ -1,5 +1,9 @@
 """nfnetlink_log: the kernel's copies of packets that a `log group` rule of nftables selects. Pure.
 
+The *ends* of a packet are its protocol, source address and port, and destination address and port, packed
+into bytes. Many packets are decoded at once, by `columns`: each `_find_...layout` function says at which
+offsets of a message the wanted bytes are.
+
 Standards: linux/netfilter/nfnetlink_log.h.
 """
 
@@ -23,12 +27,23 @@ from keepalive_py.kernel.codecs.netlink import (
 from keepalive_py.net import Protocol
 
 SUBSYSTEM: Final = 4  # NFNL_SUBSYS_ULOG
-PACKET, CONFIG = SUBSYSTEM << 8, SUBSYSTEM << 8 | 1
-COMMAND, MODE, FLUSH_TIME, QUEUE_THRESHOLD, FLAGS = 1, 2, 4, 5, 6  # enum nfulnl_attr_config
-BIND, UNBIND = 1, 2  # enum nfulnl_msg_config_cmds
+PACKET = SUBSYSTEM << 8
+CONFIG = SUBSYSTEM << 8 | 1
+# enum nfulnl_attr_config
+COMMAND = 1
+MODE = 2
+FLUSH_TIME = 4
+QUEUE_THRESHOLD = 5
+FLAGS = 6
+# enum nfulnl_msg_config_cmds
+BIND = 1
+UNBIND = 2
 COPY_PACKET: Final = 2  # NFULNL_COPY_PACKET
 NUMBERED: Final = 1  # NFULNL_CFG_F_SEQ
-TIMESTAMP, PAYLOAD, NUMBER = 3, 9, 12  # enum nfulnl_attr_type
+# enum nfulnl_attr_type
+TIMESTAMP = 3
+PAYLOAD = 9
+NUMBER = 12
 # An IPv6 header, the ports and the sequence number, or an IPv4 header with options for 20 bytes. A segment of
 # TCP has as many with its timestamps, so that most messages are alike.
 COPIED_BYTES: Final = 48
@@ -92,16 +107,22 @@ def decode_segments(datagrams: Iterable[bytes]) -> list[Segment]:
 
 
 def _find_segment_layout(message: bytes) -> Layout | None:
+    """Locate the ends, and then the fields of SEGMENT_DETAILS."""
     more = TCP_FLAGS - 3  # bytes after the ports, of which the flags are the last
-    layout, attributes = _find_layout(message, reverse=False, more=more), locate_attributes(message)
+    layout = _find_layout(message, reverse=False, more=more)
+    attributes = locate_attributes(message)
     if layout is None or NUMBER not in attributes:
         return None
-    number = expand((attributes[NUMBER][0] + ATTRIBUTE.size, 4))
-    time = [ZERO_OFFSET] * 16
+    number_start, _ = attributes[NUMBER]
+    number = expand((number_start + ATTRIBUTE.size, 4))
+    time = [ZERO_OFFSET] * 16  # without a timestamp, a byte that is always 0 is read
     if TIMESTAMP in attributes:
-        time = expand((attributes[TIMESTAMP][0] + ATTRIBUTE.size, 16))
+        time_start, _ = attributes[TIMESTAMP]
+        time = expand((time_start + ATTRIBUTE.size, 16))
     headers = expand(*((start, ATTRIBUTE.size) for start, _ in attributes.values()))
-    return Layout([*layout.signature, *headers], [*layout.record[:-more], layout.record[-1], *number, *time])
+    ends = layout.record[:-more]
+    flags = layout.record[-1]
+    return Layout([*layout.signature, *headers], [*ends, flags, *number, *time])
 
 
 def _decode(datagrams: Iterable[bytes], find_layout: Callable[[bytes], Layout | None]) -> list[bytes]:
@@ -119,9 +140,11 @@ def _split_messages(datagram: bytes) -> list[bytes]:
     length = aligned(HEADER.unpack_from(datagram)[0])
     count, rest = divmod(len(datagram), length)
     table = datagram[: count * length]
+    # The first four bytes of a message are its length: check that they are equal in all rows.
     if rest in (0, DONE_BYTES) and all(table[i::length].count(table[i]) == count for i in range(4)):
         return split(table, length)
-    messages, offset = [], 0
+    messages = []
+    offset = 0
     while len(datagram) - offset > DONE_BYTES:
         length = aligned(HEADER.unpack_from(datagram, offset)[0])
         messages.append(datagram[offset : offset + length])
@@ -132,13 +155,21 @@ def _split_messages(datagram: bytes) -> list[bytes]:
 def _find_layout(message: bytes, *, reverse: bool, more: int = 0) -> Layout | None:
     """Locate the ends, and so many `more` bytes after the ports."""
     start, length = locate_attributes(message).get(PAYLOAD, (0, 0))
-    packet, end = start + ATTRIBUTE.size, start + length
+    packet = start + ATTRIBUTE.size
+    end = start + length
     if end - packet < MIN_PACKET_BYTES:
         return None
+    # The offsets of the fields in the message, for IPv4 or IPv6.
     if message[packet] >> 4 == 4:
-        protocol, addresses, size, ports = packet + 9, packet + 12, 4, packet + (message[packet] & 15) * 4
+        protocol = packet + 9
+        addresses = packet + 12
+        size = 4
+        ports = packet + (message[packet] & 15) * 4
     else:
-        protocol, addresses, size, ports = packet + 6, packet + 8, 16, packet + 40
+        protocol = packet + 6
+        addresses = packet + 8
+        size = 16
+        ports = packet + 40
     if message[protocol] not in (Protocol.TCP, Protocol.UDP) or ports + 4 + more > end:
         return None
     source = expand((addresses, size), (ports, 2))

@@ -1,7 +1,12 @@
 """The expressions of nf_tables rules. Pure.
 
-A rule is the concatenation of what these functions return. They use the registers as nft(8) does, so that it
-can list the rules, and load that list again.
+A rule is the concatenation of the bytes that these functions return, in the order in which the kernel runs
+them. A typical step loads a `Field` into the register, and the next one uses it:
+
+    load(SOURCE[family]) + is_in("denied") + DROP        # ip saddr @denied drop
+
+The registers are used as nft(8) uses them, so that it can list the rules, and load that list again. Plain
+numbers are constants of the kernel, such as NFT_META_MARK for the key of `meta`.
 
 Standard: linux/netfilter/nf_tables.h.
 """
@@ -20,14 +25,24 @@ from keepalive_py.kernel.codecs.nftables import DATA, EXPRESSION, Nested, Value,
 from keepalive_py.net import Family, Protocol, family_of
 from keepalive_py.text import encode_text
 
-NETWORK_HEADER, TRANSPORT_HEADER = 1, 2
-ORIGINAL, REPLY = 0, 1  # directions of a connection
-VERDICT_REGISTER, REGISTER = 0, 8  # NFT_REG32_00 is the first of four bytes
+NETWORK_HEADER = 1
+TRANSPORT_HEADER = 2
+# directions of a connection
+ORIGINAL = 0
+REPLY = 1
+VERDICT_REGISTER = 0
+REGISTER = 8  # NFT_REG32_00, the first of the registers of four bytes
 DATA_REGISTER: Final = REGISTER + 8  # behind a key of up to 32 bytes
 ADD, UPDATE, DELETE = range(3)  # what a packet does to an element
-SNAT, DNAT = 0, 1
+SNAT = 0
+DNAT = 1
 # The numbers of nft(8) for data types. It needs them to list the sets.
-TYPE_FAMILY, TYPE_INTEGER, TYPE_PORT, TYPE_MARK, TYPE_INTERFACE, TYPE_DIRECTION = 2, 4, 13, 19, 20, 27
+TYPE_FAMILY = 2
+TYPE_INTEGER = 4
+TYPE_PORT = 13
+TYPE_MARK = 19
+TYPE_INTERFACE = 20
+TYPE_DIRECTION = 27
 TYPE_INTERFACE_NAME: Final = 41
 NO_INDEX: Final = 1 << 30  # a bit that the index of no interface has
 TYPE_ADDRESS: Final = {Family.INET: 7, Family.INET6: 8}
@@ -35,8 +50,12 @@ STATUS_SNAT: Final = 1 << 4  # IPS_SRC_NAT
 STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
 STATUS_ASSURED: Final = 1 << 2  # IPS_ASSURED: it was established
 STATUS_CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED: the connection is in the table
-STATE_INVALID, STATE_NEW = 1 << 0, 1 << 3
-FIN, SYN, RST, ACK = 0x01, 0x02, 0x04, 0x10
+STATE_INVALID = 1 << 0
+STATE_NEW = 1 << 3
+FIN = 0x01
+SYN = 0x02
+RST = 0x04
+ACK = 0x10
 OBJECT_TIMEOUTS: Final = 7  # NFT_OBJECT_CT_TIMEOUT
 
 
@@ -54,47 +73,64 @@ def payload(base: int, offset: int, length: int, kind: int = 0) -> Field:
 
 
 def _keyed(name: str, key: int, length: int = 4, kind: int = 0) -> Field:
+    """Return a field that an expression such as `meta`, `ct` or `rt` selects by its key."""
     return Field(name, (("key", key),), length, kind)
 
 
 def _tracked(key: int, direction: int, length: int, kind: int) -> Field:
+    """Return a field of one direction of the connection's conntrack entry."""
     return Field("ct", (("key", key), ("direction", bytes([direction]))), length, kind)
 
 
 def _addresses(ipv4: int, ipv6: int, direction: int | None = None) -> dict[Family, Field]:
     """Return an address in the IP header by its offsets, or one of a connection by its keys."""
-    return {
-        family: payload(NETWORK_HEADER, where, nft.LENGTH[family], TYPE_ADDRESS[family])
-        if direction is None
-        else _tracked(where, direction, nft.LENGTH[family], TYPE_ADDRESS[family])
-        for family, where in ((Family.INET, ipv4), (Family.INET6, ipv6))
-    }
+    fields = {}
+    for family, where in ((Family.INET, ipv4), (Family.INET6, ipv6)):
+        if direction is None:
+            fields[family] = payload(NETWORK_HEADER, where, nft.LENGTH[family], TYPE_ADDRESS[family])
+        else:
+            fields[family] = _tracked(where, direction, nft.LENGTH[family], TYPE_ADDRESS[family])
+    return fields
 
 
-SOURCE, DESTINATION = _addresses(12, 8), _addresses(16, 24)
-SOURCE_PORT, DESTINATION_PORT = (payload(TRANSPORT_HEADER, offset, 2, TYPE_PORT) for offset in (0, 2))
+SOURCE = _addresses(12, 8)
+DESTINATION = _addresses(16, 24)
+SOURCE_PORT = payload(TRANSPORT_HEADER, 0, 2, TYPE_PORT)
+DESTINATION_PORT = payload(TRANSPORT_HEADER, 2, 2, TYPE_PORT)
 ENDS: Final = {
     family: (SOURCE[family], SOURCE_PORT, DESTINATION[family], DESTINATION_PORT) for family in Family
 }
-SEQUENCE, TCP_FLAGS = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER), payload(TRANSPORT_HEADER, 13, 1)
+SEQUENCE = payload(TRANSPORT_HEADER, 4, 4, TYPE_INTEGER)
+TCP_FLAGS = payload(TRANSPORT_HEADER, 13, 1)
 ACKNOWLEDGEMENT: Final = payload(TRANSPORT_HEADER, 8, 4)
 MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
 PRIORITY: Final = _keyed("meta", 2)
-INPUT_INTERFACE, OUTPUT_INTERFACE = (_keyed("meta", key, kind=TYPE_INTERFACE) for key in (4, 5))
+INPUT_INTERFACE = _keyed("meta", 4, kind=TYPE_INTERFACE)
+OUTPUT_INTERFACE = _keyed("meta", 5, kind=TYPE_INTERFACE)
 # Rules name interfaces by these. nft(8) lists an index as a name too, but cannot load it while there is no
 # such interface, as at a boot.
-INPUT_NAME, OUTPUT_NAME = (_keyed("meta", key, 16, TYPE_INTERFACE_NAME) for key in (6, 7))
-IS_TRACED, FAMILY, PROTOCOL = (_keyed("meta", key, 1) for key in (12, 15, 16))
+INPUT_NAME = _keyed("meta", 6, 16, TYPE_INTERFACE_NAME)
+OUTPUT_NAME = _keyed("meta", 7, 16, TYPE_INTERFACE_NAME)
+IS_TRACED = _keyed("meta", 12, 1)
+FAMILY = _keyed("meta", 15, 1)
+PROTOCOL = _keyed("meta", 16, 1)
 NEXT_HOP: Final = {
     family: _keyed("rt", key, nft.LENGTH[family], TYPE_ADDRESS[family])
     for family, key in ((Family.INET, 1), (Family.INET6, 2))
 }
 # Of the connection, in whichever direction the packet goes.
-VIRTUAL, SERVER = _addresses(20, 22, ORIGINAL), _addresses(19, 21, REPLY)
-CLIENT, CLIENT_PORT = _addresses(19, 21, ORIGINAL), _tracked(11, ORIGINAL, 2, TYPE_PORT)
-VIRTUAL_PORT, SERVER_PORT = _tracked(12, ORIGINAL, 2, TYPE_PORT), _tracked(11, REPLY, 2, TYPE_PORT)
+VIRTUAL = _addresses(20, 22, ORIGINAL)
+SERVER = _addresses(19, 21, REPLY)
+CLIENT = _addresses(19, 21, ORIGINAL)
+CLIENT_PORT = _tracked(11, ORIGINAL, 2, TYPE_PORT)
+VIRTUAL_PORT = _tracked(12, ORIGINAL, 2, TYPE_PORT)
+SERVER_PORT = _tracked(11, REPLY, 2, TYPE_PORT)
 DIRECTION: Final = _keyed("ct", 1, 1, TYPE_DIRECTION)
-STATE, STATUS, CONNECTION_MARK, ZONE, EVENTS = (_keyed("ct", key) for key in (0, 2, 3, 17, 18))
+STATE = _keyed("ct", 0)
+STATUS = _keyed("ct", 2)
+CONNECTION_MARK = _keyed("ct", 3)
+ZONE = _keyed("ct", 17)
+EVENTS = _keyed("ct", 18)
 LABELS: Final = _keyed("ct", 13, 16)
 
 
@@ -102,10 +138,9 @@ def verdict_data(code: int, chain: str | None = None) -> Nested:
     return DATA(verdict=nft.VERDICT(code=code, chain=chain))
 
 
-DROP, ACCEPT, RETURN = (
-    expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(code))
-    for code in (nft.DROP, nft.ACCEPT, nft.RETURN)
-)
+DROP = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.DROP))
+ACCEPT = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.ACCEPT))
+RETURN = expression("immediate", dreg=VERDICT_REGISTER, data=verdict_data(nft.RETURN))
 RESET: Final = expression("reject", type=1)
 PORT_UNREACHABLE: Final = expression("reject", type=2, icmp_code=b"\1")
 NOTRACK: Final = expression("notrack")
@@ -143,7 +178,11 @@ def of_protocol(protocol: int) -> bytes:
 
 
 def _has_meta(field: Field, value: int) -> bytes:
-    """Unlike `load`, this has the key first. Tables in the kernel have digests of these bytes."""
+    """Match a `meta` field of one byte.
+
+    Unlike `load`, this encodes the key first. That must stay, because tables in the kernel have digests of
+    these bytes.
+    """
     return expression("meta", **dict(field.arguments), dreg=REGISTER) + compare(bytes([value]))
 
 
@@ -183,7 +222,8 @@ def comes_from(prefix: IPv4Network | IPv6Network) -> bytes:
 
 
 def _within(address: Mapping[Family, Field], prefix: IPv4Network | IPv6Network) -> bytes:
-    family, network = family_of(prefix.network_address), prefix.network_address.packed
+    family = family_of(prefix.network_address)
+    network = prefix.network_address.packed
     return only(family) + load(address[family]) + mask(prefix.netmask.packed) + compare(network)
 
 
@@ -280,8 +320,11 @@ def encode_name(interface: str) -> bytes:
 
 
 def copy_by(family: Family, own: int, other: int) -> bytes:
-    """Send a copy of a packet that leaves by the interface `own` by the `other`. The kernel takes only an
-    index here. It is computed from two numbers that are none, so that nft(8) lists them as numbers."""
+    """Send a copy of a packet that leaves by the interface `own` out of the interface `other`.
+
+    The kernel takes only an index here, which nft(8) would list as a name. So it is computed by XOR from two
+    numbers that are no index (NO_INDEX), and which nft(8) lists as numbers.
+    """
     register = REGISTER + 4
     loading = load(DESTINATION[family]) + load(OUTPUT_INTERFACE, register=register)
     for index in (own, other):
@@ -335,7 +378,8 @@ def set_timeouts(name: str) -> bytes:
 
 
 def _rate(per_second: int, burst: int, *, is_exceeded: bool) -> Nested:
-    rate, second = per_second.to_bytes(8), (1).to_bytes(8)
+    rate = per_second.to_bytes(8)
+    second = (1).to_bytes(8)
     limit = nft.EXPRESSIONS["limit"](rate=rate, unit=second, burst=burst, type=0, flags=is_exceeded)
     return EXPRESSION(name="limit", data=limit)
 

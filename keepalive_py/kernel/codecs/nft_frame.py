@@ -29,17 +29,20 @@ IS_REQUEST: Final = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINA
 
 
 class Kind:
-    """Services of one family that are found in the same way: by firewall mark (no `protocol`), by address
-    and port, or by address alone.
+    """A kind of service: those of one family that a packet selects in the same way.
 
-    `in_packet` and `in_connection` are the key of such a service before and after the translation."""
+    That is by firewall mark (no `protocol`), by address and port, or by address alone. `in_packet` and
+    `in_connection` are the fields of such a service's key, before and after the destination is translated.
+    """
 
     def __init__(self, family: Family, protocol: Protocol | None, with_port: bool) -> None:
-        self.family, self.protocol, self.with_port = family, protocol, with_port
+        self.family = family
+        self.protocol = protocol
+        self.with_port = with_port
         self.protocols = tuple(Protocol) if protocol is None else (protocol,)
         self.name = (protocol.name.lower() if protocol else "mark") + nft.DIGIT[family]
         self.name += "_any" if protocol and not with_port else ""
-        parts = 1 + with_port
+        parts = 2 if with_port else 1  # of an address and a port
         self.in_packet: tuple[Field, ...] = (rule.DESTINATION[family], rule.DESTINATION_PORT)[:parts]
         self.in_connection: tuple[Field, ...] = (rule.VIRTUAL[family], rule.VIRTUAL_PORT)[:parts]
         if protocol is None:
@@ -48,10 +51,13 @@ class Kind:
         self.counted = self.in_connection + (rule.SERVER[family], rule.SERVER_PORT)[:parts]
         self.with_client = (*self.in_connection, rule.CLIENT[family], rule.SERVER[family], rule.SERVER_PORT)
         self.key_length = rule.length_of(self.in_packet)
-        self.services, self.chains, self.fallback, self.persistent, self.connections, self.packets = (
-            f"{word}_{self.name}"
-            for word in ("services", "chains", "fallback", "persistent", "connections", "packets")
-        )
+        # The names of the sets and maps of this kind; see `_sets`.
+        self.services = f"services_{self.name}"
+        self.chains = f"chains_{self.name}"
+        self.fallback = f"fallback_{self.name}"
+        self.persistent = f"persistent_{self.name}"
+        self.connections = f"connections_{self.name}"
+        self.packets = f"packets_{self.name}"
 
     def clients(self, seconds: int) -> str:
         """Return the name of the copy of the persistent clients. Each timeout needs one: see `keep_in`."""
@@ -103,17 +109,24 @@ def target_fields(family: Family, *, with_port: bool) -> tuple[Field, ...]:
 
 @lru_cache(maxsize=8)
 def frame(used: frozenset[Kind], renews: bool = False, *, has_shortcuts: bool = True) -> Objects:
-    """`renews`: each request prolongs the persistence of its client. 0.5.0 wrote no shortcuts."""
+    """Return the shared chains and sets for the kinds of services that are in use.
+
+    `renews`: each request prolongs the persistence of its client. Without `has_shortcuts` the result is the
+    frame that release 0.5.0 wrote.
+    """
     kinds = [kind for kind in KINDS.values() if kind in used]
     translated = rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
     from_outside = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
-    balance, opened = rule.jump("balance"), translated + rule.jump("opened")
+    balance = rule.jump("balance")
+    opened = translated + rule.jump("opened")
     count = translated + rule.jump("count")
     opened_shortcuts: list[bytes] = []
     count_shortcuts: list[bytes] = []
     # Persistence must see the packets. So must a firewall mark, which goes before address and port.
     if has_shortcuts and not renews and all(kind.protocol is not None for kind in kinds):
-        for kind in (kind for kind in kinds if kind.with_port):
+        for kind in kinds:
+            if not kind.with_port:
+                continue
             only = rule.only(kind.family, kind.protocol)
             opened_shortcuts.append(only + _count_if_known(kind.counted, kind.connections))
             count_shortcuts.append(only + _count_if_known((*kind.counted, rule.DIRECTION), kind.packets))
@@ -125,16 +138,20 @@ def frame(used: frozenset[Kind], renews: bool = False, *, has_shortcuts: bool = 
         "count_postrouting": Chain((*count_shortcuts, count), Hooks.COUNT),
         "count_input": Chain((from_outside + count,), Hooks.COUNT_IN),
     }
-    for name, rules in (("balance", _balance), ("opened", _opened), ("count", _renew if renews else _count)):
-        chains[name] = Chain(
-            tuple(
-                rule.only(kind.family, protocol) + rest
-                for kind in kinds
-                for protocol in kind.protocols
-                for rest in rules(kind, protocol)
-            )
-        )
-    return Objects(chains, {name: each for kind in kinds for name, each in _sets(kind)})
+    for name, rules_of in (
+        ("balance", _balance),
+        ("opened", _opened),
+        ("count", _renew if renews else _count),
+    ):
+        rules: list[bytes] = []
+        for kind in kinds:
+            for protocol in kind.protocols:
+                rules += [rule.only(kind.family, protocol) + rest for rest in rules_of(kind, protocol)]
+        chains[name] = Chain(tuple(rules))
+    sets: dict[str, Set] = {}
+    for kind in kinds:
+        sets.update(_sets(kind))
+    return Objects(chains, sets)
 
 
 def _count_if_known(key: tuple[Field, ...], counters: str) -> bytes:

@@ -1,7 +1,8 @@
 """The chains, rules, sets and elements of an nf_tables table, as values. Pure.
 
-`TableCodec.changes` encodes the way from one group of objects to another. The kernel returns a rule in
-another form than it got, so each rule has a digest as its comment, by which it is recognized.
+`Objects` is a table or a part of one. `TableCodec.changes` encodes the netlink messages that turn one such
+value into another, and the functions at the end decode the kernel's replies. The kernel returns a rule in
+another form than it was sent, so each rule has a digest as its comment, by which it is recognized.
 
 Standard: linux/netfilter/nf_tables.h. Comments and `typeof` are user data in the format of libnftnl.
 """
@@ -24,11 +25,22 @@ from keepalive_py.kernel_resources import Hook
 from keepalive_py.net import Family
 from keepalive_py.text import encode_text
 
-SET_ANONYMOUS, SET_CONSTANT, SET_INTERVAL, SET_MAP = 0x1, 0x2, 0x4, 0x8
-SET_TIMEOUT, SET_DYNAMIC, SET_CONCATENATION = 0x10, 0x20, 0x80
-TABLE_DORMANT, TABLE_OWNER, TABLE_PERSIST = 0x1, 0x2, 0x4
+SET_ANONYMOUS = 0x1
+SET_CONSTANT = 0x2
+SET_INTERVAL = 0x4
+SET_MAP = 0x8
+SET_TIMEOUT = 0x10
+SET_DYNAMIC = 0x20
+SET_CONCATENATION = 0x80
+TABLE_DORMANT = 0x1
+TABLE_OWNER = 0x2
+TABLE_PERSIST = 0x4
 TYPE_VERDICT: Final = 0xFFFFFF00  # NFT_DATA_VERDICT
-KEY_ORDER, VALUE_ORDER, KEY_TYPEOF, VALUE_TYPEOF = 0, 1, 3, 4  # in the user data of a set
+# in the user data of a set
+KEY_ORDER = 0
+VALUE_ORDER = 1
+KEY_TYPEOF = 3
+VALUE_TYPEOF = 4
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
 MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
@@ -36,8 +48,10 @@ SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next
 # A counter as the kernel writes it without padding: its name, and the heads of its data and of its bytes.
 COUNTER_HEAD: Final = b"counter\0" + ATTRIBUTE.pack(28, 2) + ATTRIBUTE.pack(12, 1)
 COUNTER: Final = struct.Struct(">16xQ4xQ")
-# The numbers of nft(8) for a kind of expression, and its arguments: of `payload` the header and its field.
-VERDICT, CONCATENATION = 1, 13
+# nft(8)'s own numbers for kinds of expressions. TYPEOF has for each field that number and its arguments,
+# which for `payload` (7) are the header and the field in it.
+VERDICT = 1
+CONCATENATION = 13
 TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
     SLOT: (23, 0, 2, 0), rule.SEQUENCE: (7, 8, 3), rule.SOURCE_PORT: (7, 11, 1),
     rule.DESTINATION_PORT: (7, 11, 2), rule.SOURCE[Family.INET]: (7, 12, 11),
@@ -59,9 +73,12 @@ class Chain(NamedTuple):
 
 
 class Set(NamedTuple):
-    """A set, a map (`value`), or a map of verdicts. With SET_DYNAMIC, packets add up to `size` elements,
-    and the kernel looks for expired ones every `sweep_interval` seconds (0: its default). Another set can
-    have a `capacity`. One with SET_ANONYMOUS never changes, and goes with its rule."""
+    """The declaration of a set, a map (with `value`), or a map of verdicts.
+
+    With SET_DYNAMIC, packets add up to `size` elements, and the kernel looks for expired ones every
+    `sweep_interval` seconds (0: its default). Any other set can have a `capacity`. A set with SET_ANONYMOUS
+    never changes, and is deleted with its rule.
+    """
 
     key: tuple[Field, ...]
     value: tuple[Field, ...] = ()
@@ -106,7 +123,8 @@ class TableCodec:
     `suffix`."""
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
-        self.name, self._family = name, family
+        self.name = name
+        self._family = family
         self.suffix = ""
         self._table = nft.TABLE_OF(table=name)
 
@@ -162,14 +180,17 @@ class TableCodec:
                 yield self._message(nft.NEW_CHAIN, nft.CHAIN(name=name) + _encode_hook(chain.hook))
         # Rules come first: for each new rule the kernel checks all elements of its maps.
         for name, chain in new.chains.items():
-            for each in chain.rules if old.chains.get(name) != chain else ():
-                expressions = Nested(_with_suffix(each, self.suffix) if self.suffix else each)
-                body = nft.RULE(chain=name, expressions=expressions, userdata=_comment(digest(each)))
+            if old.chains.get(name) == chain:
+                continue
+            for encoded in chain.rules:
+                expressions = Nested(_with_suffix(encoded, self.suffix) if self.suffix else encoded)
+                body = nft.RULE(chain=name, expressions=expressions, userdata=_comment(digest(encoded)))
                 yield self._message(nft.NEW_RULE, body, CREATE | NLM_F_APPEND)
         for name, elements in later.items():
             yield from self.add_elements(name, elements)
 
     def _ranges(self, kind: int, having: Objects, lacking: Objects) -> Iterator[bytes]:
+        """Encode a message of this `kind` for the ranges that are in `having` and not in `lacking`."""
         for name, ranges in having.ranges.items():
             items = ranges.items() - lacking.ranges.get(name, {}).items()
             yield from self._listed(
@@ -207,6 +228,7 @@ class TableCodec:
         return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name + self.suffix), NLM_F_ACK)
 
     def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
+        # `key.join((head, tail))` puts each key between the two parts of its cached frame.
         frames = map(_around_key, map(len, elements), elements.values())
         return self._listed(kind, name, list(map(bytes.join, elements, frames)))
 
@@ -229,7 +251,7 @@ class TableCodec:
 
 
 def _without_common(old: Elements, new: Elements) -> tuple[Elements, Elements]:
-    """Return the elements that go and those that come. Each keep their order, which intervals need."""
+    """Return the elements to delete and those to add. Both keep their order, which intervals need."""
     if old is new:
         return {}, {}
     differing = {key for key, _ in old.items() ^ new.items()}
@@ -255,7 +277,8 @@ def _with_suffix(expressions: bytes, suffix: str) -> bytes:
 @lru_cache(maxsize=256)
 def _expression_with_suffix(raw: bytes, suffix: str) -> bytes:
     fields = nft.EXPRESSION.read(raw)
-    if (name := text_of(fields["name"])) not in ("lookup", "dynset"):
+    name = text_of(fields["name"])
+    if name not in ("lookup", "dynset"):
         return nft.nest(1, raw)
     arguments = nft.EXPRESSIONS[name].read(fields["data"])
     return nft.expression(name, set=text_of(arguments.pop("set")) + suffix, **arguments)
@@ -272,7 +295,10 @@ def _comment(comment: str) -> bytes:
 
 
 def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -> bytes:
-    data = verdict_data(nft.JUMP, value) if isinstance(value, str) else DATA(value=value) if value else None
+    if isinstance(value, str):
+        data = verdict_data(nft.JUMP, value)
+    else:
+        data = DATA(value=value) if value else None
     return list_of(
         [ELEMENT(key=DATA(value=key), key_end=DATA(value=last) if last else None, data=data, **more)]
     )
@@ -280,13 +306,18 @@ def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -
 
 @lru_cache(maxsize=1024)
 def _around_key(length: int, content: Content) -> tuple[bytes, bytes]:
-    """Encode an element without its key, whose length is a multiple of four."""
+    """Return the encoded bytes of an element before and after its key, whose length is a multiple of four."""
     value, comment = content
-    if isinstance(value, bytes) and any(value) and not comment and not len(value) % 4:  # these share a frame
+    if isinstance(value, bytes) and any(value) and not comment and not len(value) % 4:
+        # Plain values of one length differ only in their last bytes, so reuse the frame of a zero value.
         head, tail = _around_key(length, (bytes(len(value)), ""))
         return head, tail[: -len(value)] + value
-    more: dict[str, Value] = {"userdata": _comment(comment)} if comment else {}
-    whole = _element(bytes(length), value, b"", **({"flags": 1} if content == INTERVAL_END else more))
+    more: dict[str, Value] = {}
+    if content == INTERVAL_END:
+        more["flags"] = 1
+    elif comment:
+        more["userdata"] = _comment(comment)
+    whole = _element(bytes(length), value, b"", **more)
     start = 3 * ATTRIBUTE.size  # the heads of the element, its key, and the value in that
     return whole[:start], whole[start + length :]
 
@@ -318,20 +349,27 @@ def _encode_set(definition: Set) -> bytes:
     )
     if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:  # nft(8) has no name for that type
         user_data += _user_data(KEY_TYPEOF, _typeof(key))
-        user_data += _user_data(VALUE_TYPEOF, _typeof(value)) if value else b""
-        user_data += _user_data(VALUE_TYPEOF, _user_data(0, VERDICT), _user_data(1)) if has_verdicts else b""
-    return nft.SET(
-        flags=flags | (SET_MAP if value or has_verdicts else 0), key_type=_type_of(key),
-        key_len=length_of(key), id=1, data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
+        if value:
+            user_data += _user_data(VALUE_TYPEOF, _typeof(value))
+        if has_verdicts:
+            user_data += _user_data(VALUE_TYPEOF, _user_data(0, VERDICT), _user_data(1))
+    return nft.SET(  # None leaves an attribute out
+        flags=flags | (SET_MAP if value or has_verdicts else 0),
+        key_type=_type_of(key),
+        key_len=length_of(key),
+        id=1,
+        data_type=TYPE_VERDICT if has_verdicts else _type_of(value) or None,
         data_len=value[0].length if len(value) == 1 else length_of(value) or None,
         desc=description or None,
         gc_interval=round(sweep_interval * 1000) or None,
-        userdata=user_data or None, expr=nft.EXPRESSION(name="counter") if has_counters else None,
-    )  # fmt: skip
+        userdata=user_data or None,
+        expr=nft.EXPRESSION(name="counter") if has_counters else None,
+    )
 
 
 def _type_of(fields: tuple[Field, ...]) -> int:
-    return reduce(lambda types, each: types << 6 | each.type, fields, 0)
+    """Return nft(8)'s number for the type of a concatenation, which has six bits for each field."""
+    return reduce(lambda types, part: (types << 6) | part.type, fields, 0)
 
 
 def _raw_payload(field: Field) -> tuple[int, ...]:
@@ -388,7 +426,8 @@ def decode_content(raw: bytes) -> Content:
 
 def decode_counter(raw: bytes) -> tuple[int, int]:
     """Return the packets and bytes of an element."""
-    if (start := raw.find(COUNTER_HEAD)) >= 0 and len(raw) >= start + COUNTER.size:
+    start = raw.find(COUNTER_HEAD)
+    if start >= 0 and len(raw) >= start + COUNTER.size:
         octets, packets = COUNTER.unpack_from(raw, start)
         return packets, octets
     counter = nft.EXPRESSION.read(ELEMENT.read(raw).get("expr", b""))

@@ -64,8 +64,11 @@ class Verdict(NamedTuple):
 
 
 class Set(NamedTuple):
-    """`elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
-    intervals of a set that has them. `keys` has all keys of both, sorted."""
+    """The content of a set or map.
+
+    `elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
+    intervals of a set that has them. `keys` has all keys of both, sorted.
+    """
 
     key_length: int
     elements: Mapping[bytes, Verdict | None]
@@ -85,9 +88,9 @@ class Test(NamedTuple):
         """None is unknown."""
         if value is None and (0, 0xFFFF) not in self.ranges:
             return None
-        return (
-            any(first <= (value or 0) & self.mask <= last for first, last in self.ranges) != self.is_inverted
-        )
+        masked = (value or 0) & self.mask
+        is_in_range = any(first <= masked <= last for first, last in self.ranges)
+        return is_in_range != self.is_inverted
 
 
 def name_of(name: str, fields: Fields) -> str:
@@ -97,8 +100,8 @@ def name_of(name: str, fields: Fields) -> str:
 
 def is_about(field: Field, name: str, fields: Fields) -> bool:
     """Return whether an expression loads or stores a field, or the beginning of it."""
-    place = (each for each in field.arguments if each[0] != "len")
-    return name == field.name and all(number_in(fields, key) == value for key, value in place)
+    selectors = ((key, value) for key, value in field.arguments if key != "len")
+    return name == field.name and all(number_in(fields, key) == value for key, value in selectors)
 
 
 def change_of(rule: Rule) -> Change | None:
@@ -109,14 +112,10 @@ def change_of(rule: Rule) -> Change | None:
         is_zone = "sreg" in fields and is_about(ours.ZONE, name, fields)
         if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & 1):
             return Change.NOTRACK
-        if name in ("payload", "meta") and "sreg" in fields:
-            return (
-                Change.REWRITE
-                if name == "payload"
-                else Change.MARK
-                if is_about(ours.MARK, name, fields)
-                else None
-            )
+        if name == "payload" and "sreg" in fields:  # with a source register it writes
+            return Change.REWRITE
+        if name == "meta" and "sreg" in fields:
+            return Change.MARK if is_about(ours.MARK, name, fields) else None
         if target in CHANGES:
             return CHANGES[target]
     return None
@@ -159,29 +158,28 @@ def rule_name(table: Table, chain: str, handle: int) -> str:
 
 
 def decode_verdict(data: bytes) -> Verdict | None:
-    if not (fields := VERDICT.read(DATA.read(data).get("verdict", b""))):
+    fields = VERDICT.read(DATA.read(data).get("verdict", b""))
+    if not fields:
         return None
     return Verdict(int.from_bytes(fields["code"], signed=True), text_of(fields.get("chain", b"")))
 
 
 def decode_match(fields: Fields) -> list[Test] | None:
     """Return the tests of an extension of iptables, or None if it is not known."""
-    name, revision, info = text_of(fields["name"]), number_in(fields, "rev"), fields["info"]
+    name = text_of(fields["name"])
+    revision = number_in(fields, "rev")
+    info = fields["info"]
     if name == "comment":
         return []
     if name in ("tcp", "udp"):
-        ports, inverted = struct.unpack_from("=4H", info), info[11 if name == "tcp" else 8]
-        tests = [
-            Test("source_port", [(ports[0], ports[1])], bool(inverted & 1)),
-            Test("target_port", [(ports[2], ports[3])], bool(inverted & 2)),
-        ]
-        if name == "tcp":
-            tests.append(Test("tcp_flags", [(info[10], info[10])], bool(inverted & 4), info[9]))
-        return [*tests, Test("tcp_option", [], False)] if name == "tcp" and info[8] else tests
-    if (name, revision) == ("multiport", 1) and info[0] < 2:
-        ports = struct.unpack_from("=15H", info, 2)
-        ranges = [(ports[at], ports[at + info[32 + at]]) for at in range(info[1])]
-        return [Test("target_port" if info[0] else "source_port", ranges, bool(info[47]))]
+        return _decode_ports(info, is_tcp=name == "tcp")
+    if (name, revision) == ("multiport", 1):  # struct xt_multiport_v1
+        direction, count = info[:2]
+        if direction < 2:  # 0: source, 1: destination, 2: either
+            ports = struct.unpack_from("=15H", info, 2)
+            begins_range = info[32:47]  # 1 for a port that forms a range with the next
+            ranges = [(ports[index], ports[index + begins_range[index]]) for index in range(count)]
+            return [Test("target_port" if direction else "source_port", ranges, is_inverted=bool(info[47]))]
     if (name, revision) == ("addrtype", 1):
         source, target, flags = struct.unpack_from("=HHI", info)
         if not source and not flags & ~2:  # nothing but the type of the destination, which 2 inverts
@@ -193,3 +191,19 @@ def decode_match(fields: Fields) -> list[Test] | None:
         if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state
             return [Test("state", [(0, 0)], not inverted & 1, states)]
     return None
+
+
+def _decode_ports(info: bytes, *, is_tcp: bool) -> list[Test]:
+    """Decode struct xt_tcp or struct xt_udp."""
+    first_source, last_source, first_target, last_target = struct.unpack_from("=4H", info)
+    inverted = info[11 if is_tcp else 8]
+    tests = [
+        Test("source_port", [(first_source, last_source)], bool(inverted & 1)),
+        Test("target_port", [(first_target, last_target)], bool(inverted & 2)),
+    ]
+    if is_tcp:
+        option, flag_mask, flags = info[8:11]
+        tests.append(Test("tcp_flags", [(flags, flags)], bool(inverted & 4), flag_mask))
+        if option:
+            tests.append(Test("tcp_option", [], False))
+    return tests

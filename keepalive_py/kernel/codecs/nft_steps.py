@@ -45,6 +45,7 @@ def steps(codec: TableCodec, old: Objects, new: Objects) -> Iterator[Step]:
     named = {name: declared for name, declared in new.sets.items() if not declared.flags & SET_ANONYMOUS}
     anonymous = new.sets.keys() - named.keys()
     added = [name for name in new.chains if name not in old.chains]
+    # 1. Create the new sets, and the new chains without their rules.
     before = Objects(old.chains, old.sets, timeouts=old.timeouts, flowtables=old.flowtables)
     both = Objects(
         old.chains | {name: Chain((), new.chains[name].hook) for name in added},
@@ -61,17 +62,20 @@ def steps(codec: TableCodec, old: Objects, new: Objects) -> Iterator[Step]:
             written.elements[name] = new.elements[name]
         return list(codec.changes(Objects({name: both.chains[name]}), written))
 
+    # 2. Fill the chains and sets that no packet reaches yet.
     unreached = dict.fromkeys(name for name in added if new.chains[name].hook is None)
     yield from map(write_chain, unreached)
     new_sets = named.keys() - old.sets.keys()
     for name in new_sets:
         yield from _change_elements(codec, name, old, new)
+    # 3. Change the chains and sets that packets pass.
     for name, chain in new.chains.items():
         if name not in unreached and chain != both.chains[name]:
             yield write_chain(name)
     for name in {*old.elements, *new.elements, *old.ranges, *new.ranges} - new_sets - anonymous:
         yield from _change_elements(codec, name, old, new)
 
+    # 4. Remove what is no longer used.
     obsolete = Objects(
         {name: chain for name, chain in old.chains.items() if name not in new.chains},
         {name: declared for name, declared in old.sets.items() if name not in new.sets},

@@ -42,8 +42,17 @@ if TYPE_CHECKING:
 GROUP: Final = 9  # NFNLGRP_NFTRACE
 MESSAGE: Final = nft.SUBSYSTEM << 8 | 17  # NFT_MSG_TRACE
 TABLE, CHAIN, HANDLE, TYPE, VERDICT, ID = range(1, 7)
-NETWORK_HEADER, TRANSPORT_HEADER, INCOMING, OUTGOING, MARK, POLICY = 8, 9, 10, 12, 14, 16
-DROP, ACCEPT, STOLEN, QUEUE, CONTINUE = 0, 1, 2, 3, -1
+NETWORK_HEADER = 8
+TRANSPORT_HEADER = 9
+INCOMING = 10
+OUTGOING = 12
+MARK = 14
+POLICY = 16
+DROP = 0
+ACCEPT = 1
+STOLEN = 2
+QUEUE = 3
+CONTINUE = -1
 
 HOOKS: Final = {
     "ingress": INGRESS, "prerouting": PREROUTING, "input": INPUT,
@@ -68,66 +77,98 @@ def tracing(
     """Return the content of the table. `with_conntrack` finds the answers after source NAT, but would switch
     conntrack on if it is not in use."""
     families = sorted({key.family for key in services})
-    select, follow = rule.jump("select"), rule.jump("follow")
-    noting = tuple(_note_source(family, protocol) for family in families for protocol in Protocol)
     table = Objects()
-    rules: tuple[bytes, ...]
-    for name, number in HOOKS.items():
-        rules = (select, follow) if name in ("ingress", "prerouting") else (follow,) * (name == "output")
-        for index, device in enumerate(devices if name == "ingress" else ("",)):
-            suffix = f"_{index}" if device else ""
-            table.chains[f"first_{name}{suffix}"] = Chain(rules, Hook("filter", number, FIRST, device))
-        if name != "ingress":
-            rules = noting if name == "postrouting" and with_conntrack else ()
-            table.chains[f"last_{name}"] = Chain(rules, Hook("filter", number, LAST))
-    by_address = [each for key in services if key.endpoint for each in _select(key, client)]
+    _add_hook_chains(table, families, devices, with_conntrack=with_conntrack)
+    by_address: list[bytes] = []
+    by_mark: list[bytes] = []
+    for key in services:
+        if key.endpoint:
+            by_address += _select(key, client)
+        else:
+            by_mark += _select(key, client)
     table.chains["select"] = Chain((*map(_skip_noted, families), *by_address))
-    if by_mark := [each for key in services if not key.endpoint for each in _select(key, client)]:
+    if by_mark:
         for hook in (Hooks.TRACE_MARK, Hooks.TRACE_MARK_IN):
             table.chains[f"marked_{hook.number}"] = Chain(tuple(by_mark), hook)
-    table.chains["follow"] = Chain(tuple(each for family in families for each in _follow(family)))
+    follow: list[bytes] = []
+    for family in families:
+        follow += _follow(family)
+    table.chains["follow"] = Chain(tuple(follow))
     table.chains["errors"] = Chain((rule.within_rate(ERRORS_PER_SECOND) + rule.store(rule.IS_TRACED, b"\1"),))
     for family in families:
-        digit, source, target = nft.DIGIT[family], rule.ENDS[family][:2], rule.ENDS[family][2:]
-        for name in ("translated", "requests", "answers"):
-            table.sets[name + digit] = Set(source, flags=SET_DYNAMIC, size=2 * MAX_CONNECTIONS)
-        table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
-        note = rule.only(family) + rule.load(*source) + rule.count_in(f"translated{digit}")
-        table.chains[f"translated{digit}"] = Chain((note,))
-        for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
-            excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
-            sample = (rule.only(family) + excess + rule.ACCEPT, rule.store(rule.IS_TRACED, b"\1"))
-            table.chains[name] = Chain((_trace_fin(family), *sample) if end is source else sample)
+        _add_sampling(table, family)
     return table
 
 
+def _add_hook_chains(
+    table: Objects, families: Sequence[Family], devices: Iterable[str], *, with_conntrack: bool
+) -> None:
+    """Add a chain at the beginning and one at the end of each hook. Ingress has one for each device."""
+    select = rule.jump("select")
+    follow = rule.jump("follow")
+    first_rules = {"prerouting": (select, follow), "output": (follow,)}
+    noting = tuple(_note_source(family, protocol) for family in families for protocol in Protocol)
+    for name, number in HOOKS.items():
+        if name == "ingress":
+            for index, device in enumerate(devices):
+                hook = Hook("filter", number, FIRST, device)
+                table.chains[f"first_ingress_{index}"] = Chain((select, follow), hook)
+            continue
+        table.chains[f"first_{name}"] = Chain(first_rules.get(name, ()), Hook("filter", number, FIRST))
+        last_rules = noting if name == "postrouting" and with_conntrack else ()
+        table.chains[f"last_{name}"] = Chain(last_rules, Hook("filter", number, LAST))
+
+
+def _add_sampling(table: Objects, family: Family) -> None:
+    """Add the sets of the traced clients, and the chains that trace a sample of their packets."""
+    digit = nft.DIGIT[family]
+    source = rule.ENDS[family][:2]  # address and port
+    target = rule.ENDS[family][2:]
+    for name in ("translated", "requests", "answers"):
+        table.sets[name + digit] = Set(source, flags=SET_DYNAMIC, size=2 * MAX_CONNECTIONS)
+    table.sets[f"clients{digit}"] = Set(source, flags=SET_DYNAMIC, size=MAX_CONNECTIONS)
+    note = rule.only(family) + rule.load(*source) + rule.count_in(f"translated{digit}")
+    table.chains[f"translated{digit}"] = Chain((note,))
+    for name, end in ((f"requests{digit}", source), (f"answers{digit}", target)):
+        excess = rule.load(*end) + rule.exceeds_rate(name, 1, FIRST_PACKETS)
+        sample = (rule.only(family) + excess + rule.ACCEPT, rule.store(rule.IS_TRACED, b"\1"))
+        table.chains[name] = Chain((_trace_fin(family), *sample) if end is source else sample)
+
+
 def _skip_noted(family: Family) -> bytes:
-    """A connection takes one place of the rate, although its SYN passes two hooks and may be repeated."""
+    """Count a connection once for the rate, although its SYN passes two hooks and may be repeated."""
     is_noted = rule.load(*rule.ENDS[family][:2]) + rule.is_in(f"clients{nft.DIGIT[family]}")
     return rule.only(family) + is_noted + rule.RETURN
 
 
 def _select(key: ServiceKey, client: Address | None) -> Iterator[bytes]:
+    """Yield the rules that add the clients of new connections to a service to the traced clients."""
     if client is not None and family_of(client) is not key.family:
         return
     source, source_port, target, target_port = rule.ENDS[key.family]
     match = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
-    match += rule.load(source) + rule.compare(client.packed) if client else b""
+    if client:
+        match += rule.load(source) + rule.compare(client.packed)
     if key.endpoint is None:
         match += rule.has_number(rule.MARK, key.fwmark)
     else:
         port = key.endpoint.port
         match += rule.load(target) + rule.compare(key.endpoint.address.packed)
-        match += rule.load(target_port) + rule.compare(port.to_bytes(2)) if port else b""
+        if port:
+            match += rule.load(target_port) + rule.compare(port.to_bytes(2))
     note = rule.load(source, source_port) + rule.count_in(f"clients{nft.DIGIT[key.family]}")
-    note += b"" if key.endpoint else rule.jump(f"requests{nft.DIGIT[key.family]}")
-    for protocol in (key.protocol,) if key.protocol else Protocol:
+    if not key.endpoint:
+        note += rule.jump(f"requests{nft.DIGIT[key.family]}")
+    protocols = (key.protocol,) if key.protocol else tuple(Protocol)
+    for protocol in protocols:
         is_first = rule.tcp_flags(rule.SYN, rule.SYN | rule.ACK) if protocol is Protocol.TCP else b""
         yield rule.only(key.family, protocol) + match + is_first + rule.within_rate(NEW_PER_SECOND) + note
 
 
 def _follow(family: Family) -> Iterator[bytes]:
-    digit, source, target = nft.DIGIT[family], rule.ENDS[family][:2], rule.ENDS[family][2:]
+    digit = nft.DIGIT[family]
+    source = rule.ENDS[family][:2]
+    target = rule.ENDS[family][2:]
     for end, known, chain in (
         (source, "clients", "requests"),
         (target, "clients", "answers"),
@@ -159,7 +200,7 @@ def _note_source(family: Family, protocol: Protocol) -> bytes:
 
 
 class Header(NamedTuple):
-    """Ports are 0 for a protocol without them; the fields from `flags` on are those of TCP."""
+    """The headers of a traced packet. Ports are 0 for a protocol without them; from `flags` on it is TCP."""
 
     protocol: int
     source: Endpoint
@@ -198,12 +239,20 @@ def decode(payload: memoryview) -> Event:
     verdict = number(POLICY) if POLICY in fields else CONTINUE
     if VERDICT in fields:
         verdict = int.from_bytes(netlink.attributes(fields[VERDICT])[1], signed=True)
+    if verdict >= 0:
+        verdict &= 0xFF  # the other bits have an errno or a queue
     return Event(
-        number(ID), payload[0], netlink.text(fields[TABLE]), netlink.text(fields[CHAIN]), number(HANDLE),
-        verdict if verdict < 0 else verdict & 0xFF,  # the other bits have an errno or a queue
-        number(INCOMING), number(OUTGOING), number(MARK),
-        _header(bytes(fields.get(NETWORK_HEADER, b"")), bytes(fields.get(TRANSPORT_HEADER, b""))),
-    )  # fmt: skip
+        packet=number(ID),
+        family=payload[0],
+        table=netlink.text(fields[TABLE]),
+        chain=netlink.text(fields[CHAIN]),
+        handle=number(HANDLE),
+        verdict=verdict,
+        incoming=number(INCOMING),
+        outgoing=number(OUTGOING),
+        mark=number(MARK),
+        header=_header(bytes(fields.get(NETWORK_HEADER, b"")), bytes(fields.get(TRANSPORT_HEADER, b""))),
+    )
 
 
 def _header(network: bytes, transport: bytes) -> Header | None:
@@ -274,7 +323,8 @@ class Traces:
         # was not traced before has its header in the event of the rule that switches tracing on.
         if is_own and event.header and event.chain.startswith(("requests", "answers", "errors")):
             trace = Trace(event.header, now)
-            self.all += [trace] if may_begin else []
+            if may_begin:
+                self.all.append(trace)
         elif is_own and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
             # The number changes with the interface, from a port to its bridge, bond or VLAN.
             trace = next((recent for recent in self._recent() if recent.last == event.header), None)
@@ -290,7 +340,8 @@ class Traces:
         if is_own and position.startswith(("first_", "last_")) and trace.places[-1:] != [position]:
             trace.places.append(position)
             if position == "last_prerouting":
-                trace.routed, trace.mark = trace.last, event.mark
+                trace.routed = trace.last
+                trace.mark = event.mark
 
     def _recent(self) -> Iterator[Trace]:
         return reversed(self.all[-MAX_IN_FLIGHT:])

@@ -19,17 +19,26 @@ GROUP = 7  # NFNLGRP_NFTABLES: notifications of all changes
 NFPROTO_INET = 1
 NFPROTO = {Family.INET: 2, Family.INET6: 10}
 SUBSYSTEM = 10  # NFNL_SUBSYS_NFTABLES
-BATCH_BEGIN, BATCH_END = 0x10, 0x11
+BATCH_BEGIN = 0x10
+BATCH_END = 0x11
 NESTED = 0x8000  # NLA_F_NESTED
 
 # enum nf_tables_msg_types
 NEW_TABLE, GET_TABLE, DELETE_TABLE, NEW_CHAIN, GET_CHAIN, DELETE_CHAIN = range(6)
 NEW_RULE, GET_RULE, DELETE_RULE, NEW_SET, GET_SET, DELETE_SET = range(6, 12)
 NEW_ELEMENT, GET_ELEMENT, DELETE_ELEMENT = range(12, 15)
-GET_GENERATION, NEW_FLOWTABLE, GET_FLOWTABLE = 16, 22, 23
+GET_GENERATION = 16
+NEW_FLOWTABLE = 22
+GET_FLOWTABLE = 23
 NEW_OBJECT, GET_OBJECT, DELETE_OBJECT = range(18, 21)
 
-DROP, ACCEPT, CONTINUE, BREAK, JUMP, GOTO, RETURN = 0, 1, -1, -2, -3, -4, -5
+DROP = 0
+ACCEPT = 1
+CONTINUE = -1
+BREAK = -2
+JUMP = -3
+GOTO = -4
+RETURN = -5
 LENGTH = {Family.INET: 4, Family.INET6: 16}
 DIGIT = {Family.INET: "4", Family.INET6: "6"}
 
@@ -42,7 +51,10 @@ class Nested(bytes):
 
 
 class Layout:
-    """The names of the attributes of a message or of a part of it, in the order of their numbers."""
+    """The schema of a message or of a part of it: the names of its attributes, numbered from 1.
+
+    Calling it encodes keyword arguments as attributes, and `read` decodes them.
+    """
 
     def __init__(self, names: str) -> None:
         self._names = dict(enumerate(names.split(), 1))
@@ -67,11 +79,14 @@ SET: Final = Layout(
     "table name flags key_type key_len data_type data_len policy desc id timeout gc_interval userdata pad"
     " obj_type handle expr"
 )
-SET_DESCRIPTION, SET_FIELD = Layout("size concat"), Layout("len")
+SET_DESCRIPTION = Layout("size concat")
+SET_FIELD = Layout("len")
 ELEMENTS: Final = Layout("table set elements")
 ELEMENT: Final = Layout("key data flags timeout expiration userdata expr pad objref key_end")
-DATA, VERDICT = Layout("value verdict"), Layout("code chain")
-OBJECT, TIMEOUTS = Layout("table name type data"), Layout("l3proto l4proto data")
+DATA = Layout("value verdict")
+VERDICT = Layout("code chain")
+OBJECT = Layout("table name type data")
+TIMEOUTS = Layout("l3proto l4proto data")
 FLOWTABLE: Final = Layout("table name hook")  # its `device` is a list
 EXPRESSIONS: Final = {
     "bitwise": Layout("sreg dreg len mask xor op"),
@@ -136,6 +151,7 @@ def message(kind: int, flags: int, body: bytes, family: int = NFPROTO_INET) -> b
 
 def number_messages(messages: Sequence[bytes], first: int) -> list[bytes]:
     """Return the messages with sequence numbers from `first` up."""
+    # Bytes 8 to 11 of the netlink header are the sequence number.
     return [
         item[:8] + struct.pack("=I", sequence) + item[12:] for sequence, item in enumerate(messages, first)
     ]
@@ -143,24 +159,25 @@ def number_messages(messages: Sequence[bytes], first: int) -> list[bytes]:
 
 def without_acknowledgement(item: bytes) -> bytes:
     """Clear NLM_F_ACK: the answers to thousands of messages would not fit into the receive queue."""
-    return item[:6] + struct.pack("=H", struct.unpack_from("=H", item, 6)[0] & ~NLM_F_ACK) + item[8:]
+    (flags,) = struct.unpack_from("=H", item, 6)
+    return item[:6] + struct.pack("=H", flags & ~NLM_F_ACK) + item[8:]
 
 
 def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True, generation: int = 0) -> bytes:
     """Combine the messages into one transaction, which is applied completely or not at all. The kernel undoes
     a transaction without an end: so `nft --check` works. With a `generation` it answers ERESTART if another
     transaction has come since."""
-    begin, end = (
-        netfilter_message(kind, 0, body, resource=SUBSYSTEM, sequence=sequence)
-        for kind, body in ((BATCH_BEGIN, number(1, generation) if generation else b""), (BATCH_END, b""))
-    )
+    condition = number(1, generation) if generation else b""
+    begin = netfilter_message(BATCH_BEGIN, 0, condition, resource=SUBSYSTEM, sequence=sequence)
+    end = netfilter_message(BATCH_END, 0, b"", resource=SUBSYSTEM, sequence=sequence)
     return begin + b"".join(messages) + (end if commit else b"")
 
 
 def attributes(raw: bytes) -> Iterator[tuple[int, bytes]]:
     """Yield the number (without flags) and the payload of each attribute; many are repeated. Raises
     WireError."""
-    offset, end = 0, len(raw)
+    offset = 0
+    end = len(raw)
     while offset + 4 <= end:
         length, kind = ATTRIBUTE.unpack_from(raw, offset)
         if length < 4 or offset + length > end:

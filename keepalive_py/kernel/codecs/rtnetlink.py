@@ -31,19 +31,40 @@ from keepalive_py.kernel.codecs.netlink import (
 from keepalive_py.net import Address, Family, family_of
 from keepalive_py.text import encode_text
 
-RTM_NEWADDR, RTM_DELADDR = 20, 21
-RTM_NEWLINK, RTM_DELLINK, RTM_GETLINK, RTM_GETADDR = 16, 17, 18, 22
-IFA_ADDRESS, IFA_LOCAL, IFA_LABEL, IFA_BROADCAST, IFA_CACHEINFO, IFA_FLAGS, IFA_PROTO = 1, 2, 3, 4, 6, 8, 11
+RTM_NEWADDR = 20
+RTM_DELADDR = 21
+RTM_NEWLINK = 16
+RTM_DELLINK = 17
+RTM_GETLINK = 18
+RTM_GETADDR = 22
+IFA_ADDRESS = 1
+IFA_LOCAL = 2
+IFA_LABEL = 3
+IFA_BROADCAST = 4
+IFA_CACHEINFO = 6
+IFA_FLAGS = 8
+IFA_PROTO = 11
 IFA_F_NODAD: Final = 0x02
-IFLA_ADDRESS, IFLA_IFNAME, IFLA_MTU, IFLA_LINK = 1, 3, 4, 5
-IFLA_MASTER, IFLA_LINKINFO, IFLA_AF_SPEC, IFLA_GROUP, IFLA_INFO_KIND = 10, 18, 26, 27, 1
-RTM_SETLINK, IFLA_INET_CONF, IFLA_INET6_ADDR_GEN_MODE = 19, 1, 8
+IFLA_ADDRESS = 1
+IFLA_IFNAME = 3
+IFLA_MTU = 4
+IFLA_LINK = 5
+IFLA_MASTER = 10
+IFLA_LINKINFO = 18
+IFLA_AF_SPEC = 26
+IFLA_GROUP = 27
+IFLA_INFO_KIND = 1
+RTM_SETLINK = 19
+IFLA_INET_CONF = 1
+IFLA_INET6_ADDR_GEN_MODE = 8
 # IPV4_DEVCONF_ of linux/ip.h
 IPV4_SETTINGS: Final = {
     "rp_filter": 8, "arp_filter": 13, "arp_ignore": 19, "promote_secondaries": 20, "accept_local": 23,
 }  # fmt: skip
 AF_UNSPEC: Final = 0
-IFF_UP, IFF_RUNNING, IFF_NOARP = 0x1, 0x40, 0x80
+IFF_UP = 0x1
+IFF_RUNNING = 0x40
+IFF_NOARP = 0x80
 INFINITY_LIFE_TIME: Final = 0xFFFFFFFF
 
 _IFADDR: Final = struct.Struct("=BBBBi")  # family, prefix length, flags, scope, interface
@@ -103,7 +124,8 @@ def encode_change(change: AddressChange, *, sequence: int, flags: int = 0) -> by
     body += attribute(IFA_LOCAL, address.packed) + attribute(IFA_ADDRESS, other.packed)
     kind = RTM_DELADDR
     if mark is not None:
-        kind, flags = RTM_NEWADDR, flags | NLM_F_CREATE | NLM_F_EXCL
+        kind = RTM_NEWADDR
+        flags = flags | NLM_F_CREATE | NLM_F_EXCL
         body += attribute(IFA_PROTO, bytes([mark.proto])) + _encode_options(options)
         if mark.deprecated and address.version == 6:
             body += attribute(IFA_CACHEINFO, _LIFETIMES.pack(0, INFINITY_LIFE_TIME, 0, 0))
