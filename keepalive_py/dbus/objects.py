@@ -1,4 +1,7 @@
-"""The two interfaces. dbus-fast reads their signatures from the annotations."""
+"""keepalived's two D-Bus interfaces: one for VRRP as a whole, and one for each instance.
+
+dbus-fast reads the signatures from the annotations.
+"""
 
 from collections.abc import Callable, Mapping
 from typing import Annotated, Final
@@ -13,7 +16,7 @@ STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 98}
 
 
 class Vrrp(ServiceInterface):
-    """`actions` are by the name of the method."""
+    """The interface of VRRP as a whole. `actions` has the function of each D-Bus method, by its name."""
 
     def __init__(self, actions: Mapping[str, Callable[[], None]]) -> None:
         super().__init__("org.keepalived.Vrrp1.Vrrp")
@@ -51,7 +54,8 @@ class Vrrp(ServiceInterface):
 class Instance(ServiceInterface):
     def __init__(self, instance: str, send_gratuitous: Callable[[str], None]) -> None:
         super().__init__("org.keepalived.Vrrp1.Instance")
-        self.instance, self.state = instance, "INIT"
+        self.instance = instance
+        self.state = "INIT"
         self._send_gratuitous = send_gratuitous
 
     def change(self, state: str) -> None:

@@ -28,8 +28,10 @@ class Subtree:
 
     def __init__(self, root: Oid, read: Callable[[], Awaitable[Iterable[Column]]], max_age: float) -> None:
         self.root = root
-        self._read, self._max_age = read, max_age
-        self._tree, self._expires_at = Tree(()), 0.0
+        self._read = read
+        self._max_age = max_age
+        self._tree = Tree(())
+        self._expires_at = 0.0
 
     def expire(self) -> None:
         self._expires_at = 0.0
@@ -47,6 +49,8 @@ class Subtree:
 
 
 class Requests:
+    """The handler of one session's requests. It keeps the changes of a SET between its steps."""
+
     def __init__(self, subtrees: Sequence[Subtree]) -> None:
         self.subtrees = sorted(subtrees, key=lambda subtree: subtree.root)
         self._changes: list[tuple[Setter, Any, int, int]] = []  # with the row, the new and the old value
@@ -57,7 +61,8 @@ class Requests:
         """Return the response, or b"" if there is none."""
         await self._time_slice.checkpoint()
         if header.pdu == Pdu.CLEANUP_SET:
-            self._changes, self._undos = [], []
+            self._changes = []
+            self._undos = []
             return b""
         if header.flags & agentx.HAS_CONTEXT:
             return agentx.response(header, error=Error.UNSUPPORTED_CONTEXT)
@@ -83,7 +88,8 @@ class Requests:
                 non_repeaters, repetitions = payload.numbers("HH")
                 variables = await self._bulk(payload.ranges(), non_repeaters, repetitions)
             case Pdu.TEST_SET:
-                self._changes, self._undos = [], []
+                self._changes = []
+                self._undos = []
                 for index, wanted in enumerate(payload.variables(), 1):
                     if error := await self._test(wanted):
                         return agentx.response(header, (), error, index)
@@ -105,13 +111,17 @@ class Requests:
         return Tree(())
 
     async def _first(self, search: Range) -> Variable:
+        """Return the first variable in a range, as GETNEXT does."""
         for subtree in self.subtrees:
             root = subtree.root
             is_in_range = search.start[: len(root)] <= root and (not search.end or root < search.end)
-            for found in (await subtree.tree()).search(search) if is_in_range else ():
+            if not is_in_range:
+                continue
+            tree = await subtree.tree()
+            for variable in tree.search(search):
                 await self._time_slice.checkpoint()
-                if found:
-                    return found
+                if variable:
+                    return variable
         return Variable(search.start, Type.END_OF_VIEW)
 
     async def _bulk(self, ranges: list[Range], non_repeaters: int, repetitions: int) -> list[Variable]:

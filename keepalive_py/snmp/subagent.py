@@ -37,14 +37,15 @@ def parse_socket(text: str) -> str | tuple[str, int]:
     if scheme.lower() in ("tcp", "tcp6") and rest:
         host, colon, port = rest.rpartition(":")
         if rest.endswith("]") or not (colon or port.isdecimal()):
-            host, port = rest, str(DEFAULT_PORT)
+            host = rest
+            port = str(DEFAULT_PORT)
         if port.isdecimal() and 0 < int(port) < 1 << 16:
             return host.strip("[]") or "localhost", int(port)
     raise ValueError("the socket must be /PATH, unix:PATH or tcp:HOST:PORT")
 
 
 class Subagent:
-    """Serves from its creation until `close`. Traps of a time without a master are lost."""
+    """An AgentX subagent, which serves from its creation until `close`. Traps without a master are lost."""
 
     def __init__(self, socket: str, subtrees: Sequence[Subtree]) -> None:
         self.socket = socket
@@ -106,14 +107,18 @@ class Subagent:
             text = "the connection was closed" if isinstance(error, EOFError) else str(error)
             raise KeepaliveError(text or "no answer") from None
         finally:
-            self._writer, self._session, self._registering, self._refused = None, 0, {}, {}
+            self._writer = None
+            self._session = 0
+            self._registering = {}
+            self._refused = {}
 
     async def _connect_and_serve(self) -> None:
-        place = parse_socket(self.socket)
+        address = parse_socket(self.socket)
         async with asyncio.timeout(TIMEOUT):
-            reader, writer = await (
-                connect_unix(place) if isinstance(place, str) else asyncio.open_connection(*place)
-            )
+            if isinstance(address, str):
+                reader, writer = await connect_unix(address)
+            else:
+                reader, writer = await asyncio.open_connection(*address)
         try:
             await self._open(reader, writer)
             while True:
@@ -136,7 +141,8 @@ class Subagent:
         uptime, error = Payload(header, data).numbers("IH")
         if header.pdu != Pdu.RESPONSE or error:
             raise WireError(f"the session is refused with error {error}")
-        self._writer, self._session = writer, header.session
+        self._writer = writer
+        self._session = header.session
         self._condition.clear()
         self.master_started_at = time.monotonic() - uptime / 100
         log.info(f"SNMP: connected to the master agent at {self.socket}")

@@ -1,4 +1,4 @@
-"""Tables of objects, and the search in them. Pure.
+"""The SNMP tables that the subagent serves, and the lookup of OIDs in them. Pure.
 
 A value is computed when it is asked for, so a table costs one entry for each row.
 """
@@ -30,6 +30,8 @@ class Setter(NamedTuple):
 
 
 class Column(NamedTuple):
+    """One column of a table. `read` returns its value for a row, and `rows` has the rows by their index."""
+
     oid: Oid
     type: Type
     read: Callable[[Any], Content]
@@ -68,6 +70,8 @@ def variables(entry: Oid, columns: Columns[R], row: R, *numbers: int, index: Oid
 
 
 class Tree:
+    """All columns, sorted by OID."""
+
     def __init__(self, columns: Iterable[Column]) -> None:
         self._columns = sorted(columns, key=lambda column: column.oid)
         self._oids = [column.oid for column in self._columns]
@@ -95,7 +99,8 @@ class Tree:
             prefix, kind, read, rows, indexes, _ = self._columns[position]
             first = 0
             if start[: len(prefix)] == prefix:
-                first = (bisect_left if includes_start else bisect_right)(indexes, start[len(prefix) :])
+                bisect = bisect_left if includes_start else bisect_right
+                first = bisect(indexes, start[len(prefix) :])
             elif prefix < start:
                 continue
             for number in range(first, len(indexes)):

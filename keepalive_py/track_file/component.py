@@ -62,7 +62,8 @@ class FileChecks(Component):
 
     def _on_value(self, name: str, value: int) -> None:
         for checker in self._checks.get(name, ()):
-            check, server = checker.config, checker.server
+            check = checker.config
+            server = checker.server
             if isinstance(check, FileCheck) and server is not None:
                 self._on_verdict(checker, file_verdict(check, value, server.rs.weight))
 

@@ -32,7 +32,7 @@ _libc: Final = ctypes.CDLL(None, use_errno=True)
 
 
 class InotifyEvent(NamedTuple):
-    """`name` is an entry of the watched directory, or empty if the event concerns the directory itself."""
+    """An event. `name` is an entry of the watched directory, or empty for the directory itself."""
 
     watch: int
     mask: int
@@ -68,7 +68,8 @@ class Inotify:
 
 
 def parse(events: bytes) -> list[InotifyEvent]:
-    parsed, offset = [], 0
+    parsed = []
+    offset = 0
     while offset < len(events):
         watch, mask, _cookie, length = HEADER.unpack_from(events, offset)
         offset += HEADER.size

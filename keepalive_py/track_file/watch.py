@@ -61,7 +61,7 @@ class WatchedFile:
         self.entries: frozenset[DirectoryEntry] = frozenset()
         # A file that is a mount point needs a watch of its own: its directory gets no events for it.
         self.mounted: frozenset[DirectoryEntry] | None = None  # None until the first reading
-        self.job: disk.Job[Reading] | None = None  # that is late
+        self.job: disk.Job[Reading] | None = None  # a reading that the disk has delayed
         self.is_outdated = False  # something has changed since that job began
 
 
@@ -76,7 +76,7 @@ class Creation(enum.Enum):
 
 @dataclass(slots=True)
 class Reading:
-    """What one look at a file has found."""
+    """The result of one reading of a file, which a thread of `disk` passes to the event loop."""
 
     entries: frozenset[DirectoryEntry]
     mounted: frozenset[DirectoryEntry] = frozenset()
@@ -88,8 +88,11 @@ class Reading:
 
 
 class Watch:
-    """Calls `report(name, value)` with the first number in each file and every change, and
-    `on_error(name, text)` with events for the log. A file that gives no number is a problem."""
+    """The watcher of all tracked files.
+
+    Calls `report(name, value)` with the first number in each file and every change, and `on_error(name,
+    text)` with events for the log. A file that gives no number is a problem.
+    """
 
     def __init__(self, report: Report, on_error: OnError, *, mounts: str = MOUNTS) -> None:
         self._report = report
@@ -152,7 +155,8 @@ class Watch:
         if watched.job is not None:
             watched.is_outdated = True
             return
-        creation, watched.creation = watched.creation, Creation.DONE
+        creation = watched.creation
+        watched.creation = Creation.DONE
         look = partial(
             _look,
             watched.file,
@@ -170,6 +174,7 @@ class Watch:
             self._use_when_done(name, watched, creation)
 
     def _use_when_done(self, name: str, watched: WatchedFile, creation: Creation) -> None:
+        """Apply the result of a delayed reading, or look for it again later."""
         job = watched.job
         if job is None or self._loop is None or self._files.get(name) is not watched:
             return
@@ -184,6 +189,7 @@ class Watch:
             self._update(name, watched)
 
     def _use(self, name: str, watched: WatchedFile, creation: Creation, reading: Reading) -> None:
+        """Apply a reading: record its watches, report its problem, and report a changed value."""
         path = watched.file.path
         watched.entries = reading.entries
         watched.mounted = reading.mounted
@@ -200,7 +206,8 @@ class Watch:
         where = f"track_file {name}"
         why = reading.mistake
         if why:
-            what, remedy = f"{path} {why}: it counts as {value}", "write a number to the file"
+            what = f"{path} {why}: it counts as {value}"
+            remedy = "write a number to the file"
             self._condition.report(
                 Problem("track_file_unusable", what, where, "", remedy), f"{where}: {what}"
             )
@@ -213,6 +220,7 @@ class Watch:
     # Directories.
 
     def _watcher(self) -> Inotify | OSError:
+        """Return the inotify descriptor, or the error that prevents it."""
         try:
             return self._open_inotify()
         except OSError as error:
@@ -396,6 +404,7 @@ def _file_system(path: str, mounts: str) -> tuple[str, bool]:
     except OSError:
         return "", False
     number = f"{os.major(device)}:{os.minor(device)}"
+    # The third word is the device, the fifth the mount point, and the type follows the separator "-".
     kind = next((words[words.index("-") + 1] for words in lines if words[2] == number), "")
     point = os.path.realpath(path).replace(" ", "\\040")
     return kind, any(words[4] == point for words in lines)
