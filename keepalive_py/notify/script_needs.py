@@ -20,7 +20,7 @@ from keepalive_py.notify.script_text import (
     find_places,
     is_privileged,
     is_read_only,
-    writes_in_vain,
+    writes_to_read_only,
 )
 from keepalive_py.problem import Problem
 from keepalive_py.sources.files import content_of
@@ -77,7 +77,7 @@ def _is_sandboxed() -> bool:
 
 def _needs_rights(line: str) -> bool:
     """Return whether a line of a script does something that the hardening prevents."""
-    return writes_in_vain(line) or (_lacks_privileges() and is_privileged(line))
+    return writes_to_read_only(line) or (_lacks_privileges() and is_privileged(line))
 
 
 def with_rights_remedy(remedy: str) -> str:

@@ -25,7 +25,7 @@ __all__ = [
     "is_privileged",
     "is_read_only",
     "uses_its_program",
-    "writes_in_vain",
+    "writes_to_read_only",
 ]
 
 MAX_BYTES: Final = 1 << 18
@@ -81,7 +81,7 @@ def is_privileged(line: str) -> bool:
     return bool(re.search(rf"{COMMAND}(?:{PRIVILEGED})(?![\w=./-])|/proc/1/", line))
 
 
-def writes_in_vain(line: str) -> bool:
+def writes_to_read_only(line: str) -> bool:
     """Return whether the line writes where this process cannot."""
     written = re.findall(rf">\s*[\"']?({PATH})", line)  # targets of redirections
     writers = r"cp|mv|ln|rm|tee|touch|mkdir|chmod|chown|install|rsync|sed +-i\S*"

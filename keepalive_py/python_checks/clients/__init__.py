@@ -9,12 +9,12 @@ from collections.abc import Sequence
 
 from keepalive_py.python_checks import Result
 
-__all__ = ["DEFAULT_QUERY", "judge_lag", "judge_value"]
+__all__ = ["DEFAULT_QUERY", "evaluate_lag", "evaluate_value"]
 
 DEFAULT_QUERY = "SELECT 1"
 
 
-def judge_value(texts: Sequence[str], expected: str | None) -> Result:
+def evaluate_value(texts: Sequence[str], expected: str | None) -> Result:
     """Compare the first value of a query's first row with the expected one.
 
     `texts` are the ways to write that value; there are none without a row.
@@ -24,7 +24,7 @@ def judge_value(texts: Sequence[str], expected: str | None) -> Result:
     return Result(False, f"the query returned {texts[0] if texts else 'no row'}, expected {expected}")
 
 
-def judge_lag(seconds: float | None, limit: float) -> Result:
+def evaluate_lag(seconds: float | None, limit: float) -> Result:
     """Compare the lag of a replica with its limit. `seconds` is None if the replica does not know its lag."""
     if seconds is None:
         return Result(False, "the replication is not running")

@@ -19,8 +19,8 @@ from pymysql.constants import CLIENT, CR
 from pymysql.converters import decoders
 
 from keepalive_py.python_checks import Result, Target
-from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_value
-from keepalive_py.python_checks.clients.mysql_roles import judge_role
+from keepalive_py.python_checks.clients import DEFAULT_QUERY, evaluate_value
+from keepalive_py.python_checks.clients.mysql_roles import evaluate_role
 from keepalive_py.text import encode_text
 
 KILL_TIMEOUT: Final = 5.0  # s
@@ -61,7 +61,7 @@ async def check(
     try:
         await connection._connect()
         session = connection.thread_id()
-        result = await _judge(connection, target.options)
+        result = await _evaluate(connection, target.options)
     except aiomysql.MySQLError as error:
         if len(error.args) != 2 or CR.CR_ERROR_FIRST <= error.args[0] < 3000:  # not from the server
             raise
@@ -86,9 +86,9 @@ async def _kill(connection: Connection, session: int) -> None:
             await connection.ensure_closed()
 
 
-async def _judge(connection: Connection, options: Mapping[str, str]) -> Result:
+async def _evaluate(connection: Connection, options: Mapping[str, str]) -> Result:
     if "role" in options:
-        result = await judge_role(connection, options["role"], options.get("max_lag"))
+        result = await evaluate_role(connection, options["role"], options.get("max_lag"))
         if not result.passed:
             return result
     if "query" in options:
@@ -96,7 +96,7 @@ async def _judge(connection: Connection, options: Mapping[str, str]) -> Result:
     async with connection.cursor() as cursor:
         await cursor.execute(options.get("query", DEFAULT_QUERY))
         row = await cursor.fetchone()
-        return judge_value(_texts(row[0], cursor.description[0][1]) if row else (), options.get("expect"))
+        return evaluate_value(_texts(row[0], cursor.description[0][1]) if row else (), options.get("expect"))
 
 
 async def _limit_session(connection: Connection, seconds: int) -> None:

@@ -8,9 +8,9 @@ import aiomysql
 from pymysql.constants import ER
 
 from keepalive_py.python_checks import Result
-from keepalive_py.python_checks.clients import judge_lag
+from keepalive_py.python_checks.clients import evaluate_lag
 
-__all__ = ["judge_role"]
+__all__ = ["evaluate_role"]
 
 GALERA_IN_SYNC: Final = {
     "wsrep_ready": "ON",
@@ -30,9 +30,9 @@ GROUP_LAG: Final = """
 """
 
 
-async def judge_role(connection: Any, role: str, max_lag: str | None) -> Result:
+async def evaluate_role(connection: Any, role: str, max_lag: str | None) -> Result:
     if role == "galera":
-        return await _judge_galera(connection)
+        return await _evaluate_galera(connection)
     [variables] = await _fetch(connection, "SELECT @@global.read_only, @@global.innodb_read_only")
     is_read_only = any(value not in ("0", "OFF") for value in variables.values())  # a word from MariaDB 12 on
     if is_read_only != (role == "replica"):
@@ -50,8 +50,8 @@ async def judge_role(connection: Any, role: str, max_lag: str | None) -> Result:
         [applier] = await _fetch(connection, GROUP_LAG)
         lags = [applier["age"] or 0, *filter(None, lags)]
     if not lags or None in lags:
-        return judge_lag(None, float(max_lag))
-    return judge_lag(max(map(float, lags)), float(max_lag))
+        return evaluate_lag(None, float(max_lag))
+    return evaluate_lag(max(map(float, lags)), float(max_lag))
 
 
 async def _fetch(connection: Any, query: str) -> Any:
@@ -60,7 +60,7 @@ async def _fetch(connection: Any, query: str) -> Any:
         return list(await cursor.fetchall())
 
 
-async def _judge_galera(connection: Any) -> Result:
+async def _evaluate_galera(connection: Any) -> Result:
     rows = await _fetch(connection, "SHOW GLOBAL STATUS LIKE 'wsrep%'")
     rows += await _fetch(connection, "SHOW GLOBAL VARIABLES LIKE 'wsrep_reject_queries'")
     status = {row["Variable_name"].lower(): row["Value"] for row in rows}

@@ -12,7 +12,7 @@ from typing import Any, Final
 import asyncpg
 
 from keepalive_py.python_checks import Result, Target
-from keepalive_py.python_checks.clients import DEFAULT_QUERY, judge_lag, judge_value
+from keepalive_py.python_checks.clients import DEFAULT_QUERY, evaluate_lag, evaluate_value
 from keepalive_py.python_checks.clients.pgsql_lag import SAMPLE, Replica, Sample
 
 ROLE: Final = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
@@ -42,14 +42,14 @@ async def check(
             server_settings={"application_name": "keepalive-py"},
         )
         try:
-            return await _judge(connection, target, halfway)
+            return await _evaluate(connection, target, halfway)
         finally:
             await connection.close(timeout=1)  # it also cancels a query that has timed out
     except asyncpg.PostgresError as error:
         return Result(False, f"error {error.sqlstate}: {error}")
 
 
-async def _judge(connection: Any, target: Target, halfway: float) -> Result:
+async def _evaluate(connection: Any, target: Target, halfway: float) -> Result:
     options = target.options
     role = options.get("role")
     if role is not None:
@@ -63,7 +63,7 @@ async def _judge(connection: Any, target: Target, halfway: float) -> Result:
         if state != role:
             return Result(False, f"the server is a {state}, expected a {role}")
     if role == "replica" and "max_lag" in options:
-        result = await _judge_lag(connection, target, halfway)
+        result = await _evaluate_lag(connection, target, halfway)
         if not result.passed:
             return result
     query = options.get("query", DEFAULT_QUERY)
@@ -71,9 +71,9 @@ async def _judge(connection: Any, target: Target, halfway: float) -> Result:
     if expected is not None and CAN_BE_COPIED.match(query):
         columns = (await connection.prepare(query, name="")).get_attributes()
         if columns and columns[0].type.name not in PLAIN_TYPES:
-            return await _judge_as_printed(connection, query, columns[0].type.oid, expected)
+            return await _evaluate_as_printed(connection, query, columns[0].type.oid, expected)
     row = await connection.fetchrow(query)
-    return judge_value(_texts(row[0]) if row else (), expected)
+    return evaluate_value(_texts(row[0]) if row else (), expected)
 
 
 @lru_cache(maxsize=10_000)
@@ -81,17 +81,17 @@ def _replica_at(endpoint: str, limit: float) -> Replica:
     return Replica(limit)
 
 
-async def _judge_lag(connection: Any, target: Target, deadline: float) -> Result:
+async def _evaluate_lag(connection: Any, target: Target, deadline: float) -> Result:
     limit = float(target.options["max_lag"])
     replica = _replica_at(target.endpoint, limit)
     while True:
         replica.add(Sample(*await connection.fetchrow(SAMPLE)))
         if replica.is_certain or time.monotonic() + SAMPLE_INTERVAL > deadline:
-            return judge_lag(replica.lag, limit)
+            return evaluate_lag(replica.lag, limit)
         await asyncio.sleep(SAMPLE_INTERVAL)
 
 
-async def _judge_as_printed(connection: Any, query: str, type_id: int, expected: str) -> Result:
+async def _evaluate_as_printed(connection: Any, query: str, type_id: int, expected: str) -> Result:
     """Compare the server's own text, which asyncpg only gets by COPY. That of Python matches too."""
     output = bytearray()
 
@@ -102,13 +102,13 @@ async def _judge_as_printed(connection: Any, query: str, type_id: int, expected:
     await connection.copy_from_query(f"{statement}\n", output=collect, format="csv", force_quote=True)
     field = FIRST_FIELD.match(output.decode("utf-8", "replace"))
     if field is None:  # NULL, which is not quoted, or no row
-        return judge_value(_texts(None) if output else (), expected)
+        return evaluate_value(_texts(None) if output else (), expected)
     texts = [field[1].replace('""', '"')]
     if texts != [expected]:
         name = await connection.fetchval("SELECT format_type($1, -1)", type_id)
         if not name.startswith("record"):  # it cannot be read from a text
             texts += _texts(await connection.fetchval(f"SELECT $1::text::{name}", texts[0]))
-    return judge_value(texts, expected)
+    return evaluate_value(texts, expected)
 
 
 def _texts(value: object) -> tuple[str, ...]:

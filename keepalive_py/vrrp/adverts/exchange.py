@@ -35,7 +35,7 @@ MANY_ROUTERS: Final = 32  # from this number on one endpoint, adverts are read i
 READ_SHARE: Final = 0.02  # the time between two batches, as a fraction of the advert interval
 DEFAULT_MTU: Final = 1500  # for unicast without an interface
 LATE: Final = 0.005  # s; a timer that fires later than this reads all sockets first
-REMARK_INTERVAL: Final = 60.0  # s between equal log lines about adverts of one instance
+LOG_INTERVAL: Final = 60.0  # s between equal log lines about adverts of one instance
 
 
 class Accepted(NamedTuple):
@@ -62,7 +62,7 @@ class AdvertExchange:
         self._notify = notify
         self._transport = Transport(self._on_packet, self._on_repeated, open_socket)
         self._by_endpoint: dict[Endpoint, dict[int, list[Port]]] = {}  # the inner key is the VRID
-        self._logged = LogOnce(REMARK_INTERVAL)
+        self._logged = LogOnce(LOG_INTERVAL)
 
     def open_sockets(self, ports: Iterable[Port]) -> None:
         """Open what the routers need, and close the rest. A socket that cannot be opened is a fault."""
@@ -147,7 +147,7 @@ class AdvertExchange:
         has_sequence = settings.authentication is Authentication.AH or settings.hmac is not None
         # With sequence numbers no two packets are equal. Each advert of a foreign cluster has to be handled
         # in full, because that records that the cluster is still there.
-        if has_sequence or port.stranger.get("address") == str(packet.source):
+        if has_sequence or port.foreign_advert.get("address") == str(packet.source):
             return None
         return accepted
 
@@ -167,7 +167,7 @@ class AdvertExchange:
             router.on_advert(advert.priority, advert.source, advert.interval, now)
             advert.port.schedule()
         elif advert.priority:
-            advert.port.heard_until = now + advert.port.time_to_replace(advert.interval)
+            advert.port.heard_until = now + advert.port.master_timeout(advert.interval)
 
     def _read_advert(self, port: Port, packet: Packet) -> Accepted | None:
         """Check a packet. A refused advert does not keep a backup from taking over, so its reason is
@@ -202,13 +202,13 @@ class AdvertExchange:
         own_addresses = router.settings.addresses
         if own_addresses and advert.addresses and set(own_addresses).isdisjoint(advert.addresses):
             first = str(advert.addresses[0])
-            port.stranger = {
+            port.foreign_advert = {
                 "address": str(packet.source),
                 "virtual_address": first,
                 "at": round(time.time(), 3),
             }
-        elif port.stranger.get("address") == str(packet.source):
-            port.stranger = {}
+        elif port.foreign_advert.get("address") == str(packet.source):
+            port.foreign_advert = {}
         for note in port.reader.remarks:
             if self._logged.is_new((router.settings.name, note)):
                 router.host.log(router, note)
@@ -225,7 +225,7 @@ def _note_master(port: Port, content: bytes, now: float) -> None:
     with contextlib.suppress(WireError):
         advert = decode(content, 4 if port.router.settings.family is Family.INET else 6)
         if advert.priority and not (own and set(own).isdisjoint(advert.addresses)):
-            port.heard_until = now + port.time_to_replace(
+            port.heard_until = now + port.master_timeout(
                 advert.interval / (1 if advert.version == 2 else 100)
             )
 

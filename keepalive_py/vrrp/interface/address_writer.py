@@ -170,7 +170,7 @@ class AddressWriter:
         for owner in (STATIC, *owners):
             requested = self.requests.pop(owner, 0)
             due: dict[str, list[Address]] = {}
-            for key, desired in layout.holdings.get(owner, NOTHING).addresses.items():
+            for key, desired in layout.resources.get(owner, NOTHING).addresses.items():
                 mac = macs.get(key[KEY_IFINDEX])
                 if mac is not None and (key in self.held or key in table.places):
                     announced[key] = mac

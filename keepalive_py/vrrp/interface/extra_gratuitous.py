@@ -46,7 +46,7 @@ class ExtraGratuitous:
         if instance is None or instance.garp_extra is None or not instance.garp_extra.interval:
             return
         own = writer.plan.interface_of(instance)
-        for wanted in writer.layout.holdings.get(name, NOTHING).addresses.values():
+        for wanted in writer.layout.resources.get(name, NOTHING).addresses.values():
             is_vmac = wanted.interface in writer.plan.by_name
             if wanted.interface != own and (instance.garp_extra.on_all or is_vmac):
                 writer.kernel.send_gratuitous(name, wanted.interface, [wanted.value.address])

@@ -28,7 +28,13 @@ from keepalive_py.vrrp.interface.address_writer import is_up
 from keepalive_py.vrrp.interface.announcements import Announcement
 from keepalive_py.vrrp.interface.extra_gratuitous import ExtraGratuitous
 from keepalive_py.vrrp.interface.kernel import Kernel
-from keepalive_py.vrrp.interface.wanted import NOTHING, STATIC, export_places, parse_claims, parse_places
+from keepalive_py.vrrp.interface.wanted import (
+    NOTHING,
+    STATIC,
+    export_address_keys,
+    parse_address_keys,
+    parse_claims,
+)
 from keepalive_py.vrrp.interface.writer import Writer
 
 RETRY_INTERVAL: Final = 1.0  # s
@@ -187,7 +193,7 @@ class HostInterfaces:
         if not any(address in self._virtual for _, address in foreign_macs):
             return
         for name in list(self.active):
-            addresses = self.writer.layout.holdings.get(name, NOTHING).addresses
+            addresses = self.writer.layout.resources.get(name, NOTHING).addresses
             for (ifindex, address, _), wanted in addresses.items():
                 if (ifindex, address) in foreign_macs:
                     mac = foreign_macs[ifindex, address]
@@ -274,7 +280,11 @@ class HostInterfaces:
         """Return what is ours on the host, as JSON values."""
         held = self.writer.addresses.held
         refused = self.writer.addresses.refused
-        return {**self.writer.claims.export(), "held": export_places(held), "refused": export_places(refused)}
+        return {
+            **self.writer.claims.export(),
+            "held": export_address_keys(held),
+            "refused": export_address_keys(refused),
+        }
 
     def adopt(self, places: Collection[Place]) -> None:
         """Treat these addresses as ours, even without our protocol mark."""
@@ -283,9 +293,11 @@ class HostInterfaces:
     def resume(self, saved: Mapping[str, Any]) -> None:
         """Continue with the result of `export`."""
         self.writer.inherit(parse_claims(saved))
-        self.adopt(parse_places(saved["held"]))
+        self.adopt(parse_address_keys(saved["held"]))
         # The first pass tries these again, and learns the real error.
-        self.writer.addresses.refused.update(dict.fromkeys(parse_places(saved["refused"]), errno.EAGAIN))
+        self.writer.addresses.refused.update(
+            dict.fromkeys(parse_address_keys(saved["refused"]), errno.EAGAIN)
+        )
 
     async def close(self, *, keep: bool) -> None:
         await self.wait_idle()

@@ -34,7 +34,7 @@ class RouteWriter:
         self._confirmed: set[Route] = set()  # known to exist since the last event
         self._expected: set[Route] = set()  # if one of these is missing, another program has deleted it
 
-    def doubt(self) -> None:
+    def check_again(self) -> None:
         """Check all routes again, after an event with which the kernel may have dropped some."""
         self._confirmed = set()
         self._expected = set()
@@ -55,7 +55,7 @@ class RouteWriter:
         if not routes:
             return
         errors = await self._kernel.remove_routes(routes)
-        self.doubt()  # a request also matches routes with further attributes
+        self.check_again()  # a request also matches routes with further attributes
         for route in routes:
             error_number = errors.get(route, 0)
             if error_number in (0, *ABSENT):

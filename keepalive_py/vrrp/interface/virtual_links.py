@@ -65,13 +65,13 @@ class LinkChanges(NamedTuple):
 class LinkPlan:
     """The virtual links that the configuration needs, with their names.
 
-    `by_place` has them by the name of the instance, the name of the base, and the family. `claimed` are the
+    `by_attachment` has them by the name of the instance, the name of the base, and the family. `claimed` are the
     names that earlier plans had: we may delete those links.
     """
 
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
         self.settings = settings
-        self.by_place: dict[tuple[str, str, Family], VirtualLink] = {}
+        self.by_attachment: dict[tuple[str, str, Family], VirtualLink] = {}
         self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
         needed: list[tuple[VrrpInstance, VirtualLink]] = []
         for instance in settings.instances:
@@ -79,7 +79,7 @@ class LinkPlan:
                 needed.append((instance, _virtual_link(instance, base, family)))
         if needed:
             self._choose_names(needed, links)
-        self.by_name = {link.name: link for link in self.by_place.values()}
+        self.by_name = {link.name: link for link in self.by_attachment.values()}
 
     def _choose_names(self, needed: list[tuple[VrrpInstance, VirtualLink]], links: Links) -> None:
         """Name each link. An existing VMAC keeps its name, unless the configuration wants another one.
@@ -109,7 +109,7 @@ class LinkPlan:
             instance, link = needed[index]
             name = next(name for name in self._names(instance, link, present[index]) if name not in taken)
             taken.add(name)
-            self.by_place[instance.name, link.base, link.family] = link._replace(name=name)
+            self.by_attachment[instance.name, link.base, link.family] = link._replace(name=name)
 
     def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
         """Yield the possible names of a link, the best first. `present` is that of an existing VMAC."""
@@ -153,7 +153,7 @@ class LinkPlan:
     def interface_of(self, instance: VrrpInstance, address: VirtualAddress | None = None) -> str:
         """Return the interface of an address, or that of the instance (None)."""
         base, family = _attachment_of(instance, address)
-        link = self.by_place.get((instance.name, base, family))
+        link = self.by_attachment.get((instance.name, base, family))
         if link is None or not _has_link(instance, address):
             return base
         # An ipvlan interface has the MAC address of its base, and would not get the replies to its own ARP.
@@ -165,7 +165,7 @@ class LinkPlan:
         """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
         by default the link-local address of its base. An ipvlan interface has that of its line."""
         for attachment in _attachments(instance):
-            link = self.by_place[instance.name, *attachment]
+            link = self.by_attachment[instance.name, *attachment]
             is_own = attachment == _attachment_of(instance)
             if link.hardware_address and link.family is Family.INET6:
                 address = (instance.source if is_own else None) or link_locals.get(link.base)
@@ -180,7 +180,7 @@ class LinkPlan:
         """Return the index of the base of each VMAC that has this family, by the index of the VMAC."""
         return {
             indexes[link.name]: indexes[link.base]
-            for link in self.by_place.values()
+            for link in self.by_attachment.values()
             if link.hardware_address and link.family is family and {link.name, link.base} <= indexes.keys()
         }
 

@@ -33,14 +33,14 @@ class WantedAddress(NamedTuple):
         return f"{self.value.address}/{self.value.prefix_length} on {self.interface}"
 
 
-class Holding(NamedTuple):
+class Resources(NamedTuple):
     """The addresses, routes and rules of one owner, in the order in which they are added."""
 
     addresses: dict[Place, WantedAddress]
     routes: dict[Route, Item]
 
 
-NOTHING: Final = Holding({}, {})
+NOTHING: Final = Resources({}, {})
 
 
 class Filters(NamedTuple):
@@ -74,17 +74,17 @@ class Claims(NamedTuple):
     def export(self) -> dict[str, Any]:
         return {
             "links": sorted(self.links),
-            "addresses": export_places(self.addresses),
+            "addresses": export_address_keys(self.addresses),
             "routes": sorted(self.routes),
             "tables": sorted(self.tables),
         }
 
 
-def export_places(places: Iterable[Place]) -> list[tuple[int, str, int]]:
+def export_address_keys(places: Iterable[Place]) -> list[tuple[int, str, int]]:
     return sorted((index, packed.hex(), length) for index, packed, length in places)
 
 
-def parse_places(saved: Iterable[Any]) -> frozenset[Place]:
+def parse_address_keys(saved: Iterable[Any]) -> frozenset[Place]:
     return frozenset((int(index), bytes.fromhex(text), int(length)) for index, text, length in saved)
 
 
@@ -92,14 +92,14 @@ def parse_claims(saved: Mapping[str, Any]) -> Claims:
     """Read the result of `Claims.export`. Raises TypeError, ValueError."""
     return Claims(
         frozenset(map(str, saved.get("links", ()))),
-        parse_places(saved.get("addresses", ())),
+        parse_address_keys(saved.get("addresses", ())),
         frozenset(Route(str(command), str(arguments)) for command, arguments in saved.get("routes", ())),
         frozenset(map(str, saved.get("tables", ()))),
     )
 
 
 class Layout:
-    """The configuration on the present links. `holdings` has what each owner needs: an instance while it is
+    """The configuration on the present links. `resources` has what each owner needs: an instance while it is
     master, STATIC and LINKS always. `missing` has the names of links that do not exist.
 
     `link_locals` has the IPv6 source of each base of a VMAC."""
@@ -108,7 +108,7 @@ class Layout:
         self, plan: LinkPlan, indexes: Mapping[str, int], link_locals: Mapping[str, Address | None]
     ) -> None:
         settings = self.settings = plan.settings
-        self.holdings: dict[str, Holding] = {}
+        self.resources: dict[str, Resources] = {}
         self.missing: set[str] = set()
         self._indexes = indexes
         link_addresses: list[tuple[str, VirtualAddress]] = []
@@ -123,7 +123,7 @@ class Layout:
             values = (*instance.virtual_addresses, *instance.excluded_addresses)
             addresses = ((plan.interface_of(instance, value), value) for value in values)
             self._add(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
-        self.everything = self.wanted(self.holdings)
+        self.everything = self.wanted(self.resources)
         sources = {instance.source.packed for instance in settings.instances if instance.source is not None}
         self._virtual: set[tuple[int, bytes]] = set()  # link and address; see `is_virtual`
         for (ifindex, packed, _), wanted in self.everything.addresses.items():
@@ -135,7 +135,7 @@ class Layout:
         self._silence = Filters(
             vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
             vmacs6=frozenset(vmacs6.items()),
-            copies=frozenset(key for key in self.holdings[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
+            copies=frozenset(key for key in self.resources[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
         )
         self.claims = Claims(
             frozenset(plan.by_name),
@@ -145,23 +145,23 @@ class Layout:
         )
 
     def _add(self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]) -> None:
-        holding = self.holdings[owner] = Holding({}, {})
+        owned = self.resources[owner] = Resources({}, {})
         for name, value in values:
             if name in self._indexes:
                 key = self._indexes[name], value.address.packed, value.prefix_length
-                holding.addresses[key] = WantedAddress(owner, name, value, _options(value))
+                owned.addresses[key] = WantedAddress(owner, name, value, _options(value))
             else:
                 self.missing.add(name)
         for item in items:
             try:
-                holding.routes[route_of(item, self._indexes)] = item
+                owned.routes[route_of(item, self._indexes)] = item
             except KeyError as error:
                 self.missing.add(error.args[0])
 
-    def wanted(self, masters: Collection[str]) -> Holding:
+    def wanted(self, masters: Collection[str]) -> Resources:
         """Return all that the host needs with these masters."""
-        parts = [part for name, part in self.holdings.items() if name in masters or name in (STATIC, LINKS)]
-        total = Holding({}, {})
+        parts = [part for name, part in self.resources.items() if name in masters or name in (STATIC, LINKS)]
+        total = Resources({}, {})
         # The first round fixes the order of the keys. The second, in reverse, lets the first of two owners of
         # an item determine its options.
         for part in (*parts, *reversed(parts)):
@@ -170,7 +170,7 @@ class Layout:
         return total
 
     def filters(self, masters: Collection[str]) -> Filters:
-        refusing = (self.holdings[name] for name in self._refusing if name in masters)
+        refusing = (self.resources[name] for name in self._refusing if name in masters)
         return self._silence._replace(dropped=frozenset(key for part in refusing for key in part.addresses))
 
     def is_virtual(self, key: Place, entry: AddressEntry) -> bool:

@@ -73,13 +73,13 @@ class Writer:
         self.settings = settings
         self.plan = LinkPlan(settings, self.kernel.table.links, self.claims.links)
         self._checks_links = self._checks_filters = True
-        self.routes.doubt()
+        self.routes.check_again()
 
     def on_change(self, changes: Changes) -> None:
         if changes.has_link_events:
             self._checks_links = self._checks_filters = True
         if changes.has_link_events or changes.deleted:
-            self.routes.doubt()
+            self.routes.check_again()
 
     @property
     def has_failures(self) -> bool:
@@ -106,7 +106,7 @@ class Writer:
         await self._write_filters(layout, filters._replace(dropped=filters.dropped | self._filters.dropped))
         await self.routes.remove(wanted.routes)
         if await self.addresses.remove(wanted.addresses, layout, self.claims.addresses):
-            self.routes.doubt()
+            self.routes.check_again()
         await self.addresses.add(wanted.addresses)
         if settings is not self.settings:
             return
@@ -114,9 +114,9 @@ class Writer:
         self.addresses.announce(layout, owners, dict(settings.garp_repeats))
         await self._write_filters(layout, filters)
         for route in await self.routes.add(wanted.routes, is_outdated):
-            for owner, holding in layout.holdings.items():
-                if route in holding.routes:
-                    self._report_lost(owner, holding.routes[route], describe(holding.routes[route]))
+            for owner, owned in layout.resources.items():
+                if route in owned.routes:
+                    self._report_lost(owner, owned.routes[route], describe(owned.routes[route]))
         if retries or self._encoded is not layout:
             await self.addresses.retry_refused(wanted.addresses, layout.everything.addresses)
         await self._finish(layout)
@@ -134,9 +134,7 @@ class Writer:
         if layout.settings is self.settings:
             self.faults = self._find_faults(layout)
             self.incomplete = frozenset(
-                name
-                for name, holding in layout.holdings.items()
-                if self.addresses.refusal_of(holding.addresses)
+                name for name, owned in layout.resources.items() if self.addresses.refusal_of(owned.addresses)
             )
             self._keeper.hold(self, merged(self._find_problems(layout)))
 
@@ -205,7 +203,7 @@ class Writer:
         indexes = {name: link.ifindex for name, link in table.links.items()}
         bases = {link.base for link in plan.by_name.values() if link.family is Family.INET6}
         link_locals = {base: self._source_address(base, Family.INET6) for base in bases}
-        inputs = plan.by_place, indexes, link_locals
+        inputs = plan.by_attachment, indexes, link_locals
         if plan.settings is self.layout.settings and inputs == self._laid_out_for:
             return self.layout
         layout = Layout(plan, indexes, link_locals)
@@ -240,11 +238,11 @@ class Writer:
         if not (self.kernel.obstacle or self.addresses.refused or self._link_errors):
             return {}
         faults = {
-            name: self.kernel.obstacle or self.addresses.fault_of(holding.addresses)
-            for name, holding in layout.holdings.items()
-            if holding.addresses or holding.routes
+            name: self.kernel.obstacle or self.addresses.fault_of(owned.addresses)
+            for name, owned in layout.resources.items()
+            if owned.addresses or owned.routes
         }
-        for (name, *_), link in self.plan.by_place.items():
+        for (name, *_), link in self.plan.by_attachment.items():
             if error_number := self._link_errors.get(link.name):
                 faults[name] = f"cannot set up the interface {link.name}: {os.strerror(error_number)}"
         return {name: text for name, text in faults.items() if text}
@@ -256,8 +254,8 @@ class Writer:
         table = self.kernel.table
         for key in self.addresses.take_missing():
             if is_up(table.links.get(table.names.get(key[KEY_IFINDEX], ""))):
-                for owner, holding in self.layout.holdings.items():
-                    if (desired := holding.addresses.get(key)) is not None:
+                for owner, owned in self.layout.resources.items():
+                    if (desired := owned.addresses.get(key)) is not None:
                         self._report_lost(
                             owner, desired.value, f"IP {desired.value.address}", desired.interface
                         )

@@ -75,7 +75,7 @@ class RouterHost:
         port = self._ports[router.settings.name]
         port.changed_at = time.time()
         port.changed_monotonic = time.monotonic()
-        port.listen_anew()
+        port.restart_listening()
         port.reason = reason.value + (f" ({detail})" if detail else "")
         is_first = reason is Reason.START and router.state is not RouterState.MASTER
         first = " (init)" if is_first else ""

@@ -55,7 +55,7 @@ class Port:
         self.reason = ""
         self.refused: dict[str, Any] = {}  # the last advert that was refused
         self.last_error = ""  # the kind of that refusal
-        self.stranger: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
+        self.foreign_advert: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
         self.send_errors: list[str] = []  # of the last own advert
         self.socket_problem = ""
         self.failed_trackers: Mapping[str, str] = {}
@@ -83,7 +83,7 @@ class Port:
     def is_started(self) -> bool:
         return self.router.state is not RouterState.INIT
 
-    def time_to_replace(self, interval: float = 0.0) -> float:
+    def master_timeout(self, interval: float = 0.0) -> float:
         """Return the time in which another node would advertise, or take over. `interval` is that node's."""
         return (self.router.settings.down_timer_adverts + 2) * max(interval, self.router.offer_step) + 1
 
@@ -145,7 +145,7 @@ class Port:
         # Reached only if `attempt` has caught an exception.
         self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
 
-    def listen_anew(self) -> None:
+    def restart_listening(self) -> None:
         """Restart `listens_since` after a change of state. It stays infinite if the router cannot receive."""
         self.listens_since = max(self.listens_since, self._loop.time())
 

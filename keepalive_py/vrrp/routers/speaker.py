@@ -120,7 +120,7 @@ class Speaker:
         masters = {name for name, port in self.ports.items() if port.router.state is RouterState.MASTER}
         self.interfaces.configure(settings.interfaces, masters, renamed)
         self._join_groups(is_first=is_first)
-        self._look_again()
+        self._evaluate_all()
 
     def _use(self, settings: RouterSettings, instance: VrrpInstance, port: Port | None) -> None:
         if port is None:
@@ -193,7 +193,7 @@ class Speaker:
 
     # ------------------------------------------------------------ links and trackers
 
-    def _look_again(self) -> None:
+    def _evaluate_all(self) -> None:
         """Open the sockets that are needed now, and evaluate all routers."""
         with log.attempt(STATES):
             self.adverts.open_sockets(self.ports.values())
@@ -211,12 +211,12 @@ class Speaker:
                 port.router.as_master.on_claim(event.address, event.mac, self._loop.time())
                 port.schedule()
         elif isinstance(event, HostChanged):
-            self._look_again()
+            self._evaluate_all()
         elif any(port.depends_on(event.interface) for port in self.ports.values()):
             self.links.log_change(event.interface)
-            self._look_at(self._loop.time())  # once for all links that have changed together
+            self._evaluate_at(self._loop.time())  # once for all links that have changed together
 
-    def _look_at(self, when: float) -> None:
+    def _evaluate_at(self, when: float) -> None:
         """Schedule an evaluation of all routers, unless an earlier one is scheduled."""
         if self._timer is None or when < self._timer.when():
             if self._timer is not None:
@@ -225,7 +225,7 @@ class Speaker:
 
     def _on_timer(self) -> None:
         self._timer = None
-        self._look_again()
+        self._evaluate_all()
 
     def on_values(self, values: Iterable[tuple[TrackedObject, int]]) -> None:
         """Use new results of tracked objects."""
@@ -245,10 +245,10 @@ class Speaker:
         self._has_stale_values = is_stale
         self.evaluate(self.ports.values())
         for port in self.ports.values():
-            if port.router.state is RouterState.MASTER and self._is_in_doubt(port):
+            if port.router.state is RouterState.MASTER and self._tracks_stale_values(port):
                 port.router.as_master.offer(self._loop.time())
 
-    def _is_in_doubt(self, port: Port) -> bool:
+    def _tracks_stale_values(self, port: Port) -> bool:
         """Tell whether the router or its sync group tracks a result that is too old."""
         return self._has_stale_values and any(
             tracked.kind != "interface"
@@ -267,14 +267,16 @@ class Speaker:
             port.router.set_unfit(self._is_unfit(port), now)
         for port, effect in effects:
             port.router.follow_faults(now)
-            port.router.set_priority(LAST_PRIORITY if self._is_in_doubt(port) else effect.priority, now)
+            port.router.set_priority(
+                LAST_PRIORITY if self._tracks_stale_values(port) else effect.priority, now
+            )
             port.schedule()
             if port.socket_problem:
-                self._look_at(now + SOCKET_RETRY_INTERVAL)
+                self._evaluate_at(now + SOCKET_RETRY_INTERVAL)
         for group in self.groups.values():
             group.settle(now)
         if now < self.starts_at:
-            self._look_at(self.starts_at)
+            self._evaluate_at(self.starts_at)
         self._start_when_due()
 
     def _is_unfit(self, port: Port) -> bool:

@@ -48,7 +48,7 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
         "failed_trackers": dict(port.failed_trackers),
         "other_master": is_other_master(port, now, starts_at),
         "refused_advert": port.refused or None,
-        "foreign_advert": port.stranger or None,
+        "foreign_advert": port.foreign_advert or None,
         "second_master": router.as_master.rival.evidence(now) or None,
         "send_errors": port.send_errors if router.state is RouterState.MASTER else [],
         "statistics": {name: getattr(router.statistics, name) for name in Statistics.__slots__},
@@ -58,7 +58,7 @@ def describe(port: Port, now: float, starts_at: float) -> Mapping[str, Any]:
 def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
     """Tell whether another node has the addresses. None: this node cannot know, or not yet."""
     router = port.router
-    timeout = port.time_to_replace()  # without an advert in this time, there is no other master
+    timeout = port.master_timeout()  # without an advert in this time, there is no other master
     if router.state is RouterState.MASTER:
         is_recent = time.monotonic() - port.refused_monotonic < timeout
         is_refused = port.refused.get("has_our_address") and is_recent
@@ -72,7 +72,7 @@ def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
         if master is None:
             return None
         # A master of another cluster that uses the same VRID does not have our addresses.
-        return port.stranger.get("address") != str(master)
+        return port.foreign_advert.get("address") != str(master)
     # In FAULT or INIT the router only listens.
     if now < port.heard_until:
         return True
@@ -122,9 +122,9 @@ def set_routes(interfaces: HostInterfaces) -> frozenset[tuple[str | None, str]]:
     """Return the routes and rules that the kernel has taken: the instance, None if static, and the text."""
     writer = interfaces.writer
     routes = set()
-    for owner, holding in writer.layout.holdings.items():
+    for owner, owned in writer.layout.resources.items():
         instance = None if owner == STATIC else owner
-        for route, item in holding.routes.items():
+        for route, item in owned.routes.items():
             if route in writer.routes.possible and route not in writer.routes.failed:
                 routes.add((instance, item.text))
     return frozenset(routes)

@@ -14,7 +14,7 @@ from keepalive_py.notify.script_text import (
     find_places,
     is_privileged,
     uses_its_program,
-    writes_in_vain,
+    writes_to_read_only,
 )
 
 BY_NAME = (
@@ -65,7 +65,7 @@ WRITING = (
         (BY_PROGRAM, {addresses_keepalived, uses_its_program}),
         (HARMLESS, set()),
         (PRIVILEGED, {is_privileged}),
-        (WRITING, {writes_in_vain}),
+        (WRITING, {writes_to_read_only}),
     ],
 )
 def test_lines_are_told_apart(lines, expected, tmp_path, monkeypatch):
@@ -73,7 +73,7 @@ def test_lines_are_told_apart(lines, expected, tmp_path, monkeypatch):
     script = Script((f"{tmp_path}/run", "keepalived"), "")
     for text in lines:
         (tmp_path / "run").write_text(text)
-        kinds = (addresses_keepalived, uses_its_program, is_privileged, writes_in_vain)
+        kinds = (addresses_keepalived, uses_its_program, is_privileged, writes_to_read_only)
         assert {each for each in kinds if find_places([script], each)} == expected, text
 
 
