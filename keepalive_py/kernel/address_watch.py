@@ -13,7 +13,7 @@ from keepalive_py.system.conditions import Condition
 
 SETTLE_TIME: Final = 0.1  # s in which further changes are collected before the addresses are read
 FAILURE: Final = Problem(
-    "addresses_unknown", "cannot read the addresses of this host", "ha_suspend", remedy="mend the cause"
+    "addresses_unknown", "cannot read the addresses of this host", "ha_suspend", remedy="fix the cause"
 )
 
 OnChange = Callable[[frozenset[Address]], None]

@@ -96,7 +96,7 @@ class KeptFifo:
             self._repair(is_vetted=is_vetted)
         except disk.DiskStalled as error:
             text = f"{error.filename}: {error.strerror}"
-            self._fail("fifo_unusable", "the notify FIFO cannot be examined", text, "mend the disk")
+            self._fail("fifo_unusable", "the notify FIFO cannot be examined", text, "fix the disk")
 
     def _open(self) -> Fifo:
         """Open the FIFO. Raises FifoError, DiskStalled. After a stall the next call gets the late result."""
@@ -174,7 +174,7 @@ class KeptFifo:
                     self._condition.report(problem, lasts=STABLE_TIME)
 
     def _report_reader(self, text: str) -> None:
-        remedy = with_rights_remedy("mend the script; the daemon starts it again")
+        remedy = with_rights_remedy("fix the script; the daemon starts it again")
         self._fail("fifo_script_ended", "the script of the notify FIFO does not run", text, remedy)
 
     def _fail(self, kind: str, what: str, text: str, remedy: str) -> None:

@@ -126,7 +126,7 @@ class Mailer:
         server = server_address(self.settings)
         if server is not None:
             host, port = server
-            remedy = "mend the server, or correct the addresses"
+            remedy = "fix the server, or correct the addresses"
             problem = Problem(
                 "mail_not_sent", "mails do not arrive", f"smtp_server {host} {port}", evidence, remedy
             )

@@ -85,7 +85,7 @@ class ScriptChecker:
             if program in self.of_checks:
                 kind = "check_cannot_run"
                 what = "a check cannot run, so a failure of the server goes unnoticed"
-            yield Problem(kind, what, program, reason, f"mend {program}; it is used as soon as it is safe")
+            yield Problem(kind, what, program, reason, f"fix {program}; it is used as soon as it is safe")
 
     def remark(self, text: str) -> None:
         self.remarks[text] = None

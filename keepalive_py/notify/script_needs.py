@@ -88,7 +88,7 @@ def with_rights_remedy(remedy: str) -> str:
 def restricted_failure(where: str, status: int | None) -> Problem:
     """Return the problem of a check script. Its exit status does not tell whose fault the failure is."""
     what = "the script fails, and runs with the restrictions of the systemd unit"
-    remedy = with_rights_remedy("mend what it checks")
+    remedy = with_rights_remedy("fix what it checks")
     return Problem("script_restricted", what, where, f"exit status {status}", remedy)
 
 

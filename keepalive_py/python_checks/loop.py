@@ -58,7 +58,7 @@ async def perform(function: CheckFunction, running: Running) -> Verdict:
     try:
         verdict = await call(function, run)
     except (Exception, asyncio.CancelledError) as error:  # the daemon waits for a verdict
-        return Unknown(Reason.LOCAL_ERROR, f"the run could not be judged: {type(error).__name__}")
+        return Unknown(Reason.LOCAL_ERROR, f"the run could not be evaluated: {type(error).__name__}")
     if running.local_error is not None:
         return Unknown(running.local_error.reason, running.local_error.detail)
     is_late = running.blocked > run.timeout or time.monotonic() - began > run.timeout + MIN_STALL

@@ -35,7 +35,7 @@ CLOSE_TIMEOUT: Final = 1.0  # s for the last runs at a stop
 CANNOT_LOAD: Final = Problem(
     "check_cannot_run",
     "a check cannot be loaded, so a failure of its servers goes unnoticed",
-    remedy="mend the cause; the daemon tries again",
+    remedy="fix the cause; the daemon tries again",
 )
 
 Key = tuple[RunsAs, Function]

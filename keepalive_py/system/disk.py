@@ -243,7 +243,7 @@ class _Watchdog:
         from keepalive_py.system.conditions import Condition
 
         what = "the disk does not answer, so this path is not read or written"
-        remedy = "mend the disk or its mount; balancing goes on, and waiting writes follow"
+        remedy = "fix the disk or its mount; balancing goes on, and waiting writes follow"
         self._conditions[path] = Condition()
         self._conditions[path].report(Problem("disk_stalled", what, path, remedy=remedy))
 

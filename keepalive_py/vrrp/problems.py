@@ -17,7 +17,7 @@ from keepalive_py.vrrp.component import InstanceView, VrrpComponent
 __all__ = ["VrrpProblems"]
 
 REFUSAL_TIME: Final = 30.0  # s for which a refused or foreign advert is a problem
-FIX_CAUSE: Final = "mend the cause; the instance returns by itself"
+FIX_CAUSE: Final = "fix the cause; the instance returns by itself"
 ANOTHER_ID: Final = "choose another virtual_router_id on all nodes"
 
 
@@ -46,7 +46,7 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         what = "no node is master, so its addresses are nowhere"
         waits = f"it waits for its group {status['group']}" if status["group"] else "it waits for a tracker"
         evidence = f"no advert arrives, and on this node: {'; '.join(faults.values()) or waits}"
-        remedy = "mend the cause on one node; keepalive-ctl vrrp shows it"
+        remedy = "fix the cause on one node; keepalive-ctl vrrp shows it"
         yield Problem("vrrp_no_master", what, where, evidence, remedy, Severity.CRITICAL)
     if view.unfit:
         yield Problem(
@@ -60,7 +60,7 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         what = "a tracker has failed"
         what += ", and this node is master all the same" if status["state"] == "MASTER" else ""
         evidence = f"{'; '.join(weighted)}; the priority is {status['effective_priority']}"
-        remedy = "mend what it tracks; the priority returns by itself"
+        remedy = "fix what it tracks; the priority returns by itself"
         yield Problem("vrrp_tracker_failed", what, where, evidence, remedy)
 
 

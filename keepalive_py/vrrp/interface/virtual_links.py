@@ -65,8 +65,8 @@ class LinkChanges(NamedTuple):
 class LinkPlan:
     """The virtual links that the configuration needs, with their names.
 
-    `by_attachment` has them by the name of the instance, the name of the base, and the family. `claimed` are the
-    names that earlier plans had: we may delete those links.
+    `by_attachment` has them by the name of the instance, the name of the base, and the family. `claimed` are
+    the names that earlier plans had: we may delete those links.
     """
 
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:

@@ -123,7 +123,7 @@ class ScriptRun:
             what = "the check cannot run"
             where = f"vrrp_script {self.script.name}"
             evidence = f"{target}: {verdict.detail or verdict.reason.value}"
-            remedy = "correct the check, or mend this node"
+            remedy = "correct the check, or fix this node"
             self._condition.report(Problem("tracker_unknown", what, where, evidence, remedy))
             return self.script.interval
         self._condition.clear()
@@ -148,7 +148,7 @@ class ScriptRun:
             name = self.script.name
             command = self.script.script and self.script.script.command
             evidence = f"{command}: {outcome}"
-            remedy = "mend the script, or this node"
+            remedy = "fix the script, or this node"
             self._condition.report(
                 Problem("tracker_unknown", "the script cannot run", f"vrrp_script {name}", evidence, remedy),
                 f"VRRP_Script({name}) did not run: {outcome}",
