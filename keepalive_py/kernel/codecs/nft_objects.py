@@ -295,6 +295,7 @@ def _comment(comment: str) -> bytes:
 
 
 def _element(key: bytes, value: bytes | str, last: bytes = b"", **more: Value) -> bytes:
+    data: Nested | None
     if isinstance(value, str):
         data = verdict_data(nft.JUMP, value)
     else:
