@@ -78,7 +78,7 @@ def change_during_a_pass_is_lost(monkeypatch):
 
 
 def record_of_routes_is_trusted(monkeypatch):
-    monkeypatch.setattr(RouteWriter, "doubt", lambda routes: None)
+    monkeypatch.setattr(RouteWriter, "check_again", lambda routes: None)
 
 
 @pytest.mark.parametrize(
