@@ -118,21 +118,21 @@ class Client:
                 yield response
 
 
-def explain(place: str, timeout: float, error: BaseException) -> str:
+def explain(location: str, timeout: float, error: BaseException) -> str:
     """Say why the daemon at a socket or URL has not answered."""
     if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
-        if "://" in place:
-            return f"no daemon answers at {place}\n  hint: compare it with `listen` in the block `control`"
+        if "://" in location:
+            return f"no daemon answers at {location}\n  hint: compare it with `listen` in the block `control`"
         return (
-            f"no daemon answers at {place}\n"
+            f"no daemon answers at {location}\n"
             f"  hint: is keepalive-py running? name another socket with --control or ${VARIABLE}"
             "; `keepalive-ctl --checks-only COMMAND` asks one with that option"
         )
     if isinstance(error, PermissionError):
-        return f"{place}: permission denied: run this as root or as the daemon's user"
+        return f"{location}: permission denied: run this as root or as the daemon's user"
     if isinstance(error, TimeoutError):
-        return f"{place}: no response within {timeout:g} s"
-    return f"{place}: {error}"
+        return f"{location}: no response within {timeout:g} s"
+    return f"{location}: {error}"
 
 
 def without_none(values: Mapping[str, object]) -> dict[str, object]:

@@ -42,21 +42,26 @@ def config_test(options: Options) -> int:
 def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     """With --strict, every error and each feature without effect fails the test; keepalived returns 0 for
     some errors."""
-    print_diagnostics([each for each in ready.diagnostics if each.code not in DIALECT_NOTES], out)
-    if notes := [each for each in ready.diagnostics if each.code in DIALECT_NOTES]:
+    print_diagnostics(
+        [diagnostic for diagnostic in ready.diagnostics if diagnostic.code not in DIALECT_NOTES], out
+    )
+    if notes := [diagnostic for diagnostic in ready.diagnostics if diagnostic.code in DIALECT_NOTES]:
         print(one_line(notes), file=out)
     for remark in (
         *ready.remarks,
         *fullnat_remarks(ready.config, options.dataplane),
         *script_remarks(ready.config),
         *omega_remarks(ready.config, options),
-        *(f"note: {each}" for each in rule_notes(ready.config)),
+        *(f"note: {diagnostic}" for diagnostic in rule_notes(ready.config)),
     ):
         print(remark, file=out)
     refused, unused = misfits(ready.config, options.dataplane)
-    for line in (*(f"error: {each}" for each in refused), *(f"warning: {each}" for each in unused)):
+    for line in (
+        *(f"error: {diagnostic}" for diagnostic in refused),
+        *(f"warning: {diagnostic}" for diagnostic in unused),
+    ):
         print(line, file=out)
-    has_errors = any(each.severity is Severity.ERROR for each in ready.diagnostics)
+    has_errors = any(diagnostic.severity is Severity.ERROR for diagnostic in ready.diagnostics)
     lacks_includes = any(map(is_lost_include, ready.diagnostics)) and not is_installed(
         main_directory(options)
     )

@@ -35,8 +35,8 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
     """Run the command line and turn every exception into a message and an exit status."""
     try:
         line = command_line.parse(words)
-        for remark in line.remarks:
-            print(remark, file=sys.stderr)
+        for note in line.remarks:
+            print(note, file=sys.stderr)
         status = act(line, words, is_whole_program)
         if sys.stdout is not None:
             sys.stdout.flush()  # an error at the end of the interpreter could not be reported

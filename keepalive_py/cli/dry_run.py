@@ -68,7 +68,9 @@ def nat_requirements(config: Config, dataplane: str) -> list[str]:
         with contextlib.closing(Host()) as host:
             services = services_of(config, config.virtual_servers if off else ())
             problems = [
-                forwarding_problem(each) for each in services if unforwarded(each, conditions, host.is_local)
+                forwarding_problem(service)
+                for service in services
+                if unforwarded(service, conditions, host.is_local)
             ]
         return [f"{problem}, run `{problem.remedy}`" for problem in merged(problems)]
 

@@ -23,6 +23,8 @@ class TaskFormatter(argparse.HelpFormatter):
     def _format_action(self, action: argparse.Action) -> str:
         if not isinstance(action, argparse._SubParsersAction):
             return super()._format_action(action)
-        lines = {each.dest: self._format_action(each) for each in self._iter_indented_subactions(action)}
+        lines = {
+            command.dest: self._format_action(command) for command in self._iter_indented_subactions(action)
+        }
         groups = {task: "".join(lines.get(name, "") for name in names) for task, names in TASKS.items()}
         return "\n".join(f"  {task}:\n{text}" for task, text in groups.items() if text)

@@ -88,7 +88,10 @@ class Reading:
     def diagnostics(self) -> list[Diagnostic]:
         if self.is_for_this_host:
             return list(self.ready.diagnostics)
-        return [_as_warning(each) if each.depends_on_host else each for each in self.ready.diagnostics]
+        return [
+            _as_warning(diagnostic) if diagnostic.depends_on_host else diagnostic
+            for diagnostic in self.ready.diagnostics
+        ]
 
     @property
     def remarks(self) -> list[Diagnostic]:

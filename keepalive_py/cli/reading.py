@@ -47,7 +47,7 @@ def with_tokens(ready: LoadedConfig, *, only_warns: bool = False) -> LoadedConfi
         return ready
     from keepalive_py.control.http.tokens import examine_tokens  # imports hashlib
 
-    mistakes = list(examine_tokens(ready.config))
+    errors = list(examine_tokens(ready.config))
     if only_warns:
-        mistakes = [replace(mistake, severity=Severity.WARNING, exit_class=None) for mistake in mistakes]
-    return replace(ready, diagnostics=(*ready.diagnostics, *mistakes))
+        errors = [replace(error, severity=Severity.WARNING, exit_class=None) for error in errors]
+    return replace(ready, diagnostics=(*ready.diagnostics, *errors))

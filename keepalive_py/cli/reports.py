@@ -55,7 +55,7 @@ def changes_between(pairs: Mapping[str, tuple[Config, Config]]) -> list[Change]:
     if len(changes) == 1:
         return changes.popitem()[1]
     nodes: dict[Change, list[str]] = {}
-    for name in sorted(changes, key=lambda each: (each == OTHER_NODES, each)):
+    for name in sorted(changes, key=lambda node: (node == OTHER_NODES, node)):
         for change in dict.fromkeys(changes[name]):
             nodes.setdefault(change, []).append(name)
     return [
@@ -86,8 +86,12 @@ def errors_of(nodes: Mapping[str, Loaded]) -> list[Diagnostic]:
 
 def _errors(loaded: Loaded) -> list[Diagnostic]:
     if loaded.config is None:
-        return [each for each in loaded.diagnostics if each.severity is not Severity.NOTE]
-    return [each for each in loaded.diagnostics if each.severity is Severity.ERROR and each.is_loss]
+        return [diagnostic for diagnostic in loaded.diagnostics if diagnostic.severity is not Severity.NOTE]
+    return [
+        diagnostic
+        for diagnostic in loaded.diagnostics
+        if diagnostic.severity is Severity.ERROR and diagnostic.is_loss
+    ]
 
 
 def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
@@ -98,8 +102,11 @@ def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
 def _warnings(reading: Reading) -> list[Diagnostic]:
     if reading.written.config is None or reading.ready.config is None:
         return []
-    found = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]
-    return [dataclasses.replace(each, subject=each.subject and reading.place(each.subject)) for each in found]
+    warnings = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]
+    return [
+        dataclasses.replace(warning, subject=warning.subject and reading.place(warning.subject))
+        for warning in warnings
+    ]
 
 
 def _missing_functions(config: Config) -> Iterator[Diagnostic]:

@@ -99,8 +99,8 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     if start_obstacle(options, ready):
         return reject(options, ready)
     open_logs(options, ready.settings)
-    for remark in ready.remarks:
-        log.event(remark)
+    for note in ready.remarks:
+        log.event(note)
     try:
         status = enter_namespace(options, ready, starter)
     except AlreadyRunning:
@@ -199,7 +199,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
 
 def hold_pid_file(held: list[PidFile], path: str) -> None:
     """Add a pid file while the daemon runs."""
-    if all(each.path != path for each in held):
+    if all(pid_file.path != path for pid_file in held):
         try:
             held.append(PidFile(path))
         except (AlreadyRunning, OSError) as error:

@@ -99,8 +99,8 @@ class Acceptance:
 
     def problems(self) -> list[str]:
         """Return the critical ones. Warnings may be about the host, such as the size of its tables."""
-        found = self.daemon.status()["problems"]
-        return [" ".join(each.values()) for each in found if each["severity"] == "critical"]
+        problems = self.daemon.status()["problems"]
+        return [" ".join(problem.values()) for problem in problems if problem["severity"] == "critical"]
 
     def wait_healthy(self) -> None:
         self.node.wait_announced()
@@ -178,11 +178,11 @@ class Acceptance:
         if self.node.dataplane == DPVS:
             raise LeftOut("its probes do not pass DPVS")
         with ThreadPoolExecutor(1) as pool:
-            verdict = pool.submit(self.node.ctl, "doctor", "--timeout", "10", "--wait", "30")
-            while not verdict.done():  # it trusts only the clients that it sees
+            doctor = pool.submit(self.node.ctl, "doctor", "--timeout", "10", "--wait", "30")
+            while not doctor.done():  # it trusts only the clients that it sees
                 self.network.request()
                 time.sleep(TAKEOVER_PAUSE)
-        verdict.result()
+        doctor.result()
         return "finds no problem"
 
     def client_address(self) -> str:

@@ -141,8 +141,8 @@ class Network:
         except OSError:
             raise LabError(f"this host has no interface {self._interface}") from None
         with open(host.path, "rb") as namespace:
-            place = {"ifname": name, "link": link, "address": mac, "net_ns_fd": namespace.fileno()}
-            self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **place)
+            attributes = {"ifname": name, "link": link, "address": mac, "net_ns_fd": namespace.fileno()}
+            self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **attributes)
         self._undo.callback(_delete, host, name)  # the end of its namespace would free the address too late
         host.request("link", "set", index=host.index(name), state="up")
 
@@ -162,7 +162,9 @@ class Network:
         client, path = AgentClient(self._agent), f"{dpvs.device_path(self._agent.device)}/addr"
         client.open()
         try:
-            replies = [await client.send(method, path, {"addr": f"{each}/24"}) for each in (FRONT, BACK)]
+            replies = [
+                await client.send(method, path, {"addr": f"{address}/24"}) for address in (FRONT, BACK)
+            ]
             if method == "DELETE":  # the daemon has added these
                 await client.send(method, path, {"addr": f"{FRONT6}/64"})
                 route = {"dst": f"{FAR_CLIENT}/32", "gateway": CLIENT}
@@ -198,8 +200,8 @@ class Network:
             return ask(connection)
 
     def _close_sockets(self) -> None:
-        for each in (*self._listeners.values(), *self._transports):
-            each.close()
+        for endpoint in (*self._listeners.values(), *self._transports):
+            endpoint.close()
 
     def close(self) -> None:
         self._undo.close()

@@ -46,13 +46,13 @@ class Host(Namespace):
             host.request("link", "set", index=host.index(name), state="up")
 
     def add_addresses(self, interface: str, *addresses: str) -> None:
-        for each in map(ip_interface, addresses):
-            place = {"index": self.index(interface), "address": str(each.ip)}
-            self.request("addr", "add", **place, prefixlen=each.network.prefixlen, flags=IFA_F_NODAD)
+        for address in map(ip_interface, addresses):
+            attributes = {"index": self.index(interface), "address": str(address.ip)}
+            self.request("addr", "add", **attributes, prefixlen=address.network.prefixlen, flags=IFA_F_NODAD)
 
     def addresses(self, interface: str) -> set[str]:
         index = self.index(interface)
-        return {str(each.address) for each in self.inside(Rtnetlink().addresses) if each.ifindex == index}
+        return {str(entry.address) for entry in self.inside(Rtnetlink().addresses) if entry.ifindex == index}
 
     def route(self, destination: str, gateway: str, verb: str = "replace") -> None:
         self.request("route", verb, dst=destination, gateway=gateway)

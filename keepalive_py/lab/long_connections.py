@@ -190,7 +190,7 @@ class LongConnections:
 
     async def _send(self) -> None:
         """Send a byte a second on each connection, evenly spread."""
-        senders = [each for each in (*self.connections, *self.flows) if each.data != PUSH]
+        senders = [sender for sender in (*self.connections, *self.flows) if sender.data != PUSH]
         while True:
             started = time.monotonic()
             for batch in range(BATCH_COUNT):
@@ -206,19 +206,25 @@ class LongConnections:
 
     def all_answered(self, since: float = 0.0) -> bool:
         """Return whether the server has sent something on each connection since then (monotonic time)."""
-        return all(each.answered_at > since for each in (*self.connections, *self.flows) if not each.error)
+        return all(
+            connection.answered_at > since
+            for connection in (*self.connections, *self.flows)
+            if not connection.error
+        )
 
     def errors(self) -> Counter[str]:
         """Return how many connections ended for each reason."""
-        return Counter(each.error for each in (*self.connections, *self.flows) if each.error)
+        return Counter(
+            connection.error for connection in (*self.connections, *self.flows) if connection.error
+        )
 
     def longest_silence(self) -> float:
-        return max(each.silence for each in (*self.connections, *self.flows))
+        return max(connection.silence for connection in (*self.connections, *self.flows))
 
     def forget_silence(self) -> None:
         """Measure `longest_silence` from now."""
-        for each in (*self.connections, *self.flows):
-            each.silence = 0.0
+        for connection in (*self.connections, *self.flows):
+            connection.silence = 0.0
 
     def wait_answers(self, limit: float = 60.0) -> None:
         """Wait until each connection is lost, or the server has sent something on it. Raises LabError."""
@@ -226,7 +232,9 @@ class LongConnections:
         eventually(
             lambda: self.all_answered(since),
             within=limit,
-            what=lambda: f"{sum(each.answered_at <= since for each in self.connections)} are silent",
+            what=lambda: (
+                f"{sum(connection.answered_at <= since for connection in self.connections)} are silent"
+            ),
         )
 
     def check_alive(self) -> None:

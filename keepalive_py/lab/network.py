@@ -191,7 +191,7 @@ class ClusterNetwork:
         """Take down all links of node i, as if it had lost its power."""
         with self.cut_links(i, *SWITCHES):
             self.bridge.ip(f"link set node{i} down")
-            self.route_ipv6(*(each for each in self.numbers if each != i))
+            self.route_ipv6(*(number for number in self.numbers if number != i))
             try:
                 yield
             finally:

@@ -77,7 +77,9 @@ class ScenarioContext:
 
     def check_no_loss(self, since: float = 0.0) -> None:
         """Raise LabError if a connection failed since the start of the scenario, and began after `since`."""
-        impact = client_impact([each for each in self.client.attempts if each.began >= since], self.started)
+        impact = client_impact(
+            [attempt for attempt in self.client.attempts if attempt.began >= since], self.started
+        )
         if impact.failures or impact.resets > MAX_RESETS:
             raise LabError(f"the client lost connections: {impact} {impact.failures}")
 

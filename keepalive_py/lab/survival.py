@@ -158,7 +158,10 @@ def run_step(step: Step, cluster: Cluster, load: Load) -> list[str]:
     load.check_alive()
     impact = client_impact(load.short.attempts, started)
     rate = (load.short.opened - opened) / (time.monotonic() - started)
-    return [*(f"{kind}: {each}" for kind, each in load.long.items()), f"{impact}, {rate:.0f} a second"]
+    return [
+        *(f"{kind}: {connections}" for kind, connections in load.long.items()),
+        f"{impact}, {rate:.0f} a second",
+    ]
 
 
 def run_steps(cluster: Cluster, output: Callable[[str], None]) -> None:

@@ -53,10 +53,10 @@ class ApplicationServer(Server):
         if (request := await read_request(self, reader, writer)) is None:
             return
         # A Unix socket delivers at once. So when the loop is idle, the application waits for time to pass.
-        ours, theirs = socket.socketpair()
-        end = _ApplicationEnd(theirs, writer)
+        server_socket, application_socket = socket.socketpair()
+        end = _ApplicationEnd(application_socket, writer)
         await asyncio.get_running_loop().connect_accepted_socket(self._handlers, end)
-        response, to_application = await asyncio.open_connection(sock=ours)
+        response, to_application = await asyncio.open_connection(sock=server_socket)
         try:
             to_application.write(request)
             async with asyncio.TaskGroup() as group:

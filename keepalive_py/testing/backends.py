@@ -205,8 +205,8 @@ class Backends:
                 if kind in (None, backend.protocol or backend.server.kind):
                     return backend.server
         known = [
-            f"{target.endpoint} ({each.protocol or each.server.kind})"
-            for target, each in self._backends.items()
+            f"{target.endpoint} ({backend.protocol or backend.server.kind})"
+            for target, backend in self._backends.items()
         ]
         raise unknown("backend for", name, known, "backends")
 

@@ -73,10 +73,14 @@ class Confinement:
 
     def may_reach_snmp(self, socket: str | None) -> bool:
         try:
-            place = parse_socket(socket or DEFAULT_SOCKET)
+            address = parse_socket(socket or DEFAULT_SOCKET)
         except ValueError:
             return True  # the daemon reports it
-        return self._sandbox.owns_path(place) if isinstance(place, str) else self._sandbox.may_reach(*place)
+        return (
+            self._sandbox.owns_path(address)
+            if isinstance(address, str)
+            else self._sandbox.may_reach(*address)
+        )
 
     def _move(self, block: Any, *fields: str) -> Any:
         paths = {name: getattr(block, name) for name in fields}

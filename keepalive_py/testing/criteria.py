@@ -61,15 +61,19 @@ FIELDS: Final[dict[str, tuple[str, ...]]] = {
     "vrrp_state": ("instance", "state", "reason"),
     "drift": ("service", "reason"),
 }
-HEALTH_REASONS: Final = frozenset(each.value for each in Reason if each not in LOCAL_REASONS)
+HEALTH_REASONS: Final = frozenset(reason.value for reason in Reason if reason not in LOCAL_REASONS)
 REASONS: Final[dict[str, Collection[str]]] = {
     **dict.fromkeys(HEALTH_FIELDS, HEALTH_REASONS),
     **dict.fromkeys(("check_passed", "part_passed"), ("recovered",)),
     **dict.fromkeys(("check_failed", "attempt_failed", "server_down"), HEALTH_REASONS - {"recovered"}),
     **dict.fromkeys(OPERATOR_FIELDS, ("operator",)),
     **dict.fromkeys(REFUSAL_KINDS, ("configuration",)),
-    **dict.fromkeys(VIP_STATE_KINDS, tuple(each.value for each in EligibilityReason)),
-    "vrrp_state": (*(each.value for each in states.Reason), "removed by a reload", "replaced by a reload"),
+    **dict.fromkeys(VIP_STATE_KINDS, tuple(reason.value for reason in EligibilityReason)),
+    "vrrp_state": (
+        *(reason.value for reason in states.Reason),
+        "removed by a reload",
+        "replaced by a reload",
+    ),
     "drift": (*drift.REASONS.values(), drift.VIP_MOVED, drift.FOREIGN),
     "step_refused": tuple(errno.errorcode.values()),
 }
@@ -100,10 +104,12 @@ class Criteria:
         kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
         given = {name: value for name, value in written.items() if value is not None}
         for name in given.keys() - FIELDS[kind]:
-            others = ", ".join(sorted(each for each, has in FIELDS.items() if name in has))
+            others = ", ".join(
+                sorted(other_kind for other_kind, field_names in FIELDS.items() if name in field_names)
+            )
             own = ", ".join(FIELDS[kind]) or "its kind"
             raise UnknownName(f"{kind} has no {name}, only {own}; these kinds have one: {others}")
-        reasons = {*REASONS.get(kind, ()), *(each.reason for each in seen if each.kind == kind)}
+        reasons = {*REASONS.get(kind, ()), *(event.reason for event in seen if event.kind == kind)}
         readers: dict[str, Callable[[Any], str]] = {
             "server": canonical,
             "service": canonical,
@@ -116,7 +122,7 @@ class Criteria:
         return cls(kind, **{name: readers[name](value) for name, value in given.items()})
 
     def __str__(self) -> str:
-        return format_criteria({each.name: getattr(self, each.name) for each in fields(self)})
+        return format_criteria({field.name: getattr(self, field.name) for field in fields(self)})
 
     def matches(self, event: RecordedEvent, names: Names) -> bool:
         plain = ("kind", "reason", "check", "instance", "state", "address")

@@ -514,7 +514,7 @@ async def run_daemon(
     With `mock_scripts`, a MISC_CHECK follows the backend of its server, unless `run_scripts` is True.
     Raises ConfigError if the daemon would not start, and with `strict` if it would lose a part of the file.
     """
-    played = create_backends(backends, servers) or (Backends() if sockets else None)
+    test_backends = create_backends(backends, servers) or (Backends() if sockets else None)
     options = options or Options()
     if config_id is not None:
         options = dataclasses.replace(options, config_id=config_id)
@@ -527,16 +527,16 @@ async def run_daemon(
             dataplane or MemoryDataplane(),
             network or MemoryNetwork(),
             clock,
-            Verdicts() if played is None else None,
-            played,
+            Verdicts() if test_backends is None else None,
+            test_backends,
             Programs.chosen(run_scripts, mock_scripts),
             Sandbox(reach),
         )
         daemon = create_daemon(config, environment, options, template, values, strict=strict)
-        if played is not None:
-            played.check_names([daemon.runtime.running.written])
+        if test_backends is not None:
+            test_backends.check_names([daemon.runtime.running.written])
             stack.push_async_callback(
-                lambda: played.aclose() if clock is None else clock.run(played.aclose())
+                lambda: test_backends.aclose() if clock is None else clock.run(test_backends.aclose())
             )
         stack.push_async_callback(daemon.close)
         if clock is not None:  # pytest may end the fixture of the clock first

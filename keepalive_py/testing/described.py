@@ -120,7 +120,7 @@ class DescribedBackends(Backends):
                 (False, False): self.blackhole, (False, True): Server(),
                 (True, False): silent, (True, True): DatagramServer(kind="udp"),
             }  # fmt: skip
-            self._absent = {key: Backend(each, is_ours=False) for key, each in absent.items()}
+            self._absent = {key: Backend(server, is_ours=False) for key, server in absent.items()}
 
     async def _start(self, description: DescribedServer) -> Backend:
         name, kind, tls = str(description.target.endpoint), KINDS[description.protocol], description.tls

@@ -43,9 +43,9 @@ class KitWarning(UserWarning):
     """The test passes, but shows less than it seems to."""
 
 
-def warn(title: str, doubts: Iterable[str]) -> None:
+def warn(title: str, reasons: Iterable[str]) -> None:
     """Warn at the line of the test, if there are doubts."""
-    texts, level, frame = list(dict.fromkeys(doubts)), 1, inspect.currentframe()
+    texts, level, frame = list(dict.fromkeys(reasons)), 1, inspect.currentframe()
     while frame and frame.f_code.co_filename.startswith((f"{PACKAGE}/", contextlib.__file__)):
         level, frame = level + 1, frame.f_back
     if texts:
@@ -86,7 +86,7 @@ def about_kind(
     checks = [checker.config for server in servers for checker in server.checkers]
     if not checks:
         yield "no such server has a check"
-    elif kind == "attempt_failed" and not any(each.log_all_failures for each in checks):
+    elif kind == "attempt_failed" and not any(config.log_all_failures for config in checks):
         yield "that event needs `log_all_failures`"
     yield from about_checks(servers, check, are_real=are_real)
 

@@ -86,12 +86,12 @@ def format_events(
 ) -> str:
     """Return the last events that concern a failure, and the test's own actions, for its text."""
     relevant = [event for event in events if event.kind == "test" or is_relevant(event)]
-    remarks = []
+    notes = []
     if len(relevant) > MAX_EVENTS_SHOWN:
-        remarks.append(f"the last {MAX_EVENTS_SHOWN} of {len(relevant)}")
+        notes.append(f"the last {MAX_EVENTS_SHOWN} of {len(relevant)}")
     if len(relevant) < len(events):
-        remarks.append(f"without {len(events) - len(relevant)} about other things")
-    title = f"events ({', '.join(remarks)}):" if remarks else "events:"
+        notes.append(f"without {len(events) - len(relevant)} about other things")
+    title = f"events ({', '.join(notes)}):" if notes else "events:"
     lines = [f"  {event}" for event in relevant[-MAX_EVENTS_SHOWN:]]
     return "\n".join([title, *lines]) if lines else f"{title} none"
 

@@ -105,13 +105,13 @@ class Expectations:
 
         table = await self._poll(self.table, is_met, within)
         if not is_met(table):
-            meant = self._as_in(table, {service: servers})
-            present = {name: table[name] for name in meant if name in table}
-            text = format_difference(meant, present)
+            wanted = self._as_in(table, {service: servers})
+            present = {name: table[name] for name in wanted if name in table}
+            text = format_difference(wanted, present)
             others = "" if present else f"\n{unknown('service', service, table, 'services')}"
             self._fail(
                 f"{service} is not as expected (- expected, + present):\n{text}{others}",
-                self._of_services(meant),
+                self._of_services(wanted),
             )
         doubts.warn("expect_service shows little", self._doubts_about_table(canonical(service)))
 
@@ -262,7 +262,9 @@ class Expectations:
         self, criteria: Criteria, since: Mark | RecordedEvent | None
     ) -> list[RecordedEvent]:
         await self.wait_synced()
-        return [each for each in self._events_since(since) if criteria.matches(each, self.environment.names)]
+        return [
+            event for event in self._events_since(since) if criteria.matches(event, self.environment.names)
+        ]
 
     def _events_since(self, since: Mark | RecordedEvent | None) -> list[RecordedEvent]:
         if not isinstance(since, Mark | RecordedEvent | None):

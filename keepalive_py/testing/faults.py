@@ -62,10 +62,14 @@ class Faults:
     def _real_servers(self, name: str) -> set[Endpoint]:
         services, names = self.environment.programs.config.virtual_servers, self.environment.names
         servers = [(service_name(vs), rs.endpoint) for vs in services for rs in vs.real_servers]
-        meant = {each for service, each in servers if names.is_server(canonical(name), service, str(each))}
-        if not meant:
-            raise unknown("real_server", name, {str(each) for _, each in servers})
-        return meant
+        matching = {
+            endpoint
+            for service, endpoint in servers
+            if names.is_server(canonical(name), service, str(endpoint))
+        }
+        if not matching:
+            raise unknown("real_server", name, {str(endpoint) for _, endpoint in servers})
+        return matching
 
     def set_dns(self, name: str, *records: str | Srv, ttl: float = 0) -> None:
         """Let DNS answer for the name of a dns_pool with these addresses, or with these `Srv` records.
@@ -148,9 +152,9 @@ class Faults:
     def write_file(self, path: str | os.PathLike[str], text: str) -> None:
         """Write the file that stands for a path of the configuration, such as that of a track_file."""
         config, root = self.environment.programs.config, str(self.environment.directory / "root")
-        tracked = {config.global_defs.reload_time_file, *(each.path for each in config.track_files.values())}
+        tracked = {config.global_defs.reload_time_file, *(file.path for file in config.track_files.values())}
         if str(self.path(path)) not in tracked and not self.environment.sandbox.owns_path(path):
-            written = [each.removeprefix(root) for each in tracked if each]
+            written = [file.removeprefix(root) for file in tracked if file]
             warn("write_file has no effect", [str(unknown("track_file has", path, written))])
         self._note(f"{path} has {text.strip()!r}")
         write_atomic(str(self.path(path)), text.encode(), mode=0o644)

@@ -33,8 +33,8 @@ class InProcessDaemon(DaemonRuntime):
     def __init__(self, options: Options, environment: InProcessEnvironment, ready: LoadedConfig) -> None:
         self.environment = environment
         self.simulated_host = host = SimulatedHost(environment)
-        for named in filter(None, (options.state_directory, options.control)):
-            environment.sandbox.add_path(named)
+        for path in filter(None, (options.state_directory, options.control)):
+            environment.sandbox.add_path(path)
         if options.snmp and not environment.confinement.may_reach_snmp(options.snmp_socket):
             options = replace(options, snmp=False)
         ready = host.confine(ready)
@@ -80,7 +80,9 @@ class InProcessDaemon(DaemonRuntime):
     async def end(self) -> None:
         await self.stop()
         observers = self.environment.network.machine.observers
-        observers[:] = [each for each in observers if each != self.simulated_host.on_machine_change]
+        observers[:] = [
+            observer for observer in observers if observer != self.simulated_host.on_machine_change
+        ]
 
     @property
     def backend(self) -> ControlBackend:

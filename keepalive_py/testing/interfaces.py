@@ -29,16 +29,16 @@ def provide_interfaces(network: MemoryNetwork, config: Config, number: int) -> N
         if name not in network.links():
             network.set_link(name, kind="")
     settings = build_settings(config)
-    of_daemon = {line.address for line in config.static_addresses}
-    of_daemon.update(address for router in settings.routers for address in router.addresses)
+    set_by_daemon = {line.address for line in config.static_addresses}
+    set_by_daemon.update(address for router in settings.routers for address in router.addresses)
     for instance in config.vrrp_instances.values():
         link, source = instance.interface or DEFAULT_LINK, instance.source
         if link not in network.links():
             continue
         if source is not None:
-            if source not in of_daemon and not network.links_with(source):
+            if source not in set_by_daemon and not network.links_with(source):
                 network.add_address(source, link)
-        elif not any(_can_send(address, instance) for address in network.addresses_of(link) - of_daemon):
+        elif not any(_can_send(address, instance) for address in network.addresses_of(link) - set_by_daemon):
             subnet = 256 * network.links()[link].ifindex
             network.add_address(
                 (OWN_IPV4 if instance.family is Family.INET else OWN_IPV6) + subnet + number, link

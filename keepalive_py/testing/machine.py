@@ -99,16 +99,16 @@ class Machine:
         return 0
 
     def add_address(self, entry: AddressEntry) -> int:
-        place = place_of(entry)
+        key = place_of(entry)
         if entry.ifindex not in self.links:
             return errno.ENODEV
-        if place in self.addresses:
+        if key in self.addresses:
             return errno.EEXIST
-        if place[1] in self.refused:
+        if key[1] in self.refused:
             return errno.EACCES
-        self.addresses[place] = entry
+        self.addresses[key] = entry
         if entry.proto:
-            self.announced.pop(place, None)
+            self.announced.pop(key, None)
         self._send("address", entry)
         return 0
 

@@ -49,10 +49,10 @@ class Names:
                 known = service.servers.get(str(rs.endpoint), ())
                 service.servers[str(rs.endpoint)] = tuple({*known, *(check.KIND for check in rs.checks)})
         self.addresses.update(str(line.address) for line in config.static_addresses)
-        for name, each in config.vrrp_instances.items():
+        for name, instance in config.vrrp_instances.items():
             self.instances.add(name)
             self.addresses.update(
-                str(line.address) for line in (*each.virtual_addresses, *each.excluded_addresses)
+                str(line.address) for line in (*instance.virtual_addresses, *instance.excluded_addresses)
             )
         if (block := block_of(config)) is not None:
             self.prefixes.update(block.prefixes)
@@ -62,7 +62,7 @@ class Names:
         if service in self._services and wanted in self._services[service].names:
             return True
         entries = self._services[service].entries if service in self._services else ()
-        return wanted is None or any(wanted in spellings(each) for each in (service, *entries))
+        return wanted is None or any(wanted in spellings(name) for name in (service, *entries))
 
     def is_server(self, wanted: str | None, service: str, server: str) -> bool:
         """A server without a port stands in the table with the ports of its service."""
@@ -71,7 +71,7 @@ class Names:
         known, names = self._services[service], [server]
         if server.endswith(":0"):
             names += [f"{server[:-1]}{port}" for port in known.ports]
-        return any(wanted in spellings(f"{known.protocol} {each}") for each in names)
+        return any(wanted in spellings(f"{known.protocol} {name}") for name in names)
 
     def entries(self, service: str) -> set[str]:
         """Return the names in the table of the virtual servers that are called so."""
@@ -94,7 +94,7 @@ class Names:
     def require_address(self, address: str) -> None:
         """Raises UnknownName unless VRRP or BGP can give the node this address."""
         with contextlib.suppress(ValueError):
-            if address in self.addresses or any(parse_address(address) in each for each in self.prefixes):
+            if address in self.addresses or any(parse_address(address) in prefix for prefix in self.prefixes):
                 return
         raise unknown("virtual address", address, {*self.addresses, *map(str, self.prefixes)})
 
@@ -103,7 +103,7 @@ def table_name(name: object, present: Collection[str]) -> str:
     """Return the one of the `present` services or servers that is meant, or else the canonical name. Raises
     UnknownName if several are."""
     wanted = canonical(name)
-    meant = [wanted] if wanted in present else [each for each in present if wanted in spellings(each)]
-    if len(meant) > 1:
-        raise UnknownName(f"{name} can mean {' or '.join(meant)}: write one of these")
-    return meant[0] if meant else wanted
+    matches = [wanted] if wanted in present else [other for other in present if wanted in spellings(other)]
+    if len(matches) > 1:
+        raise UnknownName(f"{name} can mean {' or '.join(matches)}: write one of these")
+    return matches[0] if matches else wanted

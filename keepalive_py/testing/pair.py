@@ -168,15 +168,15 @@ async def run_pair(
         directory = directory or Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="keepalive-")))
         clock = clock or running_clock() or stack.enter_context(contextlib.closing(VirtualClock()))
         require_loop(clock.loop)
-        played = create_backends(backends, servers)
-        if played is not None:
-            stack.push_async_callback(lambda: clock.run(played.aclose()))
+        test_backends = create_backends(backends, servers)
+        if test_backends is not None:
+            stack.push_async_callback(lambda: clock.run(test_backends.aclose()))
         history, switch, sandbox, nodes = History(), Switch(), Sandbox(reach), dict[str, Daemon]()
         for number, (name, source) in enumerate(sources.items(), 1):
             (directory / name).mkdir(exist_ok=True)
             environment = InProcessEnvironment(
-                directory / name, clock=clock, verdicts=Verdicts() if played is None else None,
-                backends=played, programs=Programs.chosen(run_scripts, mock_scripts),
+                directory / name, clock=clock, verdicts=Verdicts() if test_backends is None else None,
+                backends=test_backends, programs=Programs.chosen(run_scripts, mock_scripts),
                 sandbox=sandbox.renewed(), records=Records(history, name), switch=switch, number=number,
             )  # fmt: skip
             nodes[name] = create_daemon(
@@ -184,8 +184,8 @@ async def run_pair(
             )
             stack.push_async_callback(nodes[name].close)
         _connect(nodes, switch)
-        if played is not None:
-            played.check_names([node.runtime.running.written for node in nodes.values()])
+        if test_backends is not None:
+            test_backends.check_names([node.runtime.running.written for node in nodes.values()])
         for node in nodes.values() if start else ():
             await node.start()
         yield Pair(nodes, clock, switch, history)

@@ -57,15 +57,21 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     """Raises ConfigError if the daemon would not start, and with `strict` for an error that loses something
     or an include that the checkout lacks. Another loss that `-t` accepts is a warning."""
     ready = loaded(options, checkout=checkout)
-    why = start_obstacle(options, ready)
-    refused = [each for each in ready.losses if each.severity is Severity.ERROR or is_lost_include(each)]
-    if why or (strict and refused):
-        shown = [each for each in ready.diagnostics if each in refused or (why and each in ready.errors)]
-        text = "\n".join(render_text(each, SourceLines(checkout)) for each in shown) or why
+    blocker = start_obstacle(options, ready)
+    refused = [
+        problem for problem in ready.losses if problem.severity is Severity.ERROR or is_lost_include(problem)
+    ]
+    if blocker or (strict and refused):
+        shown = [
+            problem
+            for problem in ready.diagnostics
+            if problem in refused or (blocker and problem in ready.errors)
+        ]
+        text = "\n".join(render_text(problem, SourceLines(checkout)) for problem in shown) or blocker
         if CONFIG_DIRECTORY in text and checkout.path(CONFIG_DIRECTORY) != CONFIG_DIRECTORY:
             text += f"\n{checkout.directory} stands for {CONFIG_DIRECTORY}, and must have those files"
         raise ConfigError(
-            text if why else f"{text}\nThe daemon would start with this loss; `strict=False` accepts it."
+            text if blocker else f"{text}\nThe daemon would start with this loss; `strict=False` accepts it."
         )
     if strict:
         warn("the configuration runs, but `-t` fails", map(log.diagnostic_line, ready.errors))
@@ -93,14 +99,14 @@ def vetted(
 
 def _about_keys(config: Config, is_own: Callable[[str], bool]) -> Iterator[Diagnostic]:
     instances = {
-        name: each
-        for name, each in config.vrrp_instances.items()
-        if each.hmac and all(is_own(key.file) for key in each.hmac.keys if key.file)
+        name: instance
+        for name, instance in config.vrrp_instances.items()
+        if instance.hmac and all(is_own(key.file) for key in instance.hmac.keys if key.file)
     }
     sessions = {
-        name: each
-        for name, each in config.bfd_instances.items()
-        if all(is_own(key.file) for key in each.keys if key.file)
+        name: session
+        for name, session in config.bfd_instances.items()
+        if all(is_own(key.file) for key in session.keys if key.file)
     }
     own = Loaded(replace(config, vrrp_instances=instances, bfd_instances=sessions), (), (), ())
     yield from read_hmac_keys(read_bfd_passwords(own)).diagnostics

@@ -29,7 +29,7 @@ class UnknownName(LookupError, ValueError, AssertionError):
 
 
 def advice(name: object, known: Collection[str]) -> str:
-    by_lower_case = {each.lower(): each for each in known}
+    by_lower_case = {word.lower(): word for word in known}
     near = difflib.get_close_matches(str(name).lower(), by_lower_case, 1, cutoff=0.5)
     return f" (did you mean {by_lower_case[near[0]]}?)" if near else ""
 
@@ -48,9 +48,9 @@ def choose(subject: str, name: object, known: Collection[str]) -> str:
     text = str(name.value if isinstance(name, enum.Enum) else name)
     if text in known:
         return text
-    for each in known:
-        if re.split("[-_ ]", each.lower()) == re.split("[-_ ]", text.strip().lower()):
-            return each
+    for word in known:
+        if re.split("[-_ ]", word.lower()) == re.split("[-_ ]", text.strip().lower()):
+            return word
     raise unknown(subject, text, known, "possible")
 
 

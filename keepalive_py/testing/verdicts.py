@@ -31,7 +31,7 @@ def as_verdict(result: Verdict | Reason | str) -> Verdict:
     """
     if isinstance(result, (Passed, Failed, Unknown)):
         return result
-    name = choose("result", result, ("passed", *(each.value for each in Reason)))
+    name = choose("result", result, ("passed", *(known.value for known in Reason)))
     if name == "passed":
         return PASSED
     reason = Reason(name)

@@ -115,16 +115,16 @@ def seconds(text: str) -> float:
 def run(args: argparse.Namespace) -> int:
     from keepalive_py.diagnosis.doctor import Examination
 
-    others: list[Problem] = []
+    daemon_problems: list[Problem] = []
     try:
         if args.real_server or args.method:
             examination = Examination(run_in(args.namespace, lambda: examine_real_server(args)))
         else:
-            examination, others = examine_node(args)
+            examination, daemon_problems = examine_node(args)
     except (KeepaliveError, OSError) as error:
         examination = Examination(gaps=[str(error)])
     reports = (*examination.instances, *examination.reports)
-    problems = [*(problem for report in reports for problem in report.problems()), *others]
+    problems = [*(problem for report in reports for problem in report.problems()), *daemon_problems]
     cause = main_cause(problems, examination.instances)
     state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
     summary = (
@@ -151,7 +151,7 @@ def run(args: argparse.Namespace) -> int:
                     }
                     for report in examination.instances
                 ],
-                "daemon_problems": [problem.as_json() for problem in others],
+                "daemon_problems": [problem.as_json() for problem in daemon_problems],
                 "gaps": examination.gaps,
                 "files_differ": examination.files_differ,
             }
@@ -159,7 +159,7 @@ def run(args: argparse.Namespace) -> int:
     else:
         # A monitoring system takes what follows a bar for performance data.
         print(f"{state.upper()}: {printable(summary).replace('|', '/')}")
-        for line in lines(examination, others, Colorizer()):
+        for line in lines(examination, daemon_problems, Colorizer()):
             print(line)
     return EXIT_STATUS[state]
 
@@ -171,9 +171,9 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     """Return the result, and the problems of the daemon that it does not have."""
     from keepalive_py.diagnosis.doctor import DaemonView, Doctor, Examination
 
-    (status, silence), daemon = daemon_status(args.control), None
-    if silence and not args.file:  # its configuration is not known
-        raise KeepaliveError(f"{silence}; name its configuration with -f")
+    (status, daemon_error), daemon = daemon_status(args.control), None
+    if daemon_error and not args.file:  # its configuration is not known
+        raise KeepaliveError(f"{daemon_error}; name its configuration with -f")
     if status is not None:
         toa = status["client_addresses"]
         known = [Problem.from_json(row) for row in status["problems"]]
@@ -208,7 +208,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
                 ),
             )
             examination.reports, examination.gaps = of_services.reports, of_services.gaps
-    examination.gaps += filter(None, (silence, reading.doubt))
+    examination.gaps += filter(None, (daemon_error, reading.doubt))
     return examination, conclude(examination, config, daemon.problems if daemon else (), args)
 
 
@@ -272,7 +272,7 @@ def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Prob
 
 
 def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding]:
-    return [each for each in findings if each.problem is None or each.problem.kind not in kinds]
+    return [finding for finding in findings if finding.problem is None or finding.problem.kind not in kinds]
 
 
 def instances_of(config: Config, name: str | None, chosen: Sequence[VirtualServer]) -> list[VrrpInstance]:
@@ -305,19 +305,19 @@ def examining(
     if not instances:
         yield
         return
-    place = args.namespace or namespace or config.global_defs.net_namespace
+    vrrp_namespace = args.namespace or namespace or config.global_defs.net_namespace
     try:
-        doctor = run_in(place, lambda: InstanceDoctor(config, instances, read_rows))
+        doctor = run_in(vrrp_namespace, lambda: InstanceDoctor(config, instances, read_rows))
     except OSError as error:
         yield
         examination.gaps.append(f"cannot examine VRRP: {error.strerror}; run this as root")
         return
     with contextlib.closing(doctor):
         yield
-        for_adverts = min(3 * max(each.advert_interval for each in instances), MAX_TIMEOUT)
+        for_adverts = min(3 * max(instance.advert_interval for instance in instances), MAX_TIMEOUT)
         wait = args.wait or max(WAIT_FOR_NAMED if args.client else WAIT, for_adverts)
         examination.instances = run_in(
-            place, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
+            vrrp_namespace, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
         )
     examination.gaps += doctor.gaps
     balancing = {str(server) for server in doctor.balancing}  # they have the address, or would not balance
@@ -428,11 +428,11 @@ def role_of_arguments(args: argparse.Namespace) -> Role:
     wanted = parse_name(args.service or "")
     if wanted.address is None or wanted.port is None or not 0 <= wanted.port <= 0xFFFF:
         raise KeepaliveError("--method needs the service as ADDRESS:PORT, such as 192.0.2.10:80")
-    own = Endpoint(ip_address(bytes(len(wanted.address.packed))), wanted.port)
+    any_address = Endpoint(ip_address(bytes(len(wanted.address.packed))), wanted.port)
     return Role(
         virtual=Endpoint(wanted.address, wanted.port),
         protocol=Protocol.UDP if args.udp else Protocol.TCP,
-        server=Server(own, Forwarding(args.method)),
+        server=Server(any_address, Forwarding(args.method)),
         nodes=args.node,
         toa=toa_readers([]) if args.method == Forwarding.FNAT.value else (),
     )

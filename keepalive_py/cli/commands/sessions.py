@@ -273,15 +273,15 @@ def _in_order(args: argparse.Namespace, sessions: Iterator[Session]) -> list[Ses
     return sorted(sessions, key=key, reverse=args.reverse)  # type: ignore[arg-type]
 
 
-def _row(one: Session) -> str:
+def _row(session: Session) -> str:
     return COLUMNS % (
-        NAMES[one.protocol],
-        show_end(one.client, one.client_port),
-        show_end(one.virtual, one.virtual_port),
-        show_end(one.local, one.local_port),
-        show_end(one.server, one.server_port),
-        one.state,
-        one.timeout,
+        NAMES[session.protocol],
+        show_end(session.client, session.client_port),
+        show_end(session.virtual, session.virtual_port),
+        show_end(session.local, session.local_port),
+        show_end(session.server, session.server_port),
+        session.state,
+        session.timeout,
     )
 
 

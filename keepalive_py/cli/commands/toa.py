@@ -273,7 +273,7 @@ def _verify_lines(state: ModuleState) -> Iterator[str]:
     for result in state.results or ():
         yield f"  {result}"
         if result.verdict is Verdict.WORKS:
-            sources = ", ".join(place.value for place in result.read_from) or "a combination"
+            sources = ", ".join(source.value for source in result.read_from) or "a combination"
             yield f"    address read from: {sources}"
 
 

@@ -50,8 +50,8 @@ def run(args: argparse.Namespace) -> int:
     """Return 1 if a check fails, else 2 if one cannot run or the file has errors."""
     ready = load(options_of(args, args.file))
     print_diagnostics(ready.errors if ready.config else ready.diagnostics, sys.stderr)
-    for remark in ready.disabled:
-        print(remark, file=sys.stderr)
+    for note in ready.disabled:
+        print(note, file=sys.stderr)
     if ready.config is None:
         return EXIT_UNKNOWN
     config = select(ready.config, args.server, args.service)

@@ -49,7 +49,7 @@ def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
     if inner.keyword == "connect_port" and inner.parent is not None:
         targets = inner.parent.named("connect_ip")
         return renaming.leaves_port(text) and any(
-            renaming.mentions_address(each.line.raw) for each in targets
+            renaming.mentions_address(target.line.raw) for target in targets
         )
     if NUMBERS.fullmatch(" ".join(inner.line.texts[1:])):
         return False
@@ -61,8 +61,8 @@ def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
 def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
     steps, entry = [], inner
     while entry is not block and entry.parent is not None:
-        twins = entry.parent.named(entry.keyword)
-        number = f" {twins.index(entry) + 1}" if entry.is_block and len(twins) > 1 else ""
+        same_keyword = entry.parent.named(entry.keyword)
+        number = f" {same_keyword.index(entry) + 1}" if entry.is_block and len(same_keyword) > 1 else ""
         steps.append(entry.keyword + number)
         entry = entry.parent
     path = "/".join(reversed(steps))

@@ -46,7 +46,7 @@ def nested(head: str, lines: Iterable[NewLine]) -> list[NewLine]:
 def spliced(text: str, splices: Iterable[Splice]) -> str:
     """Apply splices. Of two that overlap, the second removes only what the first has left."""
     parts, position = [], 0
-    for splice in sorted(dict.fromkeys(splices), key=lambda each: each.start):
+    for splice in sorted(dict.fromkeys(splices), key=lambda splice: splice.start):
         parts += [text[position : splice.start], splice.text]
         position = max(position, splice.end)
     return "".join([*parts, text[position:]])

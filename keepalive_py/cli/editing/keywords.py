@@ -47,7 +47,7 @@ def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> 
 def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry]:
     """Return the lines of a block that these settings would replace or remove in a copy of it."""
     whole = Scope(scope.grammar, scope.parent, scope.main, [*scope.side, *scope.shared])
-    found: set[Entry] = set()
+    overridden: set[Entry] = set()
     for path, value in settings.items():
         steps = path.split("/")
         keywords = _declarations(scope.grammar, steps)
@@ -58,8 +58,8 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
         if depth == len(steps) - 1:
             main, side = _entries(layout, inner, keywords[-1], steps[-1])
             for entry in (*main, *side):
-                found.update([entry], entry.descendants() if is_off(keywords[-1], value) else ())
-    return found
+                overridden.update([entry], entry.descendants() if is_off(keywords[-1], value) else ())
+    return overridden
 
 
 def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:
@@ -74,9 +74,9 @@ def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:
 
 def _scopes(layout: Layout, service: str | None, server: str | None) -> list[Scope]:
     if server is not None:
-        return [each.scope for each in select_servers(layout, service, server)]
+        return [block.scope for block in select_servers(layout, service, server)]
     if service is not None:
-        return [each.scope for each in select_services(layout, service)]
+        return [block.scope for block in select_services(layout, service)]
     return [top_scope(layout)]
 
 
@@ -103,8 +103,8 @@ def _declarations(grammar: Grammar, steps: Sequence[str]) -> list[Keyword]:
 
 def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
     """An alias or a deprecated name sets the same value."""
-    found = grammar.find(entry.keyword)
-    return found is not None and keyword.name in (found.name, found.deprecated)
+    declared = grammar.find(entry.keyword)
+    return declared is not None and keyword.name in (declared.name, declared.deprecated)
 
 
 def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple[list[Entry], list[Entry]]:
@@ -137,13 +137,13 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple
 def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> Scope | None:
     assert isinstance(keyword.kind, Block)
     main, side = _entries(layout, scope, keyword, step)
-    found = [*main, *side]
-    if len(found) > 1 and not keyword.kind.merged:
-        places = ", ".join(layout.position(each.line.span) for each in found)
-        choice = f"{keyword.name} 1" if keyword.kind.head is None else found[0].line.raw
-        raise EditError(f"`{step}` is ambiguous ({places}): name one, as in `{choice}`")
+    entries = [*main, *side]
+    if len(entries) > 1 and not keyword.kind.merged:
+        positions = ", ".join(layout.position(entry.line.span) for entry in entries)
+        choice = f"{keyword.name} 1" if keyword.kind.head is None else entries[0].line.raw
+        raise EditError(f"`{step}` is ambiguous ({positions}): name one, as in `{choice}`")
     side_head = keyword.name if keyword.kind.merged and scope.parent is None else ""
-    return Scope(scope.grammar.inner(keyword), scope, main, side, side_head=side_head) if found else None
+    return Scope(scope.grammar.inner(keyword), scope, main, side, side_head=side_head) if entries else None
 
 
 def _descend(
@@ -200,7 +200,7 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
         lines = nested(keyword.name, [])
     for missing in reversed(keywords[depth:-1]):
         lines = nested(missing.name, lines)
-    is_extension = any(each.since == "ours" for each in keywords[depth:])
+    is_extension = any(declared.since == "ours" for declared in keywords[depth:])
     if scope.main and not is_extension:
         _require_known_value(layout, scope.first, keyword, line)
     return [_insert(layout, scope, keywords[depth], lines, is_extension)]
@@ -289,8 +289,8 @@ def _insert(
 def _anchor(layout: Layout, block: Entry, keyword: Keyword) -> Entry | None:
     """Return the line that a new one follows: the one that it refines, as `sorry_server_inhibit` does, or
     else the last one above the inner blocks."""
-    candidates = [each for each in block.children if keyword.name.startswith(f"{each.keyword}_")]
+    candidates = [entry for entry in block.children if keyword.name.startswith(f"{entry.keyword}_")]
     if not candidates:
-        candidates = list(takewhile(lambda each: not each.is_block, block.children))
-    own = [each for each in candidates if each.file == block.file and layout.is_editable(each)]
+        candidates = list(takewhile(lambda entry: not entry.is_block, block.children))
+    own = [entry for entry in candidates if entry.file == block.file and layout.is_editable(entry)]
     return own[-1] if own else None

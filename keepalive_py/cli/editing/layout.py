@@ -53,8 +53,8 @@ class Layout:
         return self._documents[file]
 
     def position(self, span: Span) -> str:
-        place = self._files.place(span)
-        return f"{place.file}:{place.line}"
+        original = self._files.place(span)
+        return f"{original.file}:{original.line}"
 
     # Which lines may be changed.
 

@@ -146,23 +146,25 @@ def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
 def all_services(layout: Layout) -> list[ServiceBlock]:
     """Return the services of both files. The side file extends those with the same head, as in `build`."""
     top, grammar = top_scope(layout), inner_grammar(top_grammar(), "virtual_server")
-    found = [
+    blocks = [
         (head, _protocol(entry), Scope(grammar, top, [entry], [])) for entry, head in _headed(layout.main)
     ]
     by_head: dict[Service, list[tuple[Protocol | None, Scope]]] = {}
-    for head, protocol, scope in found:
+    for head, protocol, scope in blocks:
         by_head.setdefault(head, []).append((protocol, scope))
     for entry, head in _headed(layout.side):
         protocol = _protocol(entry)
-        extended = [scope for own, scope in by_head.get(head, ()) if protocol in (None, own)]
+        extended = [
+            scope for main_protocol, scope in by_head.get(head, ()) if protocol in (None, main_protocol)
+        ]
         for scope in extended:
             scope.side.append(entry)
         if not extended:
             scope = Scope(grammar, top, [], [entry])
-            found.append((head, protocol, scope))
+            blocks.append((head, protocol, scope))
     group_uses: Counter[str | None] = Counter()
     services = []
-    for head, protocol, scope in found:
+    for head, protocol, scope in blocks:
         services.append(_service_block(head, protocol, scope, group_uses[head.group]))
         group_uses[head.group] += 1
     return services
@@ -215,11 +217,11 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
     services = all_services(layout)
     if name is None:
         assert server is not None
-        return choose(layout, services, [each for each in services if find_servers([each], server)])
-    chosen = [each for each in services if is_service(each.vs, name)]
+        return choose(layout, services, [service for service in services if find_servers([service], server)])
+    chosen = [service for service in services if is_service(service.vs, name)]
     if not chosen:
         require_no_member(layout, name)
-        known = [each.vs.name or str(each.vs.endpoint or vs_name(each.vs)) for each in services]
+        known = [service.vs.name or str(service.vs.endpoint or vs_name(service.vs)) for service in services]
         meant = nearest(name, known)
         hint = (
             f"did you mean `{meant}`?" if meant else "`keepalive-ctl config check` shows lines that are lost"
@@ -230,11 +232,11 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
 
 def require_no_member(layout: Layout, name: str) -> None:
     """Refuse the name of a group's member: the block of its service also serves the other members."""
-    for each in all_services(layout):
-        if each.head.group is not None and is_service(each.vs, name, layout.config):
-            group = f"group {each.head.group}"
+    for service in all_services(layout):
+        if service.head.group is not None and is_service(service.vs, name, layout.config):
+            group = f"group {service.head.group}"
             raise EditError(
-                f"{layout.position(each.scope.first.line.span)}: {name} is a member of `{group}`: "
+                f"{layout.position(service.scope.first.line.span)}: {name} is a member of `{group}`: "
                 f"name `{group}` to edit the service of all members, or edit the group by hand"
             )
 
@@ -268,17 +270,17 @@ def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock
     if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
         return False
     assert entry.parent is not None
-    above = takewhile(lambda each: each is not entry, entry.parent.children)
+    above = takewhile(lambda sibling: sibling is not entry, entry.parent.children)
     methods = (
         entry.named("lvs_method")
-        or [each for each in above if each.keyword in METHOD_KEYWORDS]
+        or [sibling for sibling in above if sibling.keyword in METHOD_KEYWORDS]
         or service.scope.first.named(*METHOD_KEYWORDS)
     )
     return bool(methods) and methods[-1].line.text(1) in ("DR", "TUN")
 
 
 def find_servers(services: Iterable[ServiceBlock], name: str) -> list[ServerBlock]:
-    found: list[ServerBlock] = []
+    servers: list[ServerBlock] = []
     for service in services:
         outer = service.scope
         grammar = inner_grammar(outer.grammar, "real_server")
@@ -291,15 +293,15 @@ def find_servers(services: Iterable[ServiceBlock], name: str) -> list[ServerBloc
             if scope.main and scope.main[0].keyword == "real_server":
                 scope.side_head = f"real_server {ServerHead().write(endpoint)}"
             if scope.main or scope.side:
-                found.append(ServerBlock(service, endpoint, scope))
-    return found
+                servers.append(ServerBlock(service, endpoint, scope))
+    return servers
 
 
 def select_servers(layout: Layout, service: str | None, server: str) -> list[ServerBlock]:
     """Raises UnknownTarget if there is none."""
     require_server_name(server)
-    found = find_servers(select_services(layout, service, server=server), server)
-    if not found:
+    servers = find_servers(select_services(layout, service, server=server), server)
+    if not servers:
         within = "" if service is None else f" in `{service}`"
         raise UnknownTarget(f"{layout.main.file} has no real server {server}{within}")
-    return found
+    return servers

@@ -65,9 +65,9 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
 
 def _present(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
     """A `real_server` of the side file that extends none of the main file is no server."""
-    for found in find_servers([service], str(endpoint)):
-        if found.scope.main or not service.scope.main or found.scope.first.keyword != "real_server":
-            return found
+    for server in find_servers([service], str(endpoint)):
+        if server.scope.main or not service.scope.main or server.scope.first.keyword != "real_server":
+            return server
     return None
 
 
@@ -79,12 +79,12 @@ def _endpoint(server: str, default_port: int) -> Endpoint:
 
 def _plain(layout: Layout, server: str, service: str) -> Addition:
     blocks = select_services(layout, service)
-    if len({each.key for each in blocks}) > 1:
-        names = ", ".join(vs_name(each.vs) for each in blocks)
+    if len({block.key for block in blocks}) > 1:
+        names = ", ".join(vs_name(block.vs) for block in blocks)
         raise EditError(f"`{service}` selects several services: name one of {names}, or a server to copy")
-    own = blocks[0].head.endpoint
-    endpoint = _endpoint(server, 0 if own is None else own.port)
-    return next((each for each in blocks if _present(each, endpoint)), blocks[-1]), endpoint, None
+    virtual = blocks[0].head.endpoint
+    endpoint = _endpoint(server, 0 if virtual is None else virtual.port)
+    return next((block for block in blocks if _present(block, endpoint)), blocks[-1]), endpoint, None
 
 
 def _like(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
@@ -94,12 +94,12 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
         if not present:
             within = "" if service is None else f" in `{service}`"
             raise UnknownTarget(f"{layout.main.file} has no real server {like}{within} to copy")
-        return [(each.service, each.endpoint, None) for each in present]
+        return [(block.service, block.endpoint, None) for block in present]
     # The copy of a repeated request can have the address of its original.
-    originals = [each for each in originals if each.endpoint != _endpoint(server, 0)] or originals
-    if parse_name(server).port and len({each.endpoint.port for each in originals}) > 1:
+    originals = [block for block in originals if block.endpoint != _endpoint(server, 0)] or originals
+    if parse_name(server).port and len({block.endpoint.port for block in originals}) > 1:
         raise EditError(f"{like} has several ports: name one of them, or give the new server without a port")
-    return [(each.service, _endpoint(server, each.endpoint.port), each) for each in originals]
+    return [(block.service, _endpoint(server, block.endpoint.port), block) for block in originals]
 
 
 def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
@@ -146,19 +146,19 @@ def _asks_another_host(port: Entry, server: Endpoint) -> bool:
     """Tell whether the check with this `connect_port` has a `connect_ip` that is not the server's."""
     assert port.parent is not None
     own = Renaming({server.address}, None, 0, 0)
-    return any(not own.mentions_address(each.line.raw) for each in port.parent.named("connect_ip"))
+    return any(not own.mentions_address(target.line.raw) for target in port.parent.named("connect_ip"))
 
 
 def remove_server(node: Node, server: str, service: str | None) -> None:
     require_server_name(server)
     layout = node.layout
-    found = find_servers(select_services(layout, service, server=server), server)
+    servers = find_servers(select_services(layout, service, server=server), server)
     splices: list[Splice] = []
-    for each in found:
-        outer = each.service.scope
-        splices += map(layout.remove, each.scope.main)
-        splices += [outer.remove_from_side(layout, entry) for entry in each.scope.side]
-        splices += map(layout.remove, _unused(layout, each, found))
+    for block in servers:
+        outer = block.service.scope
+        splices += map(layout.remove, block.scope.main)
+        splices += [outer.remove_from_side(layout, entry) for entry in block.scope.side]
+        splices += map(layout.remove, _unused(layout, block, servers))
     node.apply(splices)
 
 

@@ -68,7 +68,7 @@ def add_service(
     )
     for path, value in settings.items():
         layout = node.layout
-        node.apply(set_in(layout, [each.scope for each in _find(layout, head, protocol)], path, value))
+        node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
     if servers:
         _set_servers(node, _find(node.layout, head, protocol)[0], servers)
 
@@ -94,24 +94,28 @@ def _name_of(service: ServiceBlock) -> str:
 
 def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[ServiceBlock]:
     services = all_services(layout)
-    same = [each for each in services if each.head == head and protocol in (None, each.vs.protocol)]
+    same = [
+        service for service in services if service.head == head and protocol in (None, service.vs.protocol)
+    ]
     return choose(layout, services, same)
 
 
 def _original(layout: Layout, head: Service, protocol: Protocol | None, like: str) -> ServiceBlock | None:
     """Return the service to copy. None: it is gone, and the copy exists."""
     try:
-        found = select_services(layout, like)
+        selected = select_services(layout, like)
     except UnknownTarget:
         if _find(layout, head, protocol):
             return None
         raise
     # A copy keeps the name, so a repeated request finds it too.
-    others = [each for each in found if each.head != head or protocol not in (None, each.vs.protocol)]
-    if len(others) > 1 and len(others) == len(found):
-        names = ", ".join(vs_name(each.vs) for each in others)
+    others = [
+        service for service in selected if service.head != head or protocol not in (None, service.vs.protocol)
+    ]
+    if len(others) > 1 and len(others) == len(selected):
+        names = ", ".join(vs_name(service.vs) for service in others)
         raise EditError(f"`{like}` selects several services: name one of {names}")
-    return (others or found)[0]
+    return (others or selected)[0]
 
 
 def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
@@ -147,10 +151,10 @@ class _AddressesOf:
     """The addresses of a group's members."""
 
     def __init__(self, group: VirtualServerGroup) -> None:
-        self._ranges = [each.addresses for each in group.members if each.addresses is not None]
+        self._ranges = [member.addresses for member in group.members if member.addresses is not None]
 
     def __contains__(self, address: object) -> bool:
-        return isinstance(address, Address) and any(address in each for each in self._ranges)
+        return isinstance(address, Address) and any(address in addresses for addresses in self._ranges)
 
 
 def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
@@ -175,7 +179,7 @@ def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> N
     wanted = [parse_name(server) for server in servers]
     for server in copied:
         old = parse_name(server)
-        if not any(each.address == old.address and each.port in (None, old.port) for each in wanted):
+        if not any(new.address == old.address and new.port in (None, old.port) for new in wanted):
             remove_server(node, server, name)
 
 
@@ -187,16 +191,16 @@ def _server_name(entry: Entry) -> str:
 def _is_misspelt(layout: Layout, service: str) -> bool:
     """Tell a typo from a repeated removal. `web1` is no typo for `web2`."""
     stem = re.sub(r"\d", "", service)
-    names = [each.vs.name for each in all_services(layout) if each.vs.name]
+    names = [block.vs.name for block in all_services(layout) if block.vs.name]
     return bool(nearest(service, [name for name in names if re.sub(r"\d", "", name) != stem]))
 
 
 def remove_service(node: Node, service: str) -> None:
     layout = node.layout
     try:
-        found = select_services(layout, service)
+        blocks = select_services(layout, service)
     except UnknownTarget:
         if _is_misspelt(layout, service):
             raise
         return
-    node.apply([layout.remove(entry) for each in found for entry in (*each.scope.main, *each.scope.side)])
+    node.apply([layout.remove(entry) for block in blocks for entry in (*block.scope.main, *block.scope.side)])

@@ -37,7 +37,7 @@ class Node:
         self._options = options
         self.files = NodeFiles(options, storage)
         self.before = self.load()
-        has_extensions = any(each.code == "own-keyword" for each in self.before.diagnostics)
+        has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.before.diagnostics)
         self._extensions_in_main = extensions_in_main or has_extensions
         self._layout: Layout | None = None
         self._layout_of: dict[str, Content] = {}
@@ -60,12 +60,12 @@ class Node:
     @property
     def layout(self) -> Layout:
         """After a missing brace, the parser takes even the later blocks for a part of the open one."""
-        for each in self.before.diagnostics:
-            if each.code in ("missing-brace", "unfinished-block"):
-                text = render_text(each, SourceLines(self.files))
+        for diagnostic in self.before.diagnostics:
+            if diagnostic.code in ("missing-brace", "unfinished-block"):
+                text = render_text(diagnostic, SourceLines(self.files))
                 raise EditError(f"correct the braces before an edit:\n{text}")
-            if self._hides_blocks(each):
-                text = render_text(each, SourceLines(self.files))
+            if self._hides_blocks(diagnostic):
+                text = render_text(diagnostic, SourceLines(self.files))
                 raise EditError(f"a part of the file cannot be read, so correct this before an edit:\n{text}")
         storage = self.files.storage
         contents = {**storage.original, **storage.edited}
@@ -89,7 +89,7 @@ class Node:
                     f"{path} is an installed file, but {self.files.main} is not: "
                     "edit it with --installed-includes, or `installed_includes=True`"
                 )
-            text = spliced(self.files.text(file), [each for each in splices if each.file == file])
+            text = spliced(self.files.text(file), [splice for splice in splices if splice.file == file])
             self.files.storage.edited[path] = encode_text(text)
 
 
@@ -239,7 +239,7 @@ class Session:
 
     def _render(self, diagnostics: Sequence[Diagnostic]) -> str:
         lines = SourceLines(self._files)
-        return "\n".join(render_text(each, lines) for each in diagnostics)
+        return "\n".join(render_text(diagnostic, lines) for diagnostic in diagnostics)
 
 
 def _new_mistakes(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
@@ -250,13 +250,13 @@ def _new_mistakes(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnos
         return
     losses = new_losses(before.diagnostics, after.diagnostics)
     yield from losses
-    known = {(each.code, each.summary) for each in before.diagnostics}
-    for each in new_diagnostics(before.diagnostics, after.diagnostics):
+    known = {(diagnostic.code, diagnostic.summary) for diagnostic in before.diagnostics}
+    for diagnostic in new_diagnostics(before.diagnostics, after.diagnostics):
         if (
-            each.exit_class
-            and each.code != SECURITY  # advice, which any first script causes
-            and not each.omitted
-            and not each.is_loss
-            and (each.code, each.summary) not in known
+            diagnostic.exit_class
+            and diagnostic.code != SECURITY  # advice, which any first script causes
+            and not diagnostic.omitted
+            and not diagnostic.is_loss
+            and (diagnostic.code, diagnostic.summary) not in known
         ):
-            yield each
+            yield diagnostic

@@ -104,14 +104,18 @@ def _quoted_command(command: str) -> str:
 
 def _read_back(text: str, defined: Collection[str]) -> LogicalLine | None:
     """Return the one line that the preprocessor makes of a text, if it leaves the text as it is."""
-    if any(name is None or name in defined for name in (each[1] for each in REFERENCE.finditer(text))):
+    if any(
+        name is None or name in defined for name in (diagnostic[1] for diagnostic in REFERENCE.finditer(text))
+    ):
         return None
     if re.search("[\ud800-\udc7f\udd00-\udfff]", text):  # they stand for no byte
         return None
     reader = LineReader("value", Documents({"value": text}), ReadOptions())
     lines = list(reader)
     is_whole = len(lines) == 1 and lines[0].raw == text
-    return lines[0] if is_whole and not any(each.exit_class for each in reader.diagnostics) else None
+    return (
+        lines[0] if is_whole and not any(diagnostic.exit_class for diagnostic in reader.diagnostics) else None
+    )
 
 
 def _validate(keyword: Keyword, line: LogicalLine) -> None:

@@ -83,7 +83,9 @@ def has_two_switches(block: BgpAnnouncer) -> bool:
 
 def run(args: argparse.Namespace) -> int:
     loaded = read(options_of(args, args.file))
-    print_diagnostics([one for one in loaded.diagnostics if one.code != "own-keyword"], sys.stderr)
+    print_diagnostics(
+        [diagnostic for diagnostic in loaded.diagnostics if diagnostic.code != "own-keyword"], sys.stderr
+    )
     if loaded.config is None:
         return loaded.exit_status or 1
     block = block_of(loaded.config)

@@ -132,8 +132,12 @@ def uplink_details(link: dict[str, Any]) -> Iterator[str]:
     yield link["state"]
     yield link["detail"]
     members = link.get("members", {})
-    dark = sum(not carrier for carrier in members.values())
-    yield f"{link['kind']} of {', '.join(members)} ({dark} without carrier)" if members else link["kind"]
+    without_carrier = sum(not carrier for carrier in members.values())
+    yield (
+        f"{link['kind']} of {', '.join(members)} ({without_carrier} without carrier)"
+        if members
+        else link["kind"]
+    )
     yield f"neighbour {link['neighbour']}" if link.get("neighbour") else ""
     for name, session in link.get("sessions", {}).items():
         yield f"BGP to {name} {session['state']}" + (f" (BFD {session['bfd']})" if session["bfd"] else "")

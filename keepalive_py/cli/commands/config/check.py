@@ -115,21 +115,21 @@ def check(arguments: argparse.Namespace) -> int:
     nodes = read_nodes(options, tokens_only_warn=bool(options.template))
     status = max(node.exit_status for node in nodes.values())
     diagnostics = list(merged({name: node.diagnostics for name, node in nodes.items()}))
-    remarks = list(merged({name: node.remarks for name, node in nodes.items()}))
+    notes = list(merged({name: node.remarks for name, node in nodes.items()}))
     if arguments.format in FORMATS:
-        print(FORMATS[arguments.format]([*diagnostics, *remarks]), end="")
+        print(FORMATS[arguments.format]([*diagnostics, *notes]), end="")
     elif arguments.format == "json":
         files = dict.fromkeys(file for node in nodes.values() for file in node.ready.files)
         print_json(
             {
                 "exit_status": status,
-                "diagnostics": [as_json(diagnostic) for diagnostic in (*diagnostics, *remarks)],
+                "diagnostics": [as_json(diagnostic) for diagnostic in (*diagnostics, *notes)],
                 "files": list(files),
-                "remarks": [remark.summary for remark in remarks],
+                "remarks": [note.summary for note in notes],
             }
         )
     else:
-        print_diagnostics([*diagnostics, *remarks], sys.stdout)
+        print_diagnostics([*diagnostics, *notes], sys.stdout)
     return status
 
 

@@ -44,7 +44,7 @@ def explain_arguments(parser: argparse.ArgumentParser) -> None:
 def explain(args: argparse.Namespace) -> int:
     """Return 1 if there is no such virtual or real server, 2 if the configuration is invalid."""
     options = options_of(args, args.file)
-    loaded, written, place = read_with_places(options)
+    loaded, written, locate = read_with_places(options)
     print_diagnostics(skipped_nodes(options, loaded), sys.stderr)
     if loaded.config is None:
         print_diagnostics(loaded.diagnostics, sys.stderr)
@@ -62,9 +62,9 @@ def explain(args: argparse.Namespace) -> int:
         return unknown("real server", args.server, servers, servers)
     settings = [setting for setting in settings if is_selected(setting, args)]
     if args.json:
-        print_json([setting_as_json(setting, place) for setting in settings])
+        print_json([setting_as_json(setting, locate) for setting in settings])
     else:
-        print("\n".join(lines(settings, place)))
+        print("\n".join(lines(settings, locate)))
     return 0
 
 
@@ -101,8 +101,8 @@ def server_of(setting: Setting) -> str:
     return next(blocks, "")
 
 
-def setting_as_json(setting: Setting, place: Callable[[Span], Span]) -> dict[str, object]:
-    where = None if setting.where is None else place(setting.where)
+def setting_as_json(setting: Setting, locate: Callable[[Span], Span]) -> dict[str, object]:
+    where = None if setting.where is None else locate(setting.where)
     return {
         "block": list(setting.block),
         "keyword": setting.keyword,
@@ -114,20 +114,20 @@ def setting_as_json(setting: Setting, place: Callable[[Span], Span]) -> dict[str
     }
 
 
-def lines(settings: list[Setting], place: Callable[[Span], Span]) -> Iterator[str]:
+def lines(settings: list[Setting], locate: Callable[[Span], Span]) -> Iterator[str]:
     block: tuple[str, ...] = ()
     for setting in settings:
         indent = "    " * (len(setting.block) - 1)
         if setting.block != block:
             block = setting.block
             yield f"{indent}{block[-1]}"
-        yield f"{indent}    {setting.keyword:<28} {setting.value:<24} {origin(setting, place)}".rstrip()
+        yield f"{indent}    {setting.keyword:<28} {setting.value:<24} {origin(setting, locate)}".rstrip()
 
 
-def origin(setting: Setting, place: Callable[[Span], Span]) -> str:
+def origin(setting: Setting, locate: Callable[[Span], Span]) -> str:
     if setting.where is None:
         return setting.origin
-    where = place(setting.where)
+    where = locate(setting.where)
     giver = f"from {setting.giver}, " if setting.giver else ""
     return f"{giver}{where.file}:{where.line}"
 

@@ -50,7 +50,7 @@ def lint(args: argparse.Namespace) -> int:
     if args.format in FORMATS:
         print(FORMATS[args.format]([*errors, *warnings]), end="")
     elif args.format == "json":
-        print_json([as_json(each) for each in (*errors, *warnings)])
+        print_json([as_json(diagnostic) for diagnostic in (*errors, *warnings)])
     else:
         print_diagnostics(errors, sys.stderr)
         print_diagnostics(warnings, sys.stdout)
@@ -122,7 +122,7 @@ def from_table(table: Table) -> list[Found]:
 
 def _found(entry: ServiceEntry) -> Found:
     service, key = entry.service, entry.service.key
-    found = Found(
+    imported = Found(
         head=f"fwmark {key.fwmark}"
         if key.endpoint is None
         else f"{key.endpoint.address} {key.endpoint.port}",
@@ -135,8 +135,8 @@ def _found(entry: ServiceEntry) -> Found:
         reals=tuple(map(_real, entry.destinations.values())),
     )
     if key.endpoint is not None:
-        return found
-    return replace(found, family="inet6" if key.family is Family.INET6 else "inet")
+        return imported
+    return replace(imported, family="inet6" if key.family is Family.INET6 else "inet")
 
 
 def _netmask(service: Service) -> str | None:
@@ -146,15 +146,17 @@ def _netmask(service: Service) -> str | None:
     return str(service.netmask if whole == 128 else IPv4Address(service.netmask))
 
 
-def _real(to: Destination) -> Real:
-    words = [to.forwarding.value]
-    if to.tunnel != Tunnel():
-        words += ["type", to.tunnel.type.name.lower()]
-        if to.tunnel.type is TunnelType.GUE:
-            words += ["port", str(to.tunnel.port)]
-        words.append(TUNNEL_CHECKSUMS[to.tunnel.checksum])
-    address, port = str(to.endpoint.address), to.endpoint.port
-    return Real(address, port, " ".join(words), to.weight, to.u_threshold, to.l_threshold)
+def _real(destination: Destination) -> Real:
+    words = [destination.forwarding.value]
+    if destination.tunnel != Tunnel():
+        words += ["type", destination.tunnel.type.name.lower()]
+        if destination.tunnel.type is TunnelType.GUE:
+            words += ["port", str(destination.tunnel.port)]
+        words.append(TUNNEL_CHECKSUMS[destination.tunnel.checksum])
+    address, port = str(destination.endpoint.address), destination.endpoint.port
+    return Real(
+        address, port, " ".join(words), destination.weight, destination.u_threshold, destination.l_threshold
+    )
 
 
 COMMANDS = (

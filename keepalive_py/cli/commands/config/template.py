@@ -47,9 +47,9 @@ def run(args: argparse.Namespace) -> int:
     if result.error is not None:
         print_diagnostics([*result.warnings, result.error], sys.stderr)
         return 1
-    mistakes = list(map(refuse_empty_value, result.warnings))
-    if any(each.severity is Severity.ERROR for each in mistakes):
-        print_diagnostics(mistakes, sys.stderr)
+    diagnostics = list(map(refuse_empty_value, result.warnings))
+    if any(diagnostic.severity is Severity.ERROR for diagnostic in diagnostics):
+        print_diagnostics(diagnostics, sys.stderr)
         return 1
     if not args.check:  # which reports them itself
         print_diagnostics(result.warnings, sys.stderr)

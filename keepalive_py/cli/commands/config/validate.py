@@ -73,11 +73,11 @@ def is_listening(path: str) -> bool:
 def judge_alone(candidate: Candidate, args: argparse.Namespace) -> Json:
     """Take the installed files for the running configuration. Without any, each loss is new."""
     installed = DEFAULT_CONFIG if os.path.exists(DEFAULT_CONFIG) else ""
-    own = candidate.path or os.path.abspath(args.file)
-    options = options_of(args, args.use_file or installed or own)
+    candidate_path = candidate.path or os.path.abspath(args.file)
+    options = options_of(args, args.use_file or installed or candidate_path)
     options = replace(options, strict=args.strict, max_removals=args.max_removals)
     if options.template and not options.values and not candidate.replaces(options.template):
-        options = replace(options, values=own)
+        options = replace(options, values=candidate_path)
     candidate.path = candidate.path or usual_target(options)
     running = None if candidate.replaces(args.file) else load(options)
     basis = "comparing with the installed files" if running and running.config else "each loss counts as new"

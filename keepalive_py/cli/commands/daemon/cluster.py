@@ -69,8 +69,8 @@ def run(client: Client, args: argparse.Namespace) -> int:
     return EXIT_NEEDS_ATTENTION if args.check and not is_in_order(reply) else 0
 
 
-def wrapped(remark: str) -> str:
-    return remark if len(remark) <= MESSAGE_WIDTH else "\n".join(wrap_message(remark)).lstrip()
+def wrapped(note: str) -> str:
+    return note if len(note) <= MESSAGE_WIDTH else "\n".join(wrap_message(note)).lstrip()
 
 
 def is_in_order(reply: Row) -> bool:
@@ -209,14 +209,14 @@ def version_remarks(reply: Row) -> Iterator[str]:
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
-    obstacle = client.get("/v1/cluster").get("stop_obstacle")
-    status = client.get("/v1/status") if obstacle is None else {}
-    obstacle = status.get("stop_obstacle", obstacle)  # an older daemon lacks it
-    if obstacle is None and (replication := status.get("session_replication")):
-        obstacle = "" if replication["can_stop"] else "no other node has copies of all its connections"
-    if obstacle:
-        print(f"keepalive-ctl: this node should not stop now: {obstacle}", file=sys.stderr)
-    return EXIT_MUST_STAY if obstacle else 0
+    blocker = client.get("/v1/cluster").get("stop_obstacle")
+    status = client.get("/v1/status") if blocker is None else {}
+    blocker = status.get("stop_obstacle", blocker)  # an older daemon lacks it
+    if blocker is None and (replication := status.get("session_replication")):
+        blocker = "" if replication["can_stop"] else "no other node has copies of all its connections"
+    if blocker:
+        print(f"keepalive-ctl: this node should not stop now: {blocker}", file=sys.stderr)
+    return EXIT_MUST_STAY if blocker else 0
 
 
 def forget_arguments(parser: argparse.ArgumentParser) -> None:

@@ -37,8 +37,8 @@ async def serve(control: str, port: int) -> None:
     """Serve the page until Ctrl-C."""
     from keepalive_py.cli.proxy import Proxy  # aiohttp takes a while to import
 
-    def print_new_link(once: str) -> None:
-        print(f"for another browser: {link(server.port, once)}", flush=True)
+    def print_new_link(one_time_token: str) -> None:
+        print(f"for another browser: {link(server.port, one_time_token)}", flush=True)
 
     proxy = Proxy(control, print_new_link)
     server = await proxy.listen(port)
@@ -54,8 +54,8 @@ async def serve(control: str, port: int) -> None:
         await server.close()
 
 
-def link(port: int, once: str) -> str:
-    return f"http://{HOST}:{port}/#once={once}"
+def link(port: int, one_time_token: str) -> str:
+    return f"http://{HOST}:{port}/#once={one_time_token}"
 
 
 COMMAND = Command("dashboard", "serve the web page on a port of loopback", arguments, asking(run))

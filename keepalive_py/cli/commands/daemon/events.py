@@ -45,15 +45,15 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(client: Client, args: argparse.Namespace) -> int:
-    paint, last = Colorizer(), ""
+    paint, last_id = Colorizer(), ""
     latest = client.get("/v1/events", follow="false", kind=args.kind, limit=args.limit)["events"]
     for event in latest:
-        last = event["id"]
+        last_id = event["id"]
         show(event, args.json, paint)
     if args.kind and not latest:
         print(f"keepalive-ctl: {explain_none(client, args.kind)}", file=sys.stderr)
     while args.follow:
-        last = follow(client, args, last, paint)
+        last_id = follow(client, args, last_id, paint)
         time.sleep(RETRY_INTERVAL)
     return 0
 
@@ -67,33 +67,33 @@ def explain_none(client: Client, kind: str) -> str:
     return f"no event of kind `{kind}` so far" + (f": did you mean `{close}`?" if close else "")
 
 
-def follow(client: Client, args: argparse.Namespace, last: str, paint: Colorizer) -> str:
+def follow(client: Client, args: argparse.Namespace, last_id: str, paint: Colorizer) -> str:
     """Print events until the stream breaks. Return the id of the last one."""
     query = f"?kind={args.kind}" if args.kind else ""
     client.timeout = STREAM_TIMEOUT
     try:
-        header = {"Last-Event-ID": last} if last else {}
+        header = {"Last-Event-ID": last_id} if last_id else {}
         with client.open("GET", f"/v1/events{query}", header=header) as response:
             for identity, event in messages(line.decode("utf-8", "replace") for line in response):
-                last = identity or last
+                last_id = identity or last_id
                 show(event, args.json, paint)
     except (NotAnswered, OSError):
         pass  # the daemon may be restarting
-    return last
+    return last_id
 
 
 def messages(lines: Iterable[str]) -> Iterator[tuple[str, Row]]:
     """Parse the server-sent events of a stream. Return each with its id."""
-    identity, value = "", ""
+    event_id, data = "", ""
     for line in lines:
         name, _, text = line.rstrip("\r\n").partition(": ")
         if name == "id":
-            identity = text
+            event_id = text
         elif name == "data":
-            value = text
-        elif not line.strip() and value:
-            yield identity, json.loads(value)
-            identity, value = "", ""
+            data = text
+        elif not line.strip() and data:
+            yield event_id, json.loads(data)
+            event_id, data = "", ""
 
 
 def show(event: Row, as_json: bool, paint: Colorizer) -> None:
@@ -102,9 +102,9 @@ def show(event: Row, as_json: bool, paint: Colorizer) -> None:
     elif "missed" in event:
         print(paint("yellow", f"({event['missed']} events were missed)"), flush=True)
     else:
-        stamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event["at"]))
+        timestamp = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(event["at"]))
         reason = f" ({event['reason']})" if event.get("reason") else ""
-        print(f"{stamp}  {paint(colour(event['kind']), event['text'])}{reason}", flush=True)
+        print(f"{timestamp}  {paint(colour(event['kind']), event['text'])}{reason}", flush=True)
 
 
 def colour(kind: str) -> str:

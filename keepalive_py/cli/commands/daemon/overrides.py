@@ -292,10 +292,10 @@ def remaining_connections(listing: Row, created: Sequence[Row]) -> tuple[int | N
         row = present.get((drain["service"], drain["server"]))
         if row is None:
             raise KeepaliveError(f"{override_target(drain)} is no longer drained")
-        own = row.get("remaining", row["active_connections"])  # an older daemon has only the latter
-        if own is None:
+        remaining = row.get("remaining", row["active_connections"])  # an older daemon has only the latter
+        if remaining is None:
             return None, f"connections left: unknown ({row['obstacle']})"
-        count += own
+        count += remaining
     where = " on this node" if any(drain.get("cluster") for drain in created) else ""
     return count, f"{pluralize(count, 'connection')} left{where}" if count else "no connections left"
 
@@ -316,9 +316,9 @@ def remaining_addresses(listing: Row, drained_vip: str | None) -> tuple[int, str
             announced.append(f"{address} ({evidence})" if evidence else address)
     if announced:
         return len(announced), f"still announced: {', '.join(announced)}"
-    doubts = {export["evidence"] for export in exports.values() if export["state"] == "not_verified"}
-    if doubts:
-        return 0, f"{NOT_VERIFIED}: {'; '.join(sorted(doubts))}"
+    unverified = {export["evidence"] for export in exports.values() if export["state"] == "not_verified"}
+    if unverified:
+        return 0, f"{NOT_VERIFIED}: {'; '.join(sorted(unverified))}"
     return 0, "no longer announced"
 
 
