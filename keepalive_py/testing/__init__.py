@@ -8,16 +8,17 @@
 | `host`, `programs`, `stand_ins`, `confinement` | the simulated host, and the paths and listeners on it |
 | `sandbox` | what the daemon may touch, and the refusal of the rest |
 | `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
-| `servers`, `dialogues`, `application`, `asgi` | servers with switchable behaviour, and what they speak |
-| `backends`, `redirection` | which of them plays a real server, and how its checks get there |
+| `servers`, `dialogues`, `application`, `asgi` | servers with switchable behaviour, and their protocols |
+| `backends`, `redirection` | which test server replaces a real server, and how checks are sent to it |
 | `described`, `proxy_header` | real servers as the test describes them |
-| `checkout`, `reading` | the files that stand for /etc/keepalived, and what is refused of them |
-| `spellings`, `names`, `criteria`, `doubts` | what a test can ask for, and warnings that it shows little |
+| `checkout`, `reading` | the test's files that replace /etc/keepalived, and how they are loaded |
+| `spellings`, `names`, `criteria` | the names and events that a test can ask for |
+| `doubts` | warnings about expectations that could not have failed |
 | `functions` | the functions of PYTHON_CHECK, without a worker |
 | `dns` | the answers for `dns_pool` |
 | `verdicts` | checks with results that the test sets |
 | `clock`, `threads`, `loops` | the virtual time of an event loop |
-| `records`, `events` | what has happened, as a test asks for it and a failure shows it |
+| `records`, `events` | the recorded events, and their format in failure messages |
 | `arguments` | the types of the fixtures' arguments |
 | `former_names` | the names of earlier releases |
 

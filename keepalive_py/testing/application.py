@@ -1,4 +1,4 @@
-"""A server that passes its requests to an application of the test."""
+"""A test server that forwards the requests of health checks to the test's aiohttp or ASGI application."""
 
 from __future__ import annotations
 
@@ -34,8 +34,11 @@ async def start_application(application: Application) -> web.AppRunner:
 
 
 class ApplicationServer(Server):
-    """It has the behaviours of a scripted server, so that one of several servers with the same application
-    can fail. `handlers` is that of a runner that was set up."""
+    """A scripted server whose HTTP responses come from an application.
+
+    It keeps the switchable behaviours of `Server`, so that one of several servers with the same application
+    can fail. `handlers` is the attribute `server` of the runner that `start_application` returns.
+    """
 
     def __init__(self, handlers: web.Server, name: str) -> None:
         super().__init__(kind="http", name=name)
@@ -50,7 +53,8 @@ class ApplicationServer(Server):
         if self.behaviour == "fail":
             await super()._converse(reader, writer)
             return
-        if (request := await read_request(self, reader, writer)) is None:
+        request = await read_request(self, reader, writer)
+        if request is None:
             return
         # A Unix socket delivers at once. So when the loop is idle, the application waits for time to pass.
         server_socket, application_socket = socket.socketpair()
@@ -85,7 +89,7 @@ async def _pass_on(reader: asyncio.StreamReader, to_application: asyncio.StreamW
 
 
 class _ApplicationEnd(socket.socket):
-    """Shows the application the addresses of the check's TCP connection."""
+    """The application's end of the socket pair. It reports the addresses of the check's TCP connection."""
 
     def __init__(self, end: socket.socket, client: asyncio.StreamWriter) -> None:
         super().__init__(fileno=end.detach())

@@ -1,4 +1,4 @@
-"""An ASGI application, such as one of FastAPI or Starlette, as an application of aiohttp."""
+"""An adapter that runs an ASGI application, such as one of FastAPI or Starlette, on aiohttp's server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ AsgiApplication = Callable[[Any, Any, Any], Awaitable[None]]
 
 
 def is_asgi(value: object) -> TypeGuard[AsgiApplication]:
-    """It takes a scope and two functions. One of WSGI takes two arguments."""
+    """Tell by its signature whether a value is an ASGI application.
+
+    An ASGI application takes three arguments (scope, receive, send), and a WSGI application takes two.
+    """
     if not callable(value) or inspect.isclass(value):
         return False
     try:
@@ -31,13 +34,13 @@ def is_asgi(value: object) -> TypeGuard[AsgiApplication]:
 
 
 def works_in_thread() -> bool:
-    """Tell whether a plain `def` of Starlette or FastAPI runs. They use the threads of anyio."""
+    """Tell whether a synchronous handler of Starlette or FastAPI is running in a thread of anyio."""
     threads = sys.modules.get("anyio.to_thread")
     return threads is not None and threads.current_default_thread_limiter().borrowed_tokens > 0
 
 
 def wrap_asgi(application: AsgiApplication) -> web.Application:
-    state: dict[str, Any] = {}  # what its start leaves for its requests
+    state: dict[str, Any] = {}  # the lifespan state: filled at startup, and copied for each request
 
     async def handle(request: web.Request) -> web.StreamResponse:
         return await _Exchange(request).run(application, state)
@@ -49,7 +52,10 @@ def wrap_asgi(application: AsgiApplication) -> web.Application:
 
 
 async def _lifespan(application: AsgiApplication, state: dict[str, Any], _: object) -> AsyncIterator[None]:
-    """Run the start and the end of an application. One that ends without an answer has neither."""
+    """Run ASGI's lifespan protocol: startup before the `yield`, shutdown after it.
+
+    An application that returns without an answer does not support the protocol, and gets neither step.
+    """
     requests: asyncio.Queue[Message] = asyncio.Queue()
     answers: asyncio.Queue[Message] = asyncio.Queue()
 
@@ -58,7 +64,7 @@ async def _lifespan(application: AsgiApplication, state: dict[str, Any], _: obje
             await application(
                 {"type": "lifespan", "asgi": {"version": "3.0"}, "state": state}, requests.get, answers.put
             )
-        except Exception:  # by the specification, that is how it declines
+        except Exception:  # the specification lets an application decline the protocol by raising
             return
         finally:
             answers.put_nowait({"type": "ended"})
@@ -95,7 +101,8 @@ class _Exchange:
         return self._response
 
     def _scope(self) -> Message:
-        request, transport = self._request, self._request.transport
+        request = self._request
+        transport = self._request.transport
         assert transport is not None
         return {
             "type": "http",

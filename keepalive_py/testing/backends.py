@@ -1,4 +1,8 @@
-"""The servers on loopback that play the real servers of a configuration."""
+"""Backends: the test servers on loopback that replace the real servers of a configuration.
+
+The simulated host calls `Backends.configure` for each configuration, which starts one backend for each target
+of a health check. `redirection` then sends the checks to these backends.
+"""
 
 from __future__ import annotations
 
@@ -33,14 +37,20 @@ BackendChoice = Server | Application
 
 
 class Target(NamedTuple):
+    """The endpoint to which a check goes, and whether it uses UDP."""
+
     endpoint: Endpoint
     is_datagram: bool
 
 
 class Backend:
-    """`is_ours`: the kit has made the server, so it speaks neither TLS nor the PROXY protocol. `derived` are
-    the answers that the kit took from the checks; None if the test has chosen the content. A described
-    server has a `protocol`, and an `authority` if the kit has made its certificate."""
+    """A test server that replaces one target, with what the kit knows about it.
+
+    - `is_ours`: the kit has created the server, so it speaks neither TLS nor the PROXY protocol.
+    - `derived`: the answers that the kit derived from the checks; None if the test has chosen the content.
+    - `protocol`: set only for a `DescribedServer`.
+    - `authority`: the file that verifies a described server's certificate, if the kit has created that.
+    """
 
     def __init__(self, server: Server, *, is_ours: bool, derived: dict[str, Answer] | None = None) -> None:
         self.server = server
@@ -56,17 +66,20 @@ class Backend:
 
 
 class Backends:
-    """`chosen` is one server or application for all real servers, or one by ADDRESS:PORT or ADDRESS. With
-    None, checks of loopback addresses are not redirected."""
+    """The backends of a daemon or a pair, by the target of their checks.
+
+    `chosen` is one server or application for all real servers, or a mapping of them by ADDRESS:PORT or
+    ADDRESS. With None, checks of loopback addresses are not redirected.
+    """
 
     def __init__(self, chosen: BackendChoice | Mapping[str, BackendChoice] | None = None) -> None:
         self._is_complete = chosen is not None
         self._common: BackendChoice | None = None
         self._named: Mapping[str, BackendChoice] = {}
-        if isinstance(chosen, Server) or is_application(chosen):  # that of aiohttp is a mapping, too
+        if isinstance(chosen, Server) or is_application(chosen):  # an aiohttp application is a Mapping too
             self._common = chosen
         elif isinstance(chosen, Mapping):
-            self._named = {canonical(name).rpartition(" ")[2]: each for name, each in chosen.items()}
+            self._named = {_without_protocol(name): choice for name, choice in chosen.items()}
         elif chosen is not None:
             raise TypeError("`backends` is no scripted server and no application of aiohttp or ASGI")
         for name, choice in self._named.items():
@@ -82,8 +95,11 @@ class Backends:
         self.wants_mock: Callable[[RealServer, MiscCheck], bool] = lambda rs, check: False
 
     def _checks(self, config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
-        """Yield the checks that need a backend. A mocked script uses that of another check of its server, or
-        else gets one as a TCP_CHECK would."""
+        """Yield each check that needs a backend, with the endpoint of its real server.
+
+        A mocked script uses the backend of another check of its server. If there is none, it gets a backend
+        as a TCP_CHECK would.
+        """
         for service in config.virtual_servers:
             for rs in service.real_servers:
                 checks = [check for check in rs.checks if isinstance(check, NetworkCheckConfig)]
@@ -94,14 +110,13 @@ class Backends:
 
     def check_names(self, configs: list[Config]) -> None:
         """Raises LookupError for a name that no check would use."""
-        known = {
-            name
-            for config in configs
-            for server, check in self._checks(config)
-            for name in _names(server, check)
-        }
-        pools = [pool for config in configs for vs in config.virtual_servers for pool in pools_of(vs)]
-        known |= {name for name in self._named if any(_may_join(pool, name) for pool in pools)}
+        known: set[str] = set()
+        for config in configs:
+            for server, check in self._checks(config):
+                known.update(_names(server, check))
+            for vs in config.virtual_servers:
+                for pool in pools_of(vs):
+                    known.update(name for name in self._named if _may_join(pool, name))
         if unused := self._named.keys() - known:
             listed = ", ".join(sorted(name for name in known if name.rpartition(":")[2].isdecimal()))
             raise LookupError(
@@ -116,9 +131,7 @@ class Backends:
                 if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
                     continue
                 if target not in self._backends:
-                    named = next(
-                        (self._named[name] for name in _names(server, check) if name in self._named), None
-                    )
+                    named = self._named_choice(server, check)
                     if named is None and self._is_real(check, sandbox):
                         continue
                     await self._open_blackhole()
@@ -127,13 +140,22 @@ class Backends:
                     self._by_server[str(server)].append(target)
                 _derive_answers(self._backends[target], check)
 
+    def _named_choice(self, server: Endpoint, check: NetworkCheckConfig) -> BackendChoice | None:
+        """Return the backend that the test has given for this check by name, if any."""
+        for name in _names(server, check):
+            if name in self._named:
+                return self._named[name]
+        return None
+
     async def _open_blackhole(self) -> None:
         if self.blackhole is None:
             self.blackhole = Server()
             await self.blackhole.blackhole()
 
     def _is_real(self, check: NetworkCheckConfig, sandbox: Sandbox) -> bool:
-        address, port = check.target.address, check.target.port
+        """Tell whether a check goes to its configured address instead of a backend."""
+        address = check.target.address
+        port = check.target.port
         if address.is_loopback and not self._is_complete:
             return True
         return sandbox.may_reach(str(address), port) or (
@@ -141,7 +163,8 @@ class Backends:
         )
 
     async def _create(self, check: NetworkCheckConfig, named: BackendChoice | None) -> Backend:
-        kind, name = server_kind(type(check)), str(check.target)
+        kind = server_kind(type(check))
+        name = str(check.target)
         choice = self._common if named is None else named
         is_datagram = kind in DATAGRAM_KINDS
         if isinstance(choice, Server) and isinstance(choice, DatagramServer) == is_datagram:
@@ -150,7 +173,8 @@ class Backends:
         if is_application(choice) and kind in ("http", "tcp"):
             backend = Backend(ApplicationServer(await self._handlers_of(choice), name), is_ours=True)
         else:
-            server = (DatagramServer if is_datagram else Server)(kind=kind, name=name)
+            server_class = DatagramServer if is_datagram else Server
+            server = server_class(kind=kind, name=name)
             backend = Backend(server, is_ours=True, derived=dict(server.answers))
         await backend.server.serve()
         return backend
@@ -164,11 +188,13 @@ class Backends:
         return runner.server
 
     def of_check(self, check: NetworkCheckConfig) -> Backend | None:
+        """Return the backend of a check. A ping gets any backend of its host, preferably one that answers."""
         if check.KIND == "PING_CHECK":
             backends = self.of_host(check.target.address)
-            return next((each for each in backends if each.server.behaviour != "blackhole"), None) or next(
-                iter(backends), None
-            )
+            for backend in backends:
+                if backend.server.behaviour != "blackhole":
+                    return backend
+            return backends[0] if backends else None
         return self._backends.get(target_of(check))
 
     def of_server(self, endpoint: Endpoint) -> Backend | None:
@@ -194,13 +220,15 @@ class Backends:
     def find(self, name: str, kind: str | None) -> Server:
         """Return the backend at ADDRESS:PORT, or else the one that the checks of this real server go to.
         Raises LookupError."""
-        protocol, _, place = canonical(name).rpartition(" ")
-        name = table_name(place, {*self._by_server, *(str(target.endpoint) for target in self._backends)})
+        protocol, _, endpoint = canonical(name).rpartition(" ")
+        name = table_name(endpoint, {*self._by_server, *(str(target.endpoint) for target in self._backends)})
         at_name = [target for target in self._backends if str(target.endpoint) == name]
+
+        def has_other_protocol(target: Target) -> bool:
+            return bool(protocol) and target.is_datagram != (protocol == "UDP")
+
         for targets in (at_name, self._by_server.get(name, [])):
-            for target in sorted(
-                targets, key=lambda each: bool(protocol) and each.is_datagram != (protocol == "UDP")
-            ):
+            for target in sorted(targets, key=has_other_protocol):
                 backend = self._backends[target]
                 if kind in (None, backend.protocol or backend.server.kind):
                     return backend.server
@@ -221,7 +249,13 @@ class Backends:
         if self.blackhole is not None:
             await self.blackhole.aclose()
         while self._runners:
-            await self._runners.popitem()[1].cleanup()
+            _, runner = self._runners.popitem()
+            await runner.cleanup()
+
+
+def _without_protocol(name: object) -> str:
+    """Return the canonical form of a server's name, without a prefix such as "TCP "."""
+    return canonical(name).rpartition(" ")[2]
 
 
 def _may_join(pool: DnsPool, name: str) -> bool:
@@ -230,7 +264,7 @@ def _may_join(pool: DnsPool, name: str) -> bool:
 
 
 def is_spoken(protocol: str) -> bool:
-    """Tell whether a scripted server speaks a protocol. Of any other, a test scripts only the outcome."""
+    """Tell whether a scripted server speaks a protocol. For other protocols a test sets only the outcome."""
     return protocol in DIALOGUES or protocol in DATAGRAM_KINDS
 
 
@@ -242,7 +276,9 @@ def server_kind(check: type[NetworkCheckConfig]) -> str:
 
 
 def _precedence(check: NetworkCheckConfig) -> int:
-    """Of several checks with one target, the one that asks most of its server decides the kind."""
+    """Return a sort key. Of several checks with one target, the most demanding comes first, and decides the
+    kind of server.
+    """
     protocol = check.server_protocol()
     if check.KIND == "PING_CHECK":
         return 4
@@ -271,11 +307,11 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
         for url in check.urls:
             status = answers.get(url.path, answers[""]).status
             if url.status and not any(first <= status <= last for first, last in url.status):
-                answers[url.path] = Answer(url.status[0][0], b"")
+                lowest_accepted, _ = url.status[0]
+                answers[url.path] = Answer(lowest_accepted, b"")
     elif isinstance(check, UdpCheck) and check.require_reply and check.require_reply[0]:
-        answers[""] = Answer(
-            body=check.require_reply[0].ljust(check.min_reply_length, b"\0")[: check.max_reply_length]
-        )
+        padded = check.require_reply[0].ljust(check.min_reply_length, b"\0")
+        answers[""] = Answer(body=padded[: check.max_reply_length])
     backend.derived = dict(answers)
 
 

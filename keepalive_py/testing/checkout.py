@@ -1,4 +1,9 @@
-"""The files of the test in the place of those in /etc/keepalived."""
+"""Let the daemon read the test's configuration files in place of those in /etc/keepalived.
+
+A checkout is a directory with a copy of those files, for example in the user's repository. A test may also
+give the configuration as a text, or as a template with values. `Checkout` turns each of these forms into the
+daemon's command-line options.
+"""
 
 from __future__ import annotations
 
@@ -23,25 +28,30 @@ from keepalive_py.text import encode_text
 __all__ = ["CONFIG_DIRECTORY", "Checkout", "ConfigSource", "Values"]
 
 FILE_NAME: Final = re.compile(r"[^\s#!]+\.(conf|cfg|j2|jinja2?)")  # no configuration looks like this
-CONFIG_FILE, VALUES_FILE = "given.conf", "given.json"  # for what the test gives without a file
+# The files for a configuration and for values that the test gives without a file.
+CONFIG_FILE: Final = "given.conf"
+VALUES_FILE: Final = "given.json"
 
 ConfigSource = str | os.PathLike[str]  # a text, or the path of a file
 Values = str | os.PathLike[str] | Mapping[str, Any]  # the path of a file, or its content
 
 
 class Checkout(CheckoutFiles):
-    """A `Source` in which the directory of the main file stands for /etc/keepalived, unless the test
-    `reaches` the real one. It writes only to `home`, the daemon's own directory."""
+    """The `Source` of configuration files for a daemon under test.
+
+    The directory of the main file replaces /etc/keepalived. With `reaches`, the test has allowed access to
+    the real directory, and nothing is replaced. Files are written only to `home`, the daemon's own directory.
+    """
 
     def __init__(self, home: Path, *, reaches: bool = False) -> None:
         super().__init__(os.path.abspath(home), reaches=reaches)
         self._home = home
-        self._texts: dict[str, str] = {}  # in the place of the main file
+        self._texts: dict[str, str] = {}  # by path: a text that is read instead of the main file
 
     def first_options(
         self, options: Options, config: ConfigSource, template: ConfigSource | None, values: Values | None
     ) -> Options:
-        """Return the command line of the start. Raises TypeError."""
+        """Return the options for the daemon's start. Raises TypeError."""
         if template is not None and config:
             raise TypeError("give either a configuration or a template")
         template = template or options.template
@@ -57,13 +67,15 @@ class Checkout(CheckoutFiles):
         return self.next_options(options, config, values)
 
     def next_options(self, options: Options, config: ConfigSource | None, values: Values | None) -> Options:
-        """Return the command line for another main file, another text in its place, or other values."""
-        main, is_template = options.template or options.config_file, options.template is not None
+        """Return the options for another main file, a text that replaces the main file, or other values."""
+        main = options.template or options.config_file
+        is_template = options.template is not None
         if isinstance(config, str) and FILE_NAME.fullmatch(config):
             config = Path(config)
         if isinstance(config, os.PathLike):
             is_template &= os.path.abspath(config) == os.path.abspath(main)
-            main, self._texts = find_template(os.fspath(config)), {}
+            main = find_template(os.fspath(config))
+            self._texts = {}
         elif config is not None and Path(main) == self._home / CONFIG_FILE:
             Path(main).write_text(config)
         elif config is not None:
@@ -72,9 +84,8 @@ class Checkout(CheckoutFiles):
             (self._home / VALUES_FILE).write_text(json.dumps(dict(values), indent=1, default=str))
             values = self._home / VALUES_FILE
         if is_template or values is not None or main.endswith(SUFFIXES):
-            options = replace(
-                options, template=main, values=find_template(os.fspath(values)) if values else options.values
-            )
+            values_file = find_template(os.fspath(values)) if values else options.values
+            options = replace(options, template=main, values=values_file)
         else:
             options = replace(options, config_file=main, template=None)
         self.directory = main_directory(options)

@@ -1,4 +1,8 @@
-"""Simulated clients for observe_clients: the test says at which servers they fail."""
+"""Simulated client traffic for `observe_clients`.
+
+The test chooses the real servers at which clients fail (`Daemon.fail_clients`). The daemon's observer reads
+the resulting counts of begun and completed connections here instead of in the kernel.
+"""
 
 from __future__ import annotations
 
@@ -21,6 +25,7 @@ from keepalive_py.observer.targets import Members, Target, Way, names_of
 # For a service by firewall mark, whose file does not say where clients connect to.
 ANY_ADDRESS: Final = {Family.INET: parse_address("192.0.2.1"), Family.INET6: parse_address("2001:db8::1")}
 ANY_PORT: Final = 80
+PORT_FIELD_SIZE: Final = 4  # bytes at the end of an encoded endpoint
 
 
 class SimulatedClients:
@@ -29,7 +34,8 @@ class SimulatedClients:
     def __init__(self, faults: dict[Endpoint, Reason]) -> None:
         self._faults = faults
         self._members = Members()
-        self._begun, self._completed = Counter[Target](), Counter[Target]()
+        self._begun = Counter[Target]()
+        self._completed = Counter[Target]()
         self.changed = asyncio.Event()
         self._changed_at = -math.inf
 
@@ -38,7 +44,8 @@ class SimulatedClients:
 
     async def waiting(self) -> dict[Target, float]:
         clock = asyncio.get_running_loop().time
-        if not self._faults and clock() - self._changed_at > 2 * MAX_PROBE_INTERVAL:  # all were probed again
+        all_probed_again = clock() - self._changed_at > 2 * MAX_PROBE_INTERVAL
+        if not self._faults and all_probed_again:
             await self.changed.wait()
         if self.changed.is_set():
             self.changed.clear()
@@ -56,14 +63,24 @@ class SimulatedClients:
         return waiting
 
     def _served(self) -> Iterator[tuple[Target, Endpoint]]:
+        """Yield the observer's target and the endpoint of each real server that has a weight."""
         for service in self._members.services:
-            own = [each.addresses.first for each in service.members if each.addresses]
-            own += [service.vs.endpoint.address] if service.vs.endpoint else []
-            for server in (each for each in service.servers if shown(service, each)[1]):
+            own = [member.addresses.first for member in service.members if member.addresses]
+            if service.vs.endpoint:
+                own.append(service.vs.endpoint.address)
+            for server in service.servers:
+                _, weight = shown(service, server)
+                if not weight:
+                    continue
                 address = server.rs.endpoint.address
-                way, name = min(names_of(service, server.rs), key=lambda each: (each[0].name, each[1]))
-                port = (name if name != address.packed else encode_endpoint(address, ANY_PORT))[-4:]
-                virtual = b"" if way.sees_answers else (*own, ANY_ADDRESS[way.inner])[0].packed
+                way, name = min(names_of(service, server.rs), key=lambda pair: (pair[0].name, pair[1]))
+                if name == address.packed:  # the name has no port
+                    name = encode_endpoint(address, ANY_PORT)
+                port = name[-PORT_FIELD_SIZE:]
+                if way.sees_answers:
+                    virtual = b""
+                else:
+                    virtual = (own[0] if own else ANY_ADDRESS[way.inner]).packed
                 yield Target(way, address.packed + virtual + port), server.rs.endpoint
 
     def counts(self, target: Target) -> Counts:

@@ -38,7 +38,10 @@ Busy = Callable[[], Iterable[Hashable]]
 
 
 class VirtualClock:
-    """`now`: the time of the loop in seconds; `elapsed`: seconds since the clock was created."""
+    """The virtual time of the running event loop.
+
+    `now` is the time of the loop in seconds, and `elapsed` the seconds since the clock was created.
+    """
 
     def __init__(self) -> None:
         """Stop the time of the running loop. Raises RuntimeError if the loop is not one of asyncio's own."""
@@ -58,7 +61,8 @@ class VirtualClock:
         self._threads = Threads.of(loop)
         self._threads.is_inline = True
         self._move_timers(START - loop.time())
-        loop.time, loop.call_at = _VirtualTime(self), self._record_timer
+        loop.time = _VirtualTime(self)
+        loop.call_at = self._record_timer
 
     async def aclose(self) -> None:
         """Stop the daemons on this clock while it still runs, then close it."""
@@ -119,7 +123,8 @@ class VirtualClock:
         began = time.monotonic()
         while in_progress := self._work_in_progress():
             has_threads = not in_progress.isdisjoint(self._threads.pending)
-            if time.monotonic() - began > (thread_timeout if has_threads else IDLE_TIMEOUT):
+            timeout = thread_timeout if has_threads else IDLE_TIMEOUT
+            if time.monotonic() - began > timeout:
                 self._timed_out |= in_progress
                 return
             time.sleep(POLL_INTERVAL)  # noqa: ASYNC251 - for the kernel and other processes
@@ -147,7 +152,9 @@ class VirtualClock:
         return None
 
     def _work_in_progress(self) -> set[Hashable]:
-        work = {*self._threads.pending, *(item for busy in self.busy for item in busy())}
+        work: set[Hashable] = set(self._threads.pending)
+        for busy in self.busy:
+            work.update(busy())
         self._timed_out &= work
         return work - self._timed_out
 
@@ -190,7 +197,7 @@ def running_clock() -> VirtualClock | None:
 
 
 class _Deadline(float):
-    """The time of a timer. Of equal ones the lower `number` is first: asyncio leaves their order open."""
+    """The time of a timer. Among equal times the lower `number` is first: asyncio leaves their order open."""
 
     number: int
 

@@ -1,4 +1,8 @@
-"""Change the paths and listeners of a configuration so that they are the test's own."""
+"""Rewrite a configuration so that a daemon under test uses only the test's own paths and listeners.
+
+The simulated host applies `Confinement` to each configuration that it loads. `sandbox` decides what belongs
+to the test.
+"""
 
 from __future__ import annotations
 
@@ -36,8 +40,11 @@ DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 
 
 class Confinement:
-    """A path that is not the test's own moves below `directory`/root. With `shares_loopback` other nodes have
-    the same loopback addresses."""
+    """The rewriter of one node's configurations.
+
+    A path that is not the test's own moves below `directory`/root. `shares_loopback` is true in a pair, whose
+    nodes have the same loopback addresses.
+    """
 
     def __init__(
         self, sandbox: Sandbox, directory: Path, checkout: Checkout, *, shares_loopback: bool
@@ -56,19 +63,23 @@ class Confinement:
         return moved
 
     def apply(self, config: Config) -> Config:
-        blocks: dict[str, Callable[[Any], object]] = {
+        # A rewriter that returns None removes its block.
+        rewriters: dict[str, Callable[[Any], object]] = {
             "bgp_announcer": self._announcer, "cluster": self._cluster, "control": self._control,
         }  # fmt: skip
+
+        def rewrite(name: str, blocks: tuple[Any, ...]) -> tuple[Any, ...]:
+            if name not in rewriters:
+                return blocks
+            return tuple(filter(None, map(rewriters[name], blocks)))
+
         return replace(
             config,
             global_defs=self._globals(config.global_defs),
             ssl=config.ssl and self._client_certificate(config.ssl),
             track_files={name: self._move(file, "path") for name, file in config.track_files.items()},
             vrrp_instances={name: _with_keys(instance) for name, instance in config.vrrp_instances.items()},
-            extensions={
-                name: tuple(filter(None, map(blocks[name], values))) if name in blocks else values
-                for name, values in config.extensions.items()
-            },
+            extensions={name: rewrite(name, blocks) for name, blocks in config.extensions.items()},
         )
 
     def may_reach_snmp(self, socket: str | None) -> bool:
@@ -76,18 +87,17 @@ class Confinement:
             address = parse_socket(socket or DEFAULT_SOCKET)
         except ValueError:
             return True  # the daemon reports it
-        return (
-            self._sandbox.owns_path(address)
-            if isinstance(address, str)
-            else self._sandbox.may_reach(*address)
-        )
+        if isinstance(address, str):
+            return self._sandbox.owns_path(address)
+        return self._sandbox.may_reach(*address)
 
     def _move(self, block: Any, *fields: str) -> Any:
+        """Return a copy of a block in which the paths in these fields are confined."""
         paths = {name: getattr(block, name) for name in fields}
         return replace(block, **{name: str(self.path(path)) for name, path in paths.items() if path})
 
     def _client_certificate(self, files: SslFiles) -> SslFiles:
-        """Checks go without a certificate that only the real nodes have."""
+        """Resolve the files in the checkout, and drop a client certificate that only the real nodes have."""
         ca, certificate, key = (
             path and self._checkout.path(path) for path in (files.ca, files.certificate, files.key)
         )
@@ -116,14 +126,15 @@ class Confinement:
 
     def _control(self, block: ControlApi) -> object:
         """Listen on loopback, where the test may call the API, or not at all."""
-        address, port = block.listen.address, block.listen.port
+        address = block.listen.address
+        port = block.listen.port
         if self._sandbox.is_named(str(address), port):
             return block
         if self._shares_loopback or not (address.is_loopback or address.is_unspecified):
             return None
-        return (
-            block if address.is_loopback else replace(block, listen=Endpoint(LOOPBACK[address.version], port))
-        )
+        if address.is_loopback:
+            return block
+        return replace(block, listen=Endpoint(LOOPBACK[address.version], port))
 
 
 def may_reach_url(sandbox: Sandbox, url: str) -> bool:

@@ -1,4 +1,8 @@
-"""Which events a test asks for, and the refusal of a question that no event can meet."""
+"""The arguments of `expect_event` and `expect_no_event`, as a filter of recorded events.
+
+A filter that no event could ever match raises UnknownName, so that a typo cannot make a test pass. The tables
+here list the fields and the reasons that each kind of event can have.
+"""
 
 from __future__ import annotations
 
@@ -28,11 +32,22 @@ BASE_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     events.ServerEvent: ("service", "server", "reason"),
     events.Event: ("service", "reason"),
 }
-HEALTH_FIELDS: Final = {
-    kind_of(name): next(names for base, names in BASE_FIELDS.items() if issubclass(each, base))
-    for name, each in vars(events).items()
-    if isinstance(each, type) and issubclass(each, events.Event) and each not in BASE_FIELDS
-}
+
+
+def _health_fields() -> dict[str, tuple[str, ...]]:
+    """Return the fields of each kind of event in `health.events`: those of its first base in BASE_FIELDS."""
+    by_kind = {}
+    for name, value in vars(events).items():
+        if not isinstance(value, type) or value in BASE_FIELDS:
+            continue
+        for base, field_names in BASE_FIELDS.items():
+            if issubclass(value, base):
+                by_kind[kind_of(name)] = field_names
+                break
+    return by_kind
+
+
+HEALTH_FIELDS: Final = _health_fields()
 VIP_STATE_KINDS: Final = (
     "vip_announced",
     "vip_last_resort",
@@ -47,7 +62,7 @@ OPERATOR_FIELDS: Final = {
     **dict.fromkeys(("address_drained", "address_undrained"), ("reason",)),
 }
 REFUSAL_KINDS: Final = ("reload_refused", "reload_pending_confirmation")
-# By what an event of each kind can be selected.
+# The fields by which a test can select the events of each kind.
 FIELDS: Final[dict[str, tuple[str, ...]]] = {
     **dict.fromkeys((*EVENT_KINDS, "command", "mail", "test"), ()),
     **HEALTH_FIELDS,
@@ -87,7 +102,7 @@ def instance_name(name: str, known: Collection[str]) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Criteria:
-    """None: any."""
+    """A filter of recorded events. A field that is None matches any value."""
 
     kind: str
     server: str | None = None
@@ -100,7 +115,7 @@ class Criteria:
 
     @classmethod
     def read(cls, kind: str, names: Names, seen: Collection[RecordedEvent], **written: object) -> Criteria:
-        """Raises UnknownName for what no configuration can cause."""
+        """Read a test's arguments. Raises UnknownName for what no configuration can cause."""
         kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
         given = {name: value for name, value in written.items() if value is not None}
         for name in given.keys() - FIELDS[kind]:

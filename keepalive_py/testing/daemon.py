@@ -1,4 +1,9 @@
-"""A daemon inside the test's process, on a simulated host."""
+"""A daemon inside the test's process, on a simulated host.
+
+`run_daemon` starts the real daemon and gives the test a `Daemon`, with which it sets the results of checks,
+advances the time, acts as an operator and reads the table. The methods that inject faults are in `faults`,
+and the assertions in `expectations`.
+"""
 
 from __future__ import annotations
 
@@ -127,8 +132,9 @@ class Daemon(Faults, Expectations):
 
     @property
     def history(self) -> list[RecordedEvent]:
-        """Also those of VRRP, addresses, scripts and mails, and the test's actions; in a pair, of all
-        nodes."""
+        """All events: `events`, those of VRRP, addresses, scripts and mails, and the test's own actions. In a
+        pair, the history covers all nodes.
+        """
         return self.environment.records.history.events
 
     def backend(self, server: str, kind: str | None = None) -> Server:
@@ -173,7 +179,10 @@ class Daemon(Faults, Expectations):
 
     @contextmanager
     def _inside(self) -> Iterator[None]:
-        """A dataplane that is, or stands for, one of the kernel is the test's choice of the real host."""
+        """Enter the daemon's sandbox, unless the test has chosen the real host.
+
+        The test chooses the real host by giving a kernel dataplane, or a dataplane that substitutes for one.
+        """
         is_simulated = self.dataplane.name == MemoryDataplane.name and not self.dataplane.stands_in_because
         with inside(self.environment.sandbox if is_simulated else None), self.runtime.conditions.use():
             yield
@@ -208,7 +217,8 @@ class Daemon(Faults, Expectations):
 
     async def check_now(self, server: str, service: str | None = None, check: str | None = None) -> None:
         """Run these checks at once. A virtual clock advances by one tick of the engine, 10 ms."""
-        engine, probes = self.balancer.engine, self.balancer.probes
+        engine = self.balancer.engine
+        probes = self.balancer.probes
         for checker in self.checks(server, service, check):
             if checker in probes.subscriptions:
                 with self._inside():
@@ -221,10 +231,11 @@ class Daemon(Faults, Expectations):
         if not self._was_started:
             self._require_running()
         kind = check and choose("kind of check", check, REGISTRY)
-        wanted = canonical(server), service and canonical(service)
+        wanted_server = canonical(server)
+        wanted_service = service and canonical(service)
         checkers = [
             checker
-            for real in self._servers(wanted[1], wanted[0])
+            for real in self._servers(wanted_service, wanted_server)
             for checker in real.checkers
             if kind in (None, checker.config.KIND)
         ]
@@ -233,22 +244,26 @@ class Daemon(Faults, Expectations):
             names = ", ".join(sorted({str(real.rs.endpoint) for real in self._servers(None, None)}))
             text = f"no check of {criteria}; real servers: {names or 'none'}"
             try:
-                self.environment.names.require(wanted[1], wanted[0], kind)
+                self.environment.names.require(wanted_service, wanted_server, kind)
             except UnknownName as error:
                 text += f"\n{error}"
             raise UnknownName(text)
         return checkers
 
     def _servers(self, service: str | None, server: str | None) -> list[ServerState]:
-        """Return those that two canonical names select. None selects all."""
+        """Return the real servers that two canonical names select. None selects all."""
+        if not self.runtime.assembly:
+            return []
         names = self.environment.names
-        return [
-            real
-            for state in (self.balancer.services if self.runtime.assembly else ())
-            if names.is_service(service, name := service_name(state.vs))
-            for real in state.servers
-            if names.is_server(server, name, str(real.rs.endpoint))
-        ]
+        selected = []
+        for state in self.balancer.services:
+            name = service_name(state.vs)
+            if not names.is_service(service, name):
+                continue
+            for real in state.servers:
+                if names.is_server(server, name, str(real.rs.endpoint)):
+                    selected.append(real)
+        return selected
 
     # State.
 
@@ -268,13 +283,14 @@ class Daemon(Faults, Expectations):
         if task is None:
             return {}
         states = {task.block.interface: "announced", task.block.drain_interface: "draining"}
-        return {
-            str(address): next(
-                (states[link] for link in self.network.links_with(address) if link in states),
-                word("not_announced", VIP_STATES),
-            )
-            for address in task.vips.policies
-        }
+
+        def state_of(address: Address) -> str:
+            for link in self.network.links_with(address):
+                if link in states:
+                    return states[link]
+            return word("not_announced", VIP_STATES)
+
+        return {str(address): state_of(address) for address in task.vips.policies}
 
     async def states(self) -> dict[str, str]:
         """Return the state of each VRRP instance: MASTER, BACKUP, FAULT, or INIT before its start."""
@@ -286,11 +302,11 @@ class Daemon(Faults, Expectations):
         """Tell whether the configuration has an address for VRRP or BGP."""
         config = self.environment.programs.config
         block = block_of(config)
-        instances = config.vrrp_instances.values()
-        lines = (line for each in instances for line in (*each.virtual_addresses, *each.excluded_addresses))
-        return any(line.address == address for line in lines) or (
-            block is not None and any(address in prefix for prefix in block.prefixes)
-        )
+        for instance in config.vrrp_instances.values():
+            lines = (*instance.virtual_addresses, *instance.excluded_addresses)
+            if any(line.address == address for line in lines):
+                return True
+        return block is not None and any(address in prefix for prefix in block.prefixes)
 
     def holds(self, address: Address) -> bool:
         """Tell whether VRRP has set an address, or the announcer announces it."""
@@ -371,7 +387,9 @@ class Daemon(Faults, Expectations):
         await self._override("enable", server, service)
 
     def _is_real_server(self, name: str, service: str | None) -> bool:
-        """An address alone is the virtual one, if the node has both."""
+        """Tell whether `name` means a real server. Without `service`, an address that is both a real and a
+        virtual one means the virtual one.
+        """
         try:
             is_virtual = self.has_virtual_address(parse_address(address_name(name)))
         except ValueError:
@@ -382,8 +400,9 @@ class Daemon(Faults, Expectations):
         self, action: str, server: str, service: str | None, weight: int | None = None
     ) -> None:
         self._require_running()
-        wanted = service and canonical(service), canonical(server)
-        self.environment.names.require(*wanted, None)
+        wanted_service = service and canonical(service)
+        wanted_server = canonical(server)
+        self.environment.names.require(wanted_service, wanted_server, None)
         self._note(f"{action} {server}" + ("" if weight is None else f" {weight}"))
         requests = OverrideRequests(self.balancer, None)
         request = requests.delete if action == "enable" else requests.create
@@ -397,7 +416,7 @@ class Daemon(Faults, Expectations):
         }
         targets = dict.fromkeys(
             (vs_name(real.service.vs) if service and real.service else "", str(real.rs.endpoint))
-            for real in self._servers(*wanted)
+            for real in self._servers(wanted_service, wanted_server)
         )
         try:
             for name, endpoint in targets or [(service or "", server)]:
@@ -443,7 +462,8 @@ class Daemon(Faults, Expectations):
             sandbox=old.sandbox.renewed(),
         )
         # Tasks cannot be killed. So the daemon stops in order, but cut off from all that the test can see.
-        old.records, old.sandbox.is_dead = Records(), True
+        old.records = Records()
+        old.sandbox.is_dead = True
         old.switch.detach(old.network.machine)
         if self._is_running:
             with inside(old.sandbox):
@@ -504,15 +524,20 @@ async def run_daemon(
 ) -> AsyncIterator[Daemon]:
     """Run a daemon in this process until the end of the block. `config` is a text, or the path of a file.
 
-    `sockets` False: checks use no sockets and return what `Daemon.set_results` set. `clock` None: that of
-    the loop, or else real time. `dataplane`: for example the one that an earlier daemon left. `backends` play
-    the real servers of checks with sockets.
-    With `run_scripts`, MISC_CHECK and PYTHON_CHECK run as the user of the test,
-    without script security; no other script runs. `reach` names what the daemon may touch beyond the test's
-    own (see Sandbox). `servers` describes all servers that exist, in place of `backends`. With `values`, or a
-    name that ends in .j2, `config` is a template; so is the file `template`. `config_id` is for `@id` lines.
-    With `mock_scripts`, a MISC_CHECK follows the backend of its server, unless `run_scripts` is True.
-    Raises ConfigError if the daemon would not start, and with `strict` if it would lose a part of the file.
+    Raises ConfigError if the daemon would not start, and with `strict` if it would ignore a part of the file.
+
+    - `sockets`: if False, checks use no sockets and return what `Daemon.set_results` has set.
+    - `clock`: the default is the loop's virtual clock, or real time if it has none.
+    - `dataplane`: for example the one that an earlier daemon left.
+    - `backends`: the test servers that replace the real servers for checks with sockets.
+    - `servers`: describes all servers that exist, in place of `backends`.
+    - `run_scripts`: MISC_CHECK and PYTHON_CHECK run as the user of the test, without script security. No
+      other script runs.
+    - `mock_scripts`: a MISC_CHECK follows the backend of its server, unless `run_scripts` is True.
+    - `reach`: what the daemon may access beyond the test's own files and listeners (see Sandbox).
+    - `values`: with these, or with a name that ends in .j2, `config` is a template. So is the file
+      `template`.
+    - `config_id`: the name with which `@id` lines are compared.
     """
     test_backends = create_backends(backends, servers) or (Backends() if sockets else None)
     options = options or Options()

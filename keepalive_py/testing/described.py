@@ -1,4 +1,8 @@
-"""Real servers as the test describes them, apart from the configuration. Nothing else exists."""
+"""Real servers that the test describes independently of the configuration (the argument `servers`).
+
+Default backends adapt to the checks, so that these pass. Described servers do not, and no other server
+exists, so a wrong address, port or path in the configuration makes its check fail.
+"""
 
 from __future__ import annotations
 
@@ -88,7 +92,10 @@ class DescribedServer:
 
 
 class DescribedBackends(Backends):
-    """Another port of a described address refuses, and another address is silent."""
+    """The backends for a list of `DescribedServer`.
+
+    A check of any other port of a described address is refused. A check of any other address gets no answer.
+    """
 
     def __init__(self, servers: Iterable[DescribedServer]) -> None:
         super().__init__({})
@@ -99,7 +106,8 @@ class DescribedBackends(Backends):
             if self._described.setdefault(server.target, server) is not server:
                 raise ValueError(f"{server.endpoint} is described twice")
         self._addresses = {target.endpoint.address for target in self._described}
-        self._absent: dict[tuple[bool, bool], Backend] = {}  # by: over UDP, the host exists
+        # The backends for targets that are not described, by (is over UDP, the address is described).
+        self._absent: dict[tuple[bool, bool], Backend] = {}
         self._contexts: dict[str, ssl.SSLContext] = {}  # by the name in the certificate
         self._certificates: tempfile.TemporaryDirectory[str] | None = None
         self._sandbox = Sandbox()
@@ -123,16 +131,20 @@ class DescribedBackends(Backends):
             self._absent = {key: Backend(server, is_ours=False) for key, server in absent.items()}
 
     async def _start(self, description: DescribedServer) -> Backend:
-        name, kind, tls = str(description.target.endpoint), KINDS[description.protocol], description.tls
+        name = str(description.target.endpoint)
+        kind = KINDS[description.protocol]
+        tls = description.tls
         server: Server
         if description.app is not None:
             server = ApplicationServer(await self._handlers_of(description.app), name)
         else:
-            server = (DatagramServer if kind in DATAGRAM_KINDS else Server)(kind=kind, name=name)
+            server_class = DatagramServer if kind in DATAGRAM_KINDS else Server
+            server = server_class(kind=kind, name=name)
         if kind in ("http", "lines"):
             server.answers[""] = Answer(404, b"")
         server.answers.update({path: _answer(page) for path, page in description.pages.items()})
-        server.proxy_protocol, server.is_strict = bool(description.proxy_protocol), True
+        server.proxy_protocol = bool(description.proxy_protocol)
+        server.is_strict = True
         backend = Backend(server, is_ours=False)
         backend.protocol = description.protocol
         if isinstance(tls, ssl.SSLContext):
@@ -152,7 +164,8 @@ class DescribedBackends(Backends):
         return self._contexts[name], str(directory / CERTIFICATE)
 
     def of_check(self, check: NetworkCheckConfig) -> Backend | None:
-        address, port = check.target.address, None if check.PORTLESS else check.target.port
+        address = check.target.address
+        port = None if check.PORTLESS else check.target.port
         backend = super().of_check(check)
         if backend is not None or self._sandbox.is_named(str(address), port):
             return backend
@@ -181,7 +194,7 @@ class DescribedBackends(Backends):
 def create_backends(
     backends: BackendChoice | Mapping[str, BackendChoice] | None, servers: Iterable[DescribedServer] | None
 ) -> Backends | None:
-    """Raises TypeError, ValueError."""
+    """Return the backends for the arguments of `run_daemon`. Raises TypeError, ValueError."""
     if servers is not None and backends is not None:
         raise TypeError("give either `servers` or `backends`")
     if servers is not None:
@@ -192,8 +205,6 @@ def create_backends(
 def _answer(page: Page) -> Answer:
     if isinstance(page, Answer):
         return page
-    return (
-        Answer(page, b"")
-        if isinstance(page, int)
-        else Answer(body=page.encode() if isinstance(page, str) else page)
-    )
+    if isinstance(page, int):
+        return Answer(page, b"")
+    return Answer(body=page.encode() if isinstance(page, str) else page)

@@ -1,4 +1,7 @@
-"""The protocols that a scripted server speaks over a connection."""
+"""The protocols that a scripted server speaks over a connection.
+
+A dialogue is a coroutine that serves one connection. `servers.Server` picks it from DIALOGUES by its kind.
+"""
 
 from __future__ import annotations
 
@@ -71,8 +74,9 @@ async def read_request(server: Script, reader: StreamReader, writer: StreamWrite
 
 
 async def http(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
-    """Send the answer for the path of the request, or that for ""."""
-    if (request := await read_request(server, reader, writer)) is None:
+    """Send the answer for the path of the request, or else the default answer, whose key is ""."""
+    request = await read_request(server, reader, writer)
+    if request is None:
         return
     path = request.split(b" ", 2)[1].decode(errors="replace")
     if server.is_strict and path not in server.answers:
@@ -128,7 +132,7 @@ async def agent(server: Script, reader: StreamReader, writer: StreamWriter) -> N
 
 
 async def lines(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
-    """Greet with the answer for "", then send the one for each line. Any other line ends the connection."""
+    """Send the default answer as a greeting, then the answer for each line. An unknown line closes."""
     writer.write(server.answers[""].body)
     while data := await reader.read(65536):
         server.requests.append(data)

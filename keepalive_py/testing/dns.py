@@ -1,4 +1,4 @@
-"""The answers of DNS that a test plays for `dns_pool`."""
+"""Simulated DNS for `dns_pool`: the test sets the records with `Daemon.set_dns` and `Daemon.fail_dns`."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Srv(NamedTuple):
 
 
 class PlayedDns:
-    """The records and failures of names. A name without either does not exist."""
+    """The records and failures that the test has set, by name. Any other name gets NXDOMAIN."""
 
     def __init__(self) -> None:
         self._pool_names: set[str] = set()
@@ -89,7 +89,7 @@ def _as_record(record: str | Srv) -> Record:
 
 
 class SimulatedResolver:
-    """Gives the played answers. It asks a real name server only if the test has named it in `reach`."""
+    """A resolver with the test's answers. It asks a real name server only if `reach` names that server."""
 
     def __init__(
         self, played: PlayedDns, sandbox: Sandbox, open_real: Callable[[], Awaitable[Resolver]]

@@ -1,4 +1,8 @@
-"""Warnings about an expectation that holds, but could not have failed."""
+"""Warnings about an expectation that passed, but could not have failed.
+
+For example, `expect_no_event("server_down")` proves nothing if no check has run yet. The `about_...`
+functions yield such reasons as texts, and `expectations` passes them to `warn`.
+"""
 
 from __future__ import annotations
 
@@ -44,20 +48,25 @@ class KitWarning(UserWarning):
 
 
 def warn(title: str, reasons: Iterable[str]) -> None:
-    """Warn at the line of the test, if there are doubts."""
-    texts, level, frame = list(dict.fromkeys(reasons)), 1, inspect.currentframe()
+    """Issue a KitWarning at the line of the test, if there are reasons."""
+    texts = list(dict.fromkeys(reasons))
+    # Count the frames of this package and of contextlib, so that the warning names their caller.
+    level = 1
+    frame = inspect.currentframe()
     while frame and frame.f_code.co_filename.startswith((f"{PACKAGE}/", contextlib.__file__)):
-        level, frame = level + 1, frame.f_back
+        level += 1
+        frame = frame.f_back
     if texts:
         more = f"; and {len(texts) - MAX_LISTED} more" if len(texts) > MAX_LISTED else ""
         warnings.warn(f"{title}: {'; '.join(texts[:MAX_LISTED])}{more}", KitWarning, stacklevel=level)
 
 
 def about_checks(servers: Iterable[ServerState], kind: str | None = None, *, are_real: bool) -> Iterator[str]:
-    """Yield the checks of a kind, or of any, that have not judged their server."""
+    """Yield a text for each check that has no result yet, or cannot run. `kind` None means any kind."""
     for server in servers:
         for checker in server.checkers:
-            check, name = checker.config, server.rs.endpoint
+            check = checker.config
+            name = server.rs.endpoint
             if kind not in (None, check.KIND) or behaviour_of(check).event_driven:
                 continue
             if checker.last is None:
@@ -69,7 +78,8 @@ def about_checks(servers: Iterable[ServerState], kind: str | None = None, *, are
 def failing_checks(server: ServerState, kind: str | None, reason: str | None) -> Iterator[str]:
     """Yield the checks with `alpha` that keep a server down, if they have this kind and reason."""
     for checker in server.checkers:
-        check, last = checker.config, checker.last
+        check = checker.config
+        last = checker.last
         if not check.alpha or checker.up or not isinstance(last, Failed):
             continue
         if kind in (None, check.KIND) and reason in (None, last.reason.value):
@@ -95,7 +105,10 @@ def about_clients(servers: Iterable[ServerState], backends: Backends) -> Iterato
     """Yield the servers that pass their checks, and whose clients would fail."""
     for server in servers:
         if server.alive and server.service is not None:
-            vs, endpoint = server.service.vs, server.rs.endpoint
-            is_plain = vs.endpoint is not None and vs.protocol is not Protocol.SCTP
-            if backends.is_absent(endpoint, is_datagram=vs.protocol is Protocol.UDP if is_plain else None):
+            vs = server.service.vs
+            endpoint = server.rs.endpoint
+            is_datagram = None
+            if vs.endpoint is not None and vs.protocol is not Protocol.SCTP:
+                is_datagram = vs.protocol is Protocol.UDP
+            if backends.is_absent(endpoint, is_datagram=is_datagram):
                 yield f"{endpoint} gets clients of {service_name(vs)}, but no such server is described"

@@ -1,4 +1,4 @@
-"""Events and tables as a test compares them and a failure shows them."""
+"""The events that the kit records, and the format of events and tables in the text of a failed assertion."""
 
 from __future__ import annotations
 
@@ -56,22 +56,21 @@ class RecordedEvent:
             return f"{start}{self.kind:16} {self.text}"
         subject = f"{self.server} of {self.service}" if self.server else self.service
         check = f"  {self.check}" if self.check else ""
-        return f"{start}{self.kind:16} {self.reason:12} {subject}{check}" + (
-            self.detail and f": {self.detail}"
-        )
+        detail = f": {self.detail}" if self.detail else ""
+        return f"{start}{self.kind:16} {self.reason:12} {subject}{check}{detail}"
 
 
 def recorded_event(event: Event, start_time: float, node: str) -> RecordedEvent:
     vs = event.vs
     return RecordedEvent(
-        round(event.at - start_time, 6),
-        word(kind(type(event).__name__), EVENT_KINDS),
-        event.reason.value,
-        str(vs.endpoint) if vs.endpoint is not None and vs.group is None else vs_name(vs),
-        str(event.rs.endpoint) if isinstance(event, ServerEvent) else "",
-        event.check.KIND if isinstance(event, CheckEvent) else "",
-        event_messages.log_line(event) or "",
-        node,
+        at=round(event.at - start_time, 6),
+        kind=word(kind(type(event).__name__), EVENT_KINDS),
+        reason=event.reason.value,
+        service=str(vs.endpoint) if vs.endpoint is not None and vs.group is None else vs_name(vs),
+        server=str(event.rs.endpoint) if isinstance(event, ServerEvent) else "",
+        check=event.check.KIND if isinstance(event, CheckEvent) else "",
+        text=event_messages.log_line(event) or "",
+        node=node,
         full_service=service_name(vs),
         detail=event.verdict.detail if isinstance(event, CheckFailed) else "",
     )
@@ -103,13 +102,21 @@ def format_difference(expected: Weights, actual: Weights) -> str:
     """Return both tables as one diff: `-` is expected and missing, `+` is present and not expected."""
     lines: list[str] = []
     for service in sorted({*expected, *actual}):
-        sign = " " if service in expected and service in actual else "-" if service in expected else "+"
+        if service not in actual:
+            sign = "-"
+        elif service not in expected:
+            sign = "+"
+        else:
+            sign = " "
         lines.append(f"{sign} {service}")
-        wanted, present = expected.get(service, {}), actual.get(service, {})
+        wanted = expected.get(service, {})
+        present = actual.get(service, {})
         for server in sorted({*wanted, *present}):
             if wanted.get(server) == present.get(server):
                 lines.append(f"      {server}  weight {wanted[server]}")
                 continue
-            lines += [f"-     {server}  weight {wanted[server]}"] if server in wanted else []
-            lines += [f"+     {server}  weight {present[server]}"] if server in present else []
+            if server in wanted:
+                lines.append(f"-     {server}  weight {wanted[server]}")
+            if server in present:
+                lines.append(f"+     {server}  weight {present[server]}")
     return "\n".join(lines) or "  (both are empty)"

@@ -1,4 +1,12 @@
-"""Assertions about a running daemon."""
+"""The `expect_...` methods of `Daemon`: assertions about its table, events, announcements and VRRP states.
+
+Each method has the same steps:
+
+1. Translate the test's names into the daemon's spelling (`spellings`, `names`, `criteria`).
+2. Poll the daemon until the expectation is met, or the time is over.
+3. If it is not met, raise AssertionError with the difference and the relevant events.
+4. If it is met but could not have failed, for example because no check has run, issue a warning (`doubts`).
+"""
 
 from __future__ import annotations
 
@@ -24,18 +32,17 @@ from keepalive_py.testing.spellings import UnknownName, address_name, canonical,
 from keepalive_py.vrrp.protocol.states import RouterState
 
 T = TypeVar("T")
-Relevance = Callable[[RecordedEvent], bool]
+Relevance = Callable[[RecordedEvent], bool]  # selects the events that a failure shows
 
 TIMEOUT: Final = 10.0  # real seconds
 POLL_INTERVAL: Final = 0.01  # real seconds
 
 
 class Expectations:
-    """The `expect_...` methods of a daemon. They raise AssertionError with the difference and the events
-    that concern it.
+    """The base class of `Daemon` with its assertions. `Daemon` implements the abstract members.
 
-    In real time they wait up to `within` seconds. On a virtual clock they decide at once, after all that is
-    possible without time passing.
+    In real time an assertion waits up to `within` seconds. On a virtual clock it decides at once, after the
+    daemon has done all that is possible without time passing.
     """
 
     environment: InProcessEnvironment
@@ -83,14 +90,19 @@ class Expectations:
     ) -> None:
         """Expect exactly these services, real servers and weights."""
         __tracebackhide__ = True
-        table = await self._poll(self.table, lambda table: table == self._as_in(table, expected), within)
-        if table != (meant := self._as_in(table, expected)):
-            text = format_difference(meant, table)
-            differing = {name for name in (*meant, *table) if meant.get(name) != table.get(name)}
+
+        def is_met(table: Weights) -> bool:
+            return table == self._in_table_spelling(table, expected)
+
+        table = await self._poll(self.table, is_met, within)
+        wanted = self._in_table_spelling(table, expected)
+        if table != wanted:
+            text = format_difference(wanted, table)
+            differing = {name for name in (*wanted, *table) if wanted.get(name) != table.get(name)}
             self._fail(
                 f"the table is not as expected (- expected, + present):\n{text}", self._of_services(differing)
             )
-        doubts.warn("expect_table shows little", self._doubts_about_table(None))
+        doubts.warn("expect_table shows little", self._table_warnings(None))
 
     async def expect_service(
         self, service: str, servers: Mapping[str, int], *, within: float = TIMEOUT
@@ -99,13 +111,12 @@ class Expectations:
         __tracebackhide__ = True
 
         def is_met(table: Weights) -> bool:
-            return all(
-                table.get(name) == each for name, each in self._as_in(table, {service: servers}).items()
-            )
+            wanted = self._in_table_spelling(table, {service: servers})
+            return all(table.get(name) == weights for name, weights in wanted.items())
 
         table = await self._poll(self.table, is_met, within)
         if not is_met(table):
-            wanted = self._as_in(table, {service: servers})
+            wanted = self._in_table_spelling(table, {service: servers})
             present = {name: table[name] for name in wanted if name in table}
             text = format_difference(wanted, present)
             others = "" if present else f"\n{unknown('service', service, table, 'services')}"
@@ -113,31 +124,40 @@ class Expectations:
                 f"{service} is not as expected (- expected, + present):\n{text}{others}",
                 self._of_services(wanted),
             )
-        doubts.warn("expect_service shows little", self._doubts_about_table(canonical(service)))
+        doubts.warn("expect_service shows little", self._table_warnings(canonical(service)))
 
-    def _as_in(self, table: Weights, expected: Weights) -> Weights:
-        """Return `expected` in the spelling of the table. Raises UnknownName."""
-        meant: dict[str, dict[str, int]] = {}
+    def _in_table_spelling(self, table: Weights, expected: Weights) -> Weights:
+        """Return `expected` with its services and servers named as in the table. Raises UnknownName."""
+        translated: dict[str, dict[str, int]] = {}
         for written, servers in expected.items():
-            name = table_name(written, table)
-            members = () if name in table else self.environment.names.entries(name) & table.keys()
-            for service in members or [name]:
-                own = f"{service.partition(' ')[0]} "  # the protocol
-                weights = {
-                    table_name(canonical(each).removeprefix(own), table.get(service, ())): weight
-                    for each, weight in servers.items()
-                }
-                if service in meant or len(weights) < len(servers):
+            for service in self._services_named(written, table):
+                protocol = service.partition(" ")[0]
+                weights = {}
+                for server, weight in servers.items():
+                    endpoint = canonical(server).removeprefix(f"{protocol} ")
+                    weights[table_name(endpoint, table.get(service, ()))] = weight
+                if service in translated or len(weights) < len(servers):
                     raise UnknownName(f"{service}, or a server of it, is named twice")
-                meant[service] = weights
-        return meant
+                translated[service] = weights
+        return translated
 
-    def _doubts_about_table(self, service: str | None) -> Iterator[str]:
-        """Checks whose results the test sets have nothing to prove."""
-        if (backends := self.environment.backends) is not None:
-            servers = self._servers(service, None)
-            yield from doubts.about_checks((each for each in servers if each.alive), are_real=True)
-            yield from doubts.about_clients(servers, backends)
+    def _services_named(self, written: str, table: Weights) -> Collection[str]:
+        """Return the table's services that a name means. A group of virtual servers can have several."""
+        name = table_name(written, table)
+        if name in table:
+            return [name]
+        members = self.environment.names.entries(name) & table.keys()
+        return members or [name]
+
+    def _table_warnings(self, service: str | None) -> Iterator[str]:
+        """Yield why a correct table proves little. There is no warning if the test sets the results."""
+        backends = self.environment.backends
+        if backends is None:
+            return
+        servers = self._servers(service, None)
+        alive = [server for server in servers if server.alive]
+        yield from doubts.about_checks(alive, are_real=True)
+        yield from doubts.about_clients(servers, backends)
 
     async def expect_event(
         self,
@@ -189,40 +209,45 @@ class Expectations:
         )  # fmt: skip
         if lasting and not self.is_real_time:
             await self.advance(lasting)
-        if events := await self._poll(lambda: self._matching_events(criteria, since), bool, lasting):
-            found = events[-1]
+        events = await self._poll(lambda: self._matching_events(criteria, since), bool, lasting)
+        if events:
+            event = events[-1]
             subject = Criteria(
                 criteria.kind,
-                found.server or None,
-                found.full_service or None,
-                instance=found.instance or None,
-                address=found.address or None,
+                server=event.server or None,
+                service=event.full_service or None,
+                instance=event.instance or None,
+                address=event.address or None,
             )
-            self._fail(f"there is an event with {criteria}:\n  {found}", self._of_subject(subject))
+            self._fail(f"there is an event with {criteria}:\n  {event}", self._of_subject(subject))
         await self._require_known(criteria)
+        # With `alpha` a server starts down, so its failing checks cause no event.
         never_up = list(self._down_from_the_start(criteria))
         if never_up and since is None and self.environment.backends is not None:
             self._fail(
                 f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}",
                 self._of_subject(criteria),
             )
-        doubts.warn(f"expect_no_event({kind!r}) shows little", (*never_up, *self._doubts_about(criteria)))
+        doubts.warn(
+            f"expect_no_event({kind!r}) shows little", (*never_up, *self._no_event_warnings(criteria))
+        )
 
     def _down_from_the_start(self, criteria: Criteria) -> Iterator[str]:
-        """Yield the failures that have caused no such event, because their server started down."""
+        """Describe each failing check that has caused no such event because its server was never up."""
         were_up = {(event.full_service, event.server) for event in self.events if event.kind == "server_up"}
         for server in self._servers(criteria.service, criteria.server):
             service = server.service
             if service is None or (service_name(service.vs), str(server.rs.endpoint)) in were_up:
                 continue
-            is_empty = criteria.kind in doubts.SERVICE_FAILURES and not any(
-                each.alive for each in service.servers
-            )
+            has_live_server = any(member.alive for member in service.servers)
+            is_empty = criteria.kind in doubts.SERVICE_FAILURES and not has_live_server
             if criteria.kind in doubts.SERVER_FAILURES or is_empty:
                 yield from doubts.failing_checks(server, criteria.check, criteria.reason)
 
-    def _doubts_about(self, criteria: Criteria) -> Iterator[str]:
-        servers, backends = self._servers(criteria.service, criteria.server), self.environment.backends
+    def _no_event_warnings(self, criteria: Criteria) -> Iterator[str]:
+        """Yield the reasons why no event with these criteria could have happened."""
+        servers = self._servers(criteria.service, criteria.server)
+        backends = self.environment.backends
         yield from doubts.about_kind(criteria.kind, servers, criteria.check, are_real=backends is not None)
         if backends is not None and criteria.kind in doubts.CHECKED_KINDS:
             yield from doubts.about_clients(servers, backends)
@@ -234,7 +259,8 @@ class Expectations:
     async def expect_announced(self, *addresses: str, within: float = TIMEOUT) -> None:
         """Expect exactly these virtual addresses to be announced. Draining ones do not count."""
         __tracebackhide__ = True
-        expected, names = set(map(address_name, addresses)), self.environment.names
+        expected = set(map(address_name, addresses))
+        names = self.environment.names
         states = await self._poll(self.announcements, lambda states: _announced(states) == expected, within)
         if _announced(states) != expected:
             wrong = expected ^ _announced(states)
@@ -248,7 +274,8 @@ class Expectations:
         """Expect a VRRP instance to be MASTER, BACKUP or FAULT."""
         __tracebackhide__ = True
         known = self.environment.names.instances
-        instance, state = instance_name(instance, known), choose("state", state, RouterState.__members__)
+        instance = instance_name(instance, known)
+        state = choose("state", state, RouterState.__members__)
         states = await self._poll(self.states, lambda states: states.get(instance) == state, within)
         if states.get(instance) != state:
             listed = ", ".join(f"{name} is {present}" for name, present in states.items())
@@ -289,15 +316,19 @@ class Expectations:
     def _fail(self, text: str, is_relevant: Relevance) -> None:
         __tracebackhide__ = True
         events = format_events(self.history, is_relevant)
-        raise AssertionError(f"{self.name and f'{self.name}: '}{text}\n{events}")
+        prefix = f"{self.name}: " if self.name else ""
+        raise AssertionError(f"{prefix}{text}\n{events}")
 
     def _of_services(self, services: Collection[str]) -> Relevance:
         """Select the events of these services of the table."""
         is_service = self.environment.names.is_service
-        return lambda event: (
-            bool(event.service)
-            and any(is_service(name, event.full_service or event.service) for name in services)
-        )
+
+        def is_relevant(event: RecordedEvent) -> bool:
+            if not event.service:
+                return False
+            return any(is_service(name, event.full_service or event.service) for name in services)
+
+        return is_relevant
 
     def _of_subject(self, criteria: Criteria) -> Relevance:
         """Select the events of any kind about what `criteria` name."""
@@ -324,11 +355,19 @@ class Expectations:
     def _of_addresses(self, addresses: Collection[str]) -> Relevance:
         """Select the events of these addresses and of their services, and those of the whole node."""
         of_services = self._of_services(addresses)
-        return lambda event: of_services(event) if event.service else event.address in ("", *addresses)
+
+        def is_relevant(event: RecordedEvent) -> bool:
+            if event.service:
+                return of_services(event)
+            return not event.address or event.address in addresses
+
+        return is_relevant
 
 
 def _line_of(address: str, states: Mapping[str, str], expected: Collection[str]) -> str:
-    state, mark = states.get(address, "unknown"), ""
+    """Return the line for one address in the failure text of `expect_announced`."""
+    state = states.get(address, "unknown")
+    mark = ""
     if (state == "announced") != (address in expected):
         mark = "<- missing" if address in expected else "<- not expected"
     return f"  {address:20} {state:14} {mark}".rstrip()

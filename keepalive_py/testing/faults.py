@@ -1,4 +1,4 @@
-"""What a test can do to the host of a daemon."""
+"""Fault injection: the methods of `Daemon` that make scripts, links, DNS and the like fail and recover."""
 
 from __future__ import annotations
 
@@ -19,8 +19,11 @@ __all__ = ["Faults"]
 
 
 class Faults:
-    """The daemon notices each change as it would on a real host: a script at its next run, a link at once. A
-    name that the configuration does not have raises LookupError."""
+    """The base class of `Daemon` with the methods that change its simulated host.
+
+    The daemon notices each change as it would on a real host: a script at its next run, a link at once. A
+    name that the configuration does not have raises LookupError.
+    """
 
     environment: InProcessEnvironment
 
@@ -60,7 +63,8 @@ class Faults:
         self._note(f"clients of {server} succeed")
 
     def _real_servers(self, name: str) -> set[Endpoint]:
-        services, names = self.environment.programs.config.virtual_servers, self.environment.names
+        services = self.environment.programs.config.virtual_servers
+        names = self.environment.names
         servers = [(service_name(vs), rs.endpoint) for vs in services for rs in vs.real_servers]
         matching = {
             endpoint
@@ -123,7 +127,10 @@ class Faults:
     def _set_session(self, name: str, *, is_up: bool) -> None:
         programs = self.environment.programs
         require_name("bfd_instance", name, programs.config.bfd_instances)
-        (programs.failed_sessions.discard if is_up else programs.failed_sessions.add)(name)
+        if is_up:
+            programs.failed_sessions.discard(name)
+        else:
+            programs.failed_sessions.add(name)
         self._note(f"BFD session {name} is {'up' if is_up else 'down'}")
         if self.host.bfd is not None:
             with inside(self.host.environment.sandbox):
@@ -139,8 +146,11 @@ class Faults:
     def _set_module(self, name: str, *, works: bool) -> None:
         programs = self.environment.programs
         require_name("require_module", name, programs.required_modules())
-        failed = programs.failed_modules
-        (failed.discard if works else failed.add)(name.replace("-", "_"))
+        module = name.replace("-", "_")
+        if works:
+            programs.failed_modules.discard(module)
+        else:
+            programs.failed_modules.add(module)
         self._note(f"module {name} is {'loaded' if works else 'unloaded'}")
         if self.host.modules is not None:
             self.host.modules.update()
@@ -151,7 +161,8 @@ class Faults:
 
     def write_file(self, path: str | os.PathLike[str], text: str) -> None:
         """Write the file that stands for a path of the configuration, such as that of a track_file."""
-        config, root = self.environment.programs.config, str(self.environment.directory / "root")
+        config = self.environment.programs.config
+        root = str(self.environment.directory / "root")
         tracked = {config.global_defs.reload_time_file, *(file.path for file in config.track_files.values())}
         if str(self.path(path)) not in tracked and not self.environment.sandbox.owns_path(path):
             written = [file.removeprefix(root) for file in tracked if file]

@@ -1,4 +1,8 @@
-"""The functions of PYTHON_CHECK, called in the process of the test instead of a worker."""
+"""The functions of PYTHON_CHECK, called in the process of the test instead of a worker.
+
+`run_function` lets a test call one function directly. `SimulatedPythonChecks` replaces the daemon's component
+for these checks on the simulated host.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +59,11 @@ async def run_function(
 
 
 class SimulatedPythonChecks(Component):
-    """Like a script, a function may reach anything. Each reload executes its file again. Unless
-    functions run, only files of the test's own are judged, and by their syntax alone."""
+    """The component that runs PYTHON_CHECK functions in the test's event loop.
+
+    Like a script, a function runs outside the sandbox. Each reload executes its file again. If `runs` is
+    false, only the test's own files are validated, and only their syntax.
+    """
 
     name = "python checks"
 
@@ -65,35 +72,40 @@ class SimulatedPythonChecks(Component):
         self._sandbox = sandbox
         self._checkout = checkout
         self._runs = runs
-        self._mistakes: list[str] = []
-        self._trial: tuple[Config, Importer, list[str]] | None = None
+        self._errors: list[str] = []  # why functions of the running configuration cannot run
+        self._last_load: tuple[Config, Importer, list[str]] | None = None
         self._importer = Importer()
         self._tasks: set[asyncio.Task[None]] = set()
         engine.start_call = self._start_call
 
     async def review_reload(self, config: Config) -> list[ReloadReason]:
-        """Return why each function cannot be used, unless that is so already."""
-        new = [mistake for mistake in self._try_out(config)[1] if mistake not in self._mistakes]
-        return reasons_of(ReasonKind.HOST_LOSS, *new)
+        """Return why functions cannot run, without the errors that the running configuration has too."""
+        _, errors = self._load_functions(config)
+        new_errors = [error for error in errors if error not in self._errors]
+        return reasons_of(ReasonKind.HOST_LOSS, *new_errors)
 
     async def prepare(self, config: Config) -> None:
-        self._importer, self._mistakes = self._try_out(config.filled_from or config)
-        self._trial = None
+        self._importer, self._errors = self._load_functions(config.filled_from or config)
+        self._last_load = None
 
-    def _try_out(self, config: Config) -> tuple[Importer, list[str]]:
-        if self._trial is None or self._trial[0] is not config:
-            importer = Importer()
-            checks = {
-                (each.function(), each.option_files()): each
-                for each in config.all_checks()
-                if isinstance(each, CalledCheck)
-            }
-            with inside(None):
-                mistakes = [self._find_mistake(each, importer) for each in checks.values()]
-            self._trial = config, importer, list(filter(None, mistakes))
-        return self._trial[1:]
+    def _load_functions(self, config: Config) -> tuple[Importer, list[str]]:
+        """Return an importer with the functions, and the errors. `prepare` reuses the review's result."""
+        if self._last_load is not None:
+            last_config, importer, errors = self._last_load
+            if last_config is config:
+                return importer, errors
+        importer = Importer()
+        distinct_checks = {}
+        for check in config.all_checks():
+            if isinstance(check, CalledCheck):
+                distinct_checks[check.function(), check.option_files()] = check
+        with inside(None):
+            results = [self._find_error(check, importer) for check in distinct_checks.values()]
+        errors = [error for error in results if error]
+        self._last_load = config, importer, errors
+        return importer, errors
 
-    def _find_mistake(self, check: CalledCheck, importer: Importer) -> str:
+    def _find_error(self, check: CalledCheck, importer: Importer) -> str:
         file = check.function().file
         try:
             for option in check.option_files():
@@ -118,7 +130,8 @@ class SimulatedPythonChecks(Component):
                 verdict = await self._evaluate(request.check)
             ticket.finish(verdict)
 
-        ticket, task = Ticket(Run.of(request.check), self._engine, on_result), asyncio.create_task(run())
+        ticket = Ticket(Run.of(request.check), self._engine, on_result)
+        task = asyncio.create_task(run())
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
         return ticket
@@ -134,6 +147,8 @@ class SimulatedPythonChecks(Component):
         return await call(function, Run.of(replace(check, from_files=from_files)))
 
     def _read(self, option: Option) -> Option:
-        """A test needs no secrets of the host: the path of such a file stands for its content."""
+        """Read an option's file if it is the test's own. Otherwise use the path as the value, so that a test
+        needs no secrets of the host.
+        """
         path = str(option.value)
         return read_option(option) if self._sandbox.owns_path(path) else Option(option.name, Secret(path))

@@ -1,4 +1,9 @@
-"""The simulated host: what the daemon gets in place of `daemon.host.Host`."""
+"""The simulated host: what the daemon gets in place of `daemon.host.Host`.
+
+The daemon does all that touches the machine through its `Host`. `SimulatedHost` overrides those methods with
+the kit's fakes and recorders. Their state is in `InProcessEnvironment`, which outlives a restart of the
+daemon.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +11,7 @@ import asyncio
 import math
 import os
 import shlex
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
@@ -15,6 +20,7 @@ from aiohttp import ClientSession
 from keepalive_py.announcer.routing.client import RoutingDaemonClient
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
+from keepalive_py.checkers.operations import Checker
 from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.config.blocks.vrrp.script import TrackScript
@@ -77,8 +83,11 @@ T = TypeVar("T")
 
 @dataclass
 class InProcessEnvironment:
-    """The state of a simulated node. `clock` None: real time; `verdicts` None: checks use sockets, with
-    `backends`. `number` counts the nodes of a pair from 1."""
+    """The state of a simulated node.
+
+    Without `clock` it runs in real time. Without `verdicts` its checks use sockets, and go to `backends`.
+    `number` counts the nodes of a pair from 1.
+    """
 
     directory: Path
     dataplane: MemoryDataplane = field(default_factory=MemoryDataplane)
@@ -140,7 +149,7 @@ class SimulatedHost(Host):
             backends.wants_mock = self._mock_scripts.is_wanted
 
     async def provide(self, config: Config) -> None:
-        """Get what a configuration expects of its host."""
+        """Create the links, addresses and backends that a configuration expects."""
         environment = self.environment
         environment.programs.config = config
         environment.names.learn(config)  # with the servers that its pools have now
@@ -165,7 +174,8 @@ class SimulatedHost(Host):
     def confine(self, ready: LoadedConfig) -> LoadedConfig:
         if ready.config is None:
             return ready
-        environment, config = self.environment, ready.config
+        environment = self.environment
+        config = ready.config
         environment.names.learn(config)
         environment.dns.learn(config)
         ready = vetted(ready, environment.checkout, self._owns, runs_checks=environment.runs_checks)
@@ -190,17 +200,16 @@ class SimulatedHost(Host):
 
     def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
         environment = self.environment
-        programs, backends, is_inline = (
-            environment.programs,
-            environment.backends,
-            environment.clock is not None,
-        )
+        programs = environment.programs
+        registry: Mapping[str, Checker] = REGISTRY
+        if environment.backends is not None:
+            redirection = Redirection(
+                environment.backends, programs, environment.sandbox, environment.checkout,
+                is_inline=environment.clock is not None,
+            )  # fmt: skip
+            registry = redirection.registry()
         return Engine(
-            registry=REGISTRY
-            if backends is None
-            else Redirection(
-                backends, programs, environment.sandbox, environment.checkout, is_inline=is_inline
-            ).registry(),
+            registry=registry,
             on_error=log.checker_error,
             clock=asyncio.get_running_loop().time,
             share=environment.verdicts is None,
@@ -233,7 +242,8 @@ class SimulatedHost(Host):
         return []
 
     def _record_script(self, script: Script, on_exit: Callable[[], None]) -> Running:
-        records, settings = self.environment.records, self.environment.programs.config.global_defs
+        records = self.environment.records
+        settings = self.environment.programs.config.global_defs
         records.scripts.append(script.command)
         for command in (script, *script.then):
             records.add_command(shlex.join(command.argv))
@@ -305,7 +315,7 @@ class SimulatedHost(Host):
         return SimulatedResolver(self.environment.dns, self.environment.sandbox, super().open_resolver)
 
     def open_routing_daemon(self, daemon: RoutingDaemon) -> RoutingDaemonClient | None:
-        """Ask only one whose socket is the test's own."""
+        """Open a routing daemon only if its socket is the test's own."""
         is_own = daemon.place.startswith("/") and self._owns(daemon.place)
         return super().open_routing_daemon(daemon) if is_own else None
 
@@ -319,7 +329,8 @@ class SimulatedHost(Host):
         self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]
     ) -> SimulatedVrrpProcess:
         environment = self.environment
-        machine, node = environment.network.machine, environment.records.node
+        machine = environment.network.machine
+        node = environment.records.node
 
         def record(message: object) -> None:
             self._record_vrrp(message)
@@ -335,7 +346,9 @@ class SimulatedHost(Host):
     def _record_vrrp(self, message: object) -> None:
         add = self.environment.records.add
         if isinstance(message, messages.StateChanged):
-            name, state, reason = message.instance, message.state, message.reason
+            name = message.instance
+            state = message.state
+            reason = message.reason
             detail = f" ({message.detail})" if message.detail else ""
             add(
                 "vrrp_state",

@@ -40,7 +40,8 @@ class InProcessDaemon(DaemonRuntime):
         ready = host.confine(ready)
         files = paths(options, ready.settings)
         flag = str(environment.directory / Path(files.reload_flag).name)
-        control = None if options.control is None else files.control  # the default is the real daemon's
+        # The default socket belongs to the host's real daemon, so only a named one is opened.
+        control = None if options.control is None else files.control
         files = replace(files, control=control, vrrp_pid="", reload_flag=flag)
         self.conditions = Keeper()
         with self.conditions.use():
@@ -94,7 +95,7 @@ class InProcessDaemon(DaemonRuntime):
 
 
 class HostComponent(Component):
-    """Tells the simulated host of each configuration and each event."""
+    """A component that passes each configuration and each event of the daemon to the simulated host."""
 
     name = "event recorder"
 

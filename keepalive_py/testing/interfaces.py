@@ -1,4 +1,8 @@
-"""The links and own addresses that a configuration expects its host to have."""
+"""Create the links and addresses that a configuration expects on a simulated host, so that VRRP can start.
+
+The simulated host calls `provide_interfaces` for each configuration. `run_pair` also calls the other two
+functions, which need the configurations of all nodes.
+"""
 
 from __future__ import annotations
 
@@ -32,17 +36,17 @@ def provide_interfaces(network: MemoryNetwork, config: Config, number: int) -> N
     set_by_daemon = {line.address for line in config.static_addresses}
     set_by_daemon.update(address for router in settings.routers for address in router.addresses)
     for instance in config.vrrp_instances.values():
-        link, source = instance.interface or DEFAULT_LINK, instance.source
+        link = instance.interface or DEFAULT_LINK
+        source = instance.source
         if link not in network.links():
             continue
         if source is not None:
             if source not in set_by_daemon and not network.links_with(source):
                 network.add_address(source, link)
         elif not any(_can_send(address, instance) for address in network.addresses_of(link) - set_by_daemon):
-            subnet = 256 * network.links()[link].ifindex
-            network.add_address(
-                (OWN_IPV4 if instance.family is Family.INET else OWN_IPV6) + subnet + number, link
-            )
+            base = OWN_IPV4 if instance.family is Family.INET else OWN_IPV6
+            subnet_offset = 256 * network.links()[link].ifindex
+            network.add_address(base + subnet_offset + number, link)
 
 
 def provide_unicast_addresses(networks: Mapping[str, MemoryNetwork], configs: Mapping[str, Config]) -> None:
@@ -50,42 +54,54 @@ def provide_unicast_addresses(networks: Mapping[str, MemoryNetwork], configs: Ma
     for node, config in configs.items():
         for instance in config.vrrp_instances.values():
             own_peers = [peer.address for peer in instance.unicast_peers]
-            known_as = [
-                peer.address
-                for other in configs.values()
-                for theirs in other.vrrp_instances.values()
-                if other is not config and _are_partners(instance, theirs)
-                for peer in theirs.unicast_peers
-            ]
+            known_as = _peers_of_partners(instance, config, configs)
             # Where every file lists all nodes, itself included, the first free address is taken.
             candidates = [address for address in known_as if address not in own_peers] or known_as
-            network, link = networks[node], instance.interface or DEFAULT_LINK
+            network = networks[node]
+            link = instance.interface or DEFAULT_LINK
             if instance.source is not None or any(map(network.links_with, candidates)):
                 continue
-            free = (
-                each for each in candidates if not any(other.links_with(each) for other in networks.values())
-            )
-            if (address := next(free, None)) is not None:
+            for address in candidates:
+                if any(other.links_with(address) for other in networks.values()):
+                    continue
                 if link not in network.links():
                     network.set_link(link, kind="")
                 network.add_address(address, link)
+                break
+
+
+def _peers_of_partners(instance: VrrpInstance, own: Config, configs: Mapping[str, Config]) -> list[Address]:
+    """Return the unicast peers that the other nodes list for the same virtual router."""
+    addresses = []
+    for config in configs.values():
+        if config is own:
+            continue
+        for other in config.vrrp_instances.values():
+            if _are_partners(instance, other):
+                addresses += [peer.address for peer in other.unicast_peers]
+    return addresses
 
 
 def find_segments(configs: Mapping[str, Config]) -> dict[tuple[str, str], str]:
-    """Connect the VRRP interfaces whose name no other node has, in the order of their first use."""
-    names = {
-        node: list(dict.fromkeys(each.interface for each in config.vrrp_instances.values() if each.interface))
-        for node, config in configs.items()
-    }
-    common = set.intersection(*map(set, names.values()))
-    return {
-        (node, name): f"segment {position}"
-        for node, links in names.items()
-        for position, name in enumerate(name for name in links if name not in common)
-    }
+    """Return the network segment, by node and link, of each VRRP interface that not all nodes have.
+
+    Such interfaces are connected in the order of their first use: the first of each node, then the second.
+    """
+    links_by_node = {}
+    for node, config in configs.items():
+        used = [instance.interface for instance in config.vrrp_instances.values() if instance.interface]
+        links_by_node[node] = list(dict.fromkeys(used))
+    common = set.intersection(*map(set, links_by_node.values()))
+    segments = {}
+    for node, links in links_by_node.items():
+        own_links = [name for name in links if name not in common]
+        for position, name in enumerate(own_links):
+            segments[node, name] = f"segment {position}"
+    return segments
 
 
 def _links(config: Config) -> Iterator[str]:
+    """Yield the links that the configuration uses, and that the daemon does not create itself."""
     for block in cast("tuple[BgpAnnouncer, ...]", config.extensions.get("bgp_announcer", ())):
         yield from (uplink.interface for uplink in block.uplinks)
     of_daemon = LinkPlan(build_settings(config).interfaces, {}, ()).by_name
@@ -94,11 +110,9 @@ def _links(config: Config) -> Iterator[str]:
 
 
 def _can_send(address: Address, instance: VrrpInstance) -> bool:
-    return (
-        address.version == 4
-        if instance.family is Family.INET
-        else address.is_link_local and address.version == 6
-    )
+    if instance.family is Family.INET:
+        return address.version == 4
+    return address.is_link_local and address.version == 6
 
 
 def _are_partners(one: VrrpInstance, other: VrrpInstance) -> bool:

@@ -1,4 +1,7 @@
-"""The `Kernel` of a VRRP process, on the model of a host."""
+"""The VRRP process's `Kernel` interface, implemented on the in-memory `Machine` instead of netlink.
+
+A `Place` is the key of an address: (index of the link, packed address, prefix length).
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,10 @@ K = TypeVar("K")
 
 
 class MachineKernel:
-    """`call_soon` has the process handle a notification."""
+    """Applies VRRP's requests to a `Machine`, and reports the machine's changes as netlink would.
+
+    `call_soon` schedules the handling of a notification in the VRRP process.
+    """
 
     has_marks = True
     obstacle = ""
@@ -42,7 +48,8 @@ class MachineKernel:
         self._queue += [("link", link) for link in self.machine.links.values()]
         self._queue += [("address", entry) for entry in self.machine.addresses.values()]
         self._read()
-        self.table.on_change, self._on_route_deleted = on_change, on_route_deleted
+        self.table.on_change = on_change
+        self._on_route_deleted = on_route_deleted
         self.machine.notify = self._notify
         return self.machine.claims
 
@@ -60,12 +67,15 @@ class MachineKernel:
     def _read(self) -> None:
         if not self._queue:
             return
-        queue, self._queue, changes = self._queue, [], Changes()
+        queue = self._queue
+        self._queue = []
+        changes = Changes()
         for kind, entry in queue:
             if kind.endswith("link"):
                 self.table.apply_link(entry, kind == "link", changes)
                 continue
-            changes.links.add(name := self.table.names[entry.ifindex])
+            name = self.table.names[entry.ifindex]
+            changes.links.add(name)
             if kind == "address":
                 self.table.put_address(entry)
             elif self.table.drop_address(place_of(entry)):
@@ -73,9 +83,11 @@ class MachineKernel:
         self.table.on_change(changes)
 
     async def _change_each(self, change: Callable[[K], int], keys: Iterable[K]) -> dict[K, int]:
+        """Apply `change` to each key, and return the errno of those that failed."""
         errors = {}
         for key in keys:
-            if number := change(key):
+            number = change(key)
+            if number:
                 errors[key] = number
             await self.pause()
         return errors
@@ -113,9 +125,8 @@ class MachineKernel:
             self.machine.filters[table] = filters
 
     def _add(self, place: Place) -> int:
-        return self.machine.add_address(
-            AddressEntry(ip_address(place[1]), place[2], place[0], VRRP_MARK.proto)
-        )
+        ifindex, packed, length = place
+        return self.machine.add_address(AddressEntry(ip_address(packed), length, ifindex, VRRP_MARK.proto))
 
     async def prepare(self, addresses: Addresses) -> None:
         await self.pause()
@@ -132,7 +143,8 @@ class MachineKernel:
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
     ) -> dict[Place, int]:
         def delete(place: Place) -> int:
-            return self.machine.delete_address(place, promotes=place[0] in promoting)
+            ifindex, _, _ = place
+            return self.machine.delete_address(place, promotes=ifindex in promoting)
 
         return await self._change_each(delete, map(place_of, entries))
 
@@ -143,11 +155,13 @@ class MachineKernel:
         return await self._change_each(self.machine.delete_route, routes)
 
     def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
-        link, packed = self.machine.link(interface), {address.packed for address in addresses}
+        link = self.machine.link(interface)
+        packed = {address.packed for address in addresses}
         if link is not None and self.machine.is_running(link.ifindex):
-            for place in self.machine.addresses:
-                if place[0] == link.ifindex and place[1] in packed:
-                    self.machine.announced[place] = link.hardware_address
+            for key in self.machine.addresses:
+                ifindex, address, _ = key
+                if ifindex == link.ifindex and address in packed:
+                    self.machine.announced[key] = link.hardware_address
 
     def configure(self, settings: InterfaceSettings) -> None:
         """Do nothing: the model has no rates."""

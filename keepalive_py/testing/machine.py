@@ -1,6 +1,9 @@
-"""A model of the links, addresses and routes of Linux.
+"""An in-memory model of the links, addresses and routes of Linux.
 
-tests/namespaces/test_vrrp_model.py holds it to the real kernel.
+`kernel.MachineKernel` (for VRRP) and `network.MemoryNetwork` (for the announcer) both work on one `Machine`.
+A `Place` is the key of an address: (index of the link, packed address, prefix length).
+
+tests/namespaces/test_vrrp_model.py compares the model with the real kernel.
 """
 
 from __future__ import annotations
@@ -28,9 +31,13 @@ Observer = Callable[[str, Any], None]
 
 
 def covers(place: Place, packed: bytes) -> bool:
-    """Tell whether an address is in the subnet of a place."""
-    difference = int.from_bytes(place[1]) ^ int.from_bytes(packed)
-    return len(packed) == len(place[1]) and difference < 1 << 8 * len(packed) - place[2]
+    """Tell whether a packed address is in the subnet of the address with this key."""
+    _, own, prefix_length = place
+    if len(packed) != len(own):
+        return False
+    host_bits = 8 * len(packed) - prefix_length
+    difference = int.from_bytes(own) ^ int.from_bytes(packed)
+    return difference < 1 << host_bits
 
 
 @functools.lru_cache(maxsize=4096)
@@ -42,10 +49,11 @@ def parts_of(route: Route) -> tuple[str, int, bytes]:
 
 
 class Machine:
-    """A host. It outlives processes. Changes return an errno or 0.
+    """The network state of one host, which outlives its processes. Changes return an errno or 0.
 
-    `notify` belongs to the VRRP process, `observers` to all others. Without `knows_subnets` each gateway
-    counts as reachable."""
+    Each change is reported to `notify`, which is the VRRP process, and to all `observers`. Without
+    `knows_subnets` each gateway counts as reachable.
+    """
 
     def __init__(self, *, knows_subnets: bool = True) -> None:
         self.links: dict[int, LinkEntry] = {}
@@ -69,8 +77,10 @@ class Machine:
         return index in self.links and bool(self.links[index].flags & IFF_RUNNING)
 
     def add_link(self, name: str, mac: bytes, base: int = 0, kind: str = "veth") -> int:
-        if self.link(name) or (base and base not in self.links):
-            return errno.EEXIST if self.link(name) else errno.ENODEV
+        if self.link(name):
+            return errno.EEXIST
+        if base and base not in self.links:
+            return errno.ENODEV
         index = next(self._indexes)
         self.links[index] = LinkEntry(index, name, 0, MTU, mac, base, kind)
         self._send("link", self.links[index])
@@ -79,7 +89,10 @@ class Machine:
     def set_link(self, index: int, **changes: Any) -> None:
         link = self.links[index]._replace(**changes)
         has_carrier = self.is_running(link.base) if link.base else index not in self.unplugged
-        link = link._replace(flags=link.flags & IFF_UP and IFF_UP | IFF_RUNNING * has_carrier)
+        flags = link.flags & IFF_UP
+        if flags and has_carrier:
+            flags |= IFF_RUNNING
+        link = link._replace(flags=flags)
         if link != self.links[index]:
             self.links[index] = link
             if not link.flags:
@@ -93,8 +106,8 @@ class Machine:
             self.delete_link(above)
         if index in self.links:
             self.set_link(index, flags=0)
-            for place in [place for place in self.addresses if place[0] == index]:
-                self._send("no address", self.addresses.pop(place))
+            for key in self._addresses_on(index):
+                self._send("no address", self.addresses.pop(key))
             self._send("no link", self.links.pop(index))
         return 0
 
@@ -104,7 +117,7 @@ class Machine:
             return errno.ENODEV
         if key in self.addresses:
             return errno.EEXIST
-        if key[1] in self.refused:
+        if entry.address.packed in self.refused:
             return errno.EACCES
         self.addresses[key] = entry
         if entry.proto:
@@ -113,19 +126,21 @@ class Machine:
         return 0
 
     def delete_address(self, place: Place, *, promotes: bool = False) -> int:
-        """The first IPv4 address of a subnet takes the others with it, unless the kernel `promotes` one.
-        The last address of a link takes its routes."""
+        """Delete an address as Linux does.
+
+        Deleting the primary (first) IPv4 address of a subnet also deletes its secondary addresses, unless the
+        kernel `promotes` one of them. Deleting the last address of a link deletes the link's routes.
+        """
         if place not in self.addresses:
             return errno.EADDRNOTAVAIL
-        subnet = [place]
-        if len(place[1]) == IPV4_LENGTH and place[2] < 8 * IPV4_LENGTH:
-            subnet = [
-                other for other in self.addresses if other[::2] == place[::2] and covers(place, other[1])
-            ]
-        for each in subnet[::-1] if subnet[0] == place and not promotes else [place]:
-            self._send("no address", self.addresses.pop(each))
-        if not any(other[0] == place[0] for other in self.addresses):
-            self._drop_routes(place[0])
+        subnet = self._same_subnet(place)
+        is_primary = subnet[0] == place
+        deleted = subnet[::-1] if is_primary and not promotes else [place]
+        for key in deleted:
+            self._send("no address", self.addresses.pop(key))
+        index, _, _ = place
+        if not self._addresses_on(index):
+            self._drop_routes(index)
         return 0
 
     def add_route(self, route: Route) -> int:
@@ -134,8 +149,8 @@ class Machine:
             return errno.ENODEV
         if index and not self.links[index].flags:
             return errno.ENETUNREACH if gateway else errno.ENETDOWN
-        subnets = (place for place in self.addresses if place[0] == index)
-        if gateway and self._knows_subnets and not any(covers(place, gateway) for place in subnets):
+        subnets = self._addresses_on(index)
+        if gateway and self._knows_subnets and not any(covers(key, gateway) for key in subnets):
             return errno.ENETUNREACH
         if route in self.routes:
             return errno.EEXIST
@@ -149,11 +164,27 @@ class Machine:
         self._send("no route", None)
         return 0
 
+    def _addresses_on(self, index: int) -> list[Place]:
+        return [key for key, entry in self.addresses.items() if entry.ifindex == index]
+
+    def _same_subnet(self, place: Place) -> list[Place]:
+        """Return the IPv4 addresses of the same link and subnet, oldest first. Others are alone."""
+        index, packed, length = place
+        if len(packed) != IPV4_LENGTH or length >= 8 * IPV4_LENGTH:
+            return [place]
+        subnet = []
+        for key in self._addresses_on(index):
+            _, other_packed, other_length = key
+            if other_length == length and covers(place, other_packed):
+                subnet.append(key)
+        return subnet
+
     def _above(self, index: int) -> list[int]:
+        """Return the links that are stacked on a link."""
         return [link.ifindex for link in self.links.values() if link.base == index]
 
     def _drop_routes(self, index: int) -> None:
-        """There is no notification."""
+        """Delete the routes of a link, without a notification."""
         self.routes = {route for route in self.routes if parts_of(route)[1] != index}
 
     def _send(self, kind: str, entry: LinkEntry | AddressEntry | None) -> None:

@@ -29,7 +29,7 @@ __all__ = ["MockScripts", "ProbesWithMockScripts"]
 
 
 class MockScripts:
-    """Decides which scripts are mocked, and plays them."""
+    """Decides which MISC_CHECK scripts are mocked, and produces their results."""
 
     def __init__(self, backends: Backends, programs: Programs, sandbox: Sandbox, checkout: Checkout) -> None:
         self._backends = backends
@@ -38,12 +38,18 @@ class MockScripts:
         self._checkout = checkout
 
     def is_wanted(self, rs: RealServer, check: MiscCheck) -> bool:
-        """Unless the test has decided, mock only those scripts on whose real result it cannot rely."""
+        """Tell whether to mock a script. The test's own choice wins.
+
+        If scripts do not run, the script is mocked when its server has no network check. If they run, it is
+        mocked when its command names the server's address and no file of the test: the test cannot rely on
+        the real result of such a script.
+        """
         if self._programs.mocks_scripts is not None:
             return self._programs.mocks_scripts
         if not self._programs.runs_checks:
             return not any(isinstance(other, NetworkCheckConfig) for other in rs.checks)
         words = self._checkout.script(check.script).argv
+        # The address as an argument, or after `=`, `@`, `[`, the `//` of a URL, or bash's /dev/tcp/.
         as_host = rf"(?:[\s=@\[]|//|/tcp/){re.escape(str(rs.endpoint.address))}(?![\w.])"
         return bool(re.search(as_host, " ".join(words))) and not any(map(self._is_own_file, words))
 
@@ -59,8 +65,10 @@ class MockScripts:
         backend = self._backends.of_server(checker.server.rs.endpoint) if checker.server else None
         if backend is None or self._sandbox.is_dead:
             return PASSED
-        if self._programs.runs_checks and (lack := self._missing_file(check)):
-            return Unknown(Reason.LOCAL_ERROR, lack, ends_alpha=True)
+        if self._programs.runs_checks:
+            missing = self._missing_file(check)
+            if missing:
+                return Unknown(Reason.LOCAL_ERROR, missing, ends_alpha=True)
         server = backend.server
         timeout = check.timeout or check.service_delay_loop
         if server.behaviour in ("hang", "blackhole") or server.delay >= timeout:
@@ -95,7 +103,10 @@ class MockScripts:
 
 
 class ProbesWithMockScripts(Probes):
-    """A MISC_CHECK does not know its server, so it gets the mock here, and not in `Redirection`."""
+    """Subscriptions in which `MockScripts` replaces the probe of each mocked script.
+
+    This cannot be done in `Redirection`, because the configuration of a MISC_CHECK does not name its server.
+    """
 
     def __init__(self, engine: Engine, on_verdict: OnVerdict, mocks: MockScripts) -> None:
         super().__init__(engine, REGISTRY, on_verdict)

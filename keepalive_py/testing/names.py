@@ -1,4 +1,8 @@
-"""The services, servers, checks, instances and addresses of the configurations that a daemon has read."""
+"""The services, servers, checks, instances and addresses of the configurations that a daemon has read.
+
+The kit uses them to match the names that a test writes, and to raise UnknownName for a typo. A canonical name
+is one that has passed `spellings.canonical`.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,10 @@ __all__ = ["Names", "table_name"]
 
 @dataclass(slots=True)
 class _Service:
-    """`entries` are its names in the table, and `servers` has the kinds of checks by ADDRESS:PORT."""
+    """What is known of one virtual server.
+
+    `entries` are its names in the table, and `servers` has the kinds of checks by ADDRESS:PORT.
+    """
 
     protocol: str
     entries: set[str] = field(default_factory=set)
@@ -28,7 +35,10 @@ class _Service:
 
 
 class Names:
-    """A name stays when a reload removes it, because its events stay. All arguments are canonical."""
+    """The names in all configurations so far. All arguments of the methods are canonical.
+
+    A name stays when a reload removes it, because its events stay.
+    """
 
     def __init__(self) -> None:
         self.instances: set[str] = set()
@@ -40,7 +50,8 @@ class Names:
         for vs in config.virtual_servers:
             service = self._services.setdefault(service_name(vs), _Service(vs.protocol.name))
             keys = [slot.service.key for slot in slots(vs, config)]
-            service.names.update([vs.name] if vs.name else [])
+            if vs.name:
+                service.names.add(vs.name)
             service.entries.update(map(str, keys))
             service.ports.update(key.endpoint.port for key in keys if key.endpoint)
             for rs in vs.real_servers:
@@ -65,30 +76,47 @@ class Names:
         return wanted is None or any(wanted in spellings(name) for name in (service, *entries))
 
     def is_server(self, wanted: str | None, service: str, server: str) -> bool:
-        """A server without a port stands in the table with the ports of its service."""
-        if wanted is None or service not in self._services:
-            return wanted is None or bool(server) and wanted.rpartition(" ")[2] in spellings(server)
-        known, names = self._services[service], [server]
+        """Tell whether `wanted` selects a real server of a service. None selects all.
+
+        A server without a port appears in the table with the ports of its service, so these match too.
+        """
+        if wanted is None:
+            return True
+        if service not in self._services:
+            endpoint = wanted.rpartition(" ")[2]  # without the protocol
+            return bool(server) and endpoint in spellings(server)
+        known = self._services[service]
+        names = [server]
         if server.endswith(":0"):
             names += [f"{server[:-1]}{port}" for port in known.ports]
         return any(wanted in spellings(f"{known.protocol} {name}") for name in names)
 
     def entries(self, service: str) -> set[str]:
-        """Return the names in the table of the virtual servers that are called so."""
-        named = (each for name, each in self._services.items() if service in spellings(name) | each.names)
-        return {entry for each in named for entry in each.entries}
+        """Return the table's names for the virtual servers that have this name."""
+        entries: set[str] = set()
+        for name, known in self._services.items():
+            if service in spellings(name) or service in known.names:
+                entries |= known.entries
+        return entries
 
     def require(self, service: str | None, server: str | None, check: str | None = None) -> None:
-        """Raises UnknownName unless the three go together."""
-        services = {name: each for name, each in self._services.items() if self.is_service(service, name)}
+        """Raise UnknownName unless a configuration has this service, with this server, with this check."""
+        services = {name: known for name, known in self._services.items() if self.is_service(service, name)}
         if service is not None and not services:
             raise unknown("service", service, self._services)
-        servers = [(name, *item) for name, each in services.items() for item in each.servers.items()]
-        checks = [kinds for name, each, kinds in servers if self.is_server(server, name, each)]
-        if server is not None and not checks:
+        endpoints: set[str] = set()
+        kinds: set[str] = set()
+        has_server = False
+        for name, known in services.items():
+            for endpoint, check_kinds in known.servers.items():
+                endpoints.add(endpoint)
+                if self.is_server(server, name, endpoint):
+                    has_server = True
+                    kinds.update(check_kinds)
+        if server is not None and not has_server:
             subject = "real server" if service is None else f"real server of {service} is"
-            raise unknown(subject, server, {each for _, each, _ in servers})
-        if check is not None and check not in (kinds := {kind for each in checks for kind in each}):
+            raise unknown(subject, server, endpoints)
+        if check is not None and check not in kinds:
             raise unknown(f"check of {server or service or 'any server'} is a", check, kinds)
 
     def require_address(self, address: str) -> None:

@@ -40,8 +40,11 @@ class MemoryNetwork(Rtnetlink):
         """Create or change a link."""
         self.machine.add_link(name, HARDWARE_ADDRESS)
         index = self._index(name)
-        (self.machine.unplugged.discard if carrier else self.machine.unplugged.add)(index)
-        self.machine.set_link(index, flags=IFF_UP * up, kind=kind)
+        if carrier:
+            self.machine.unplugged.discard(index)
+        else:
+            self.machine.unplugged.add(index)
+        self.machine.set_link(index, flags=IFF_UP if up else 0, kind=kind)
         self._notify()
 
     def remove_link(self, name: str) -> None:
@@ -49,7 +52,8 @@ class MemoryNetwork(Rtnetlink):
         self.machine.delete_link(self._index(name))
 
     def set_neighbour(self, address: Address | str, link: str, *, answers: bool) -> None:
-        address, index = ip_address(address), self._index(link)
+        address = ip_address(address)
+        index = self._index(link)
         self._neighbours[address, index] = Neighbour(address, index, 0 if answers else NUD_FAILED)
         self._notify()
 
@@ -65,7 +69,8 @@ class MemoryNetwork(Rtnetlink):
     def links_with(self, address: Address | str) -> set[str]:
         """Return the links that have an address."""
         packed = ip_address(address).packed
-        return {self.machine.links[place[0]].name for place in self.machine.addresses if place[1] == packed}
+        links = self.machine.links
+        return {links[index].name for index, other, _ in self.machine.addresses if other == packed}
 
     def addresses_of(self, link: str) -> set[Address]:
         """Return the addresses of a link."""
@@ -92,7 +97,10 @@ class MemoryNetwork(Rtnetlink):
             if not self.machine.links[link.ifindex].base:
                 network.set_link(link.name, up=link.up, carrier=link.carrier, kind=link.kind)
         for entry in self.machine.addresses.values():
-            if not entry.proto and not (link_entry := self.machine.links[entry.ifindex]).base:
+            if entry.proto:
+                continue
+            link_entry = self.machine.links[entry.ifindex]
+            if not link_entry.base:
                 network.add_address(entry.address, link_entry.name)
         for (address, index), neighbour in self._neighbours.items():
             if index in self.machine.links:
@@ -183,7 +191,10 @@ class MemoryNetwork(Rtnetlink):
 
 
 class _Marks(MutableMapping[Place, int]):
-    """The addresses of a machine, whatever their prefix length. New ones are host addresses."""
+    """A mapping view of a machine's addresses: the mark by (address, index of the link).
+
+    It ignores the prefix length. New addresses are host addresses.
+    """
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
@@ -193,7 +204,8 @@ class _Marks(MutableMapping[Place, int]):
 
     def __setitem__(self, place: Place, mark: int) -> None:
         self.pop(place, None)
-        self._machine.add_address(AddressEntry(place[0], place[0].max_prefixlen, place[1], mark))
+        address, index = place
+        self._machine.add_address(AddressEntry(address, address.max_prefixlen, index, mark))
 
     def __delitem__(self, place: Place) -> None:
         self._machine.delete_address(place_of(self._find(place)))
@@ -205,7 +217,8 @@ class _Marks(MutableMapping[Place, int]):
         return len(self._machine.addresses)
 
     def _find(self, place: Place) -> AddressEntry:
-        (address, index), entries = place, self._machine.addresses
+        address, index = place
+        entries = self._machine.addresses
         for length in range(address.max_prefixlen, -1, -1):
             if entry := entries.get((index, address.packed, length)):
                 return entry
@@ -213,6 +226,8 @@ class _Marks(MutableMapping[Place, int]):
 
 
 class MemoryListener(Listener):
+    """A listener whose descriptor, an eventfd, becomes readable at each change of the network."""
+
     def __init__(self) -> None:
         self._event = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._is_open = True

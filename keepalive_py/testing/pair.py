@@ -67,7 +67,7 @@ class Pair:
     def split(self, *sides: str | Collection[str]) -> None:
         """Let adverts pass only within each side, which is a name or several. The nodes that are not named
         are one more side. Without arguments each node is alone. Links stay up, and checks go on."""
-        groups = [[side] if isinstance(side, str) else list(side) for side in sides or self.nodes]
+        groups = [[side] if isinstance(side, str) else list(side) for side in (sides or self.nodes)]
         self._require_nodes(name for group in groups for name in group)
         self._switch.split(groups)
         self._history.add("test", f"the network is split: {' | '.join(map(', '.join, groups))}")
@@ -99,7 +99,8 @@ class Pair:
         changes in the next `lasting` seconds, which pass too."""
         __tracebackhide__ = True
         self._require_nodes(nodes)
-        expected, began = f"{address} on {_listed(nodes)}", self.clock.now
+        expected = f"{address} on {_listed(nodes)}"
+        began = self.clock.now
 
         def is_held() -> bool:
             return set(self._holders(address)) == set(nodes)
@@ -120,10 +121,9 @@ class Pair:
 
     def _holders(self, text: str) -> list[str]:
         address = parse_address(address_name(text))
-        if not any(node.has_virtual_address(address) for node in self) and not any(
-            event.address == str(address) for event in self.history
-        ):
-            known = {each for node in self for each in node.environment.names.addresses}
+        is_configured = any(node.has_virtual_address(address) for node in self)
+        if not is_configured and not any(event.address == str(address) for event in self.history):
+            known = {name for node in self for name in node.environment.names.addresses}
             raise LookupError(f"{text} is no virtual address of VRRP or BGP on any node{advice(text, known)}")
         return [name for name, node in self.nodes.items() if node.holds(address)]
 
@@ -171,7 +171,10 @@ async def run_pair(
         test_backends = create_backends(backends, servers)
         if test_backends is not None:
             stack.push_async_callback(lambda: clock.run(test_backends.aclose()))
-        history, switch, sandbox, nodes = History(), Switch(), Sandbox(reach), dict[str, Daemon]()
+        history = History()
+        switch = Switch()
+        sandbox = Sandbox(reach)
+        nodes: dict[str, Daemon] = {}
         for number, (name, source) in enumerate(sources.items(), 1):
             (directory / name).mkdir(exist_ok=True)
             environment = InProcessEnvironment(
@@ -186,8 +189,9 @@ async def run_pair(
         _connect(nodes, switch)
         if test_backends is not None:
             test_backends.check_names([node.runtime.running.written for node in nodes.values()])
-        for node in nodes.values() if start else ():
-            await node.start()
+        if start:
+            for node in nodes.values():
+                await node.start()
         yield Pair(nodes, clock, switch, history)
 
 

@@ -1,4 +1,8 @@
-"""The programs of a simulated node: scripts that do not run, and processes that do not exist."""
+"""Simulated scripts and processes.
+
+The daemon's scripts are not started: the test sets their exit statuses, and which tracked processes exist.
+Only the scripts of health checks can really run.
+"""
 
 from __future__ import annotations
 
@@ -27,11 +31,11 @@ __all__ = ["Programs", "SimulatedCheck", "SimulatedLauncher", "SimulatedRun", "r
 
 
 class Programs:
-    """What the test has decided about them. All works until it says otherwise.
+    """The state that the test has set for scripts, processes, BFD sessions and modules. By default all work.
 
-    `statuses`: the exit status by the name of a vrrp_script; None: it hangs. `runs_checks`: MISC_CHECK and
-    PYTHON_CHECK are real. `mocks_scripts`: MISC_CHECK follows its backend instead; None leaves that to
-    `MockScripts`.
+    - `statuses`: the exit status by the name of a vrrp_script. None means that it hangs.
+    - `runs_checks`: MISC_CHECK and PYTHON_CHECK really run.
+    - `mocks_scripts`: MISC_CHECK follows its backend instead. With None, `MockScripts` decides.
     """
 
     def __init__(self, *, runs_checks: bool = True, mocks_scripts: bool | None = None) -> None:
@@ -50,7 +54,10 @@ class Programs:
         return cls(runs_checks=run_scripts is not False, mocks_scripts=False if run_scripts else mock_scripts)
 
     def allow(self, script: Script) -> bool:
-        """Let the script of a check run, if checks do. An equal script of another keyword still does not."""
+        """Allow a check's script to run if checks run, and return whether they do.
+
+        The script is identified by its object, so an equal script under another keyword still does not run.
+        """
         if self._runs_checks:
             self._allowed[id(script)] = script
         return self._runs_checks
@@ -119,7 +126,8 @@ class SimulatedRun:
             loop.call_later(seconds, self._end)
 
     def _end(self) -> None:
-        on_exit, self._on_exit = self._on_exit, None
+        on_exit = self._on_exit
+        self._on_exit = None
         if on_exit is not None:
             on_exit()
 
@@ -134,25 +142,39 @@ class SimulatedCheck:
     """The check of a vrrp_script. It sends nothing, and has the results that the test gives that script."""
 
     def __init__(self, script: TrackScript, programs: Programs, report: Report) -> None:
-        self._script, self._programs, self._report = script, programs, report
+        self._script = script
+        self._programs = programs
+        self._report = report
         self._loop = asyncio.get_running_loop()
         self._timer = self._loop.call_later(0, self._run)
 
     def _run(self) -> None:
-        status, started = self._programs.statuses.get(self._script.name, 0), self._loop.time()
-        verdict = PASSED if status == 0 else Failed(Reason.TIMEOUT if status is None else Reason.REFUSED)
-        takes = self._script.checks[0].connect_timeout if status is None else 0
-        self._timer = self._loop.call_later(takes, self._end, verdict, started)
+        status = self._programs.statuses.get(self._script.name, 0)
+        started = self._loop.time()
+        timeout: float = 0
+        verdict: Verdict
+        if status == 0:
+            verdict = PASSED
+        elif status is None:
+            verdict = Failed(Reason.TIMEOUT)
+            timeout = self._script.checks[0].connect_timeout
+        else:
+            verdict = Failed(Reason.REFUSED)
+        self._timer = self._loop.call_later(timeout, self._end, verdict, started)
 
     def _end(self, verdict: Verdict, started: float) -> None:
-        self._timer = self._loop.call_later(self._report(verdict, started, self._loop.time()), self._run)
+        delay = self._report(verdict, started, self._loop.time())
+        self._timer = self._loop.call_later(delay, self._run)
 
     def cancel(self) -> None:
         self._timer.cancel()
 
 
 class SimulatedLauncher(Launcher):
-    """Runs only what `programs` allows. `record` gets the commands that are no vrrp_script."""
+    """A launcher that starts only the scripts that `programs` allows, and simulates the others.
+
+    `record` gets the simulated commands that are not a vrrp_script.
+    """
 
     def __init__(self, reactor: Reactor, programs: Programs, record: Callable[[str], None]) -> None:
         super().__init__(reactor)

@@ -1,4 +1,4 @@
-"""The PROXY header, as a server reads it."""
+"""Read the PROXY protocol header (v1 or v2) from a connection, for the kit's servers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,8 @@ from keepalive_py.wire.proxy import LOCAL_V2
 
 __all__ = ["read_header"]
 
-V1, V2 = b"PROXY ", LOCAL_V2[:6]
+V1 = b"PROXY "
+V2 = LOCAL_V2[:6]
 MAX_LINE: Final = 107  # bytes
 
 
@@ -21,14 +22,17 @@ async def read_header(connection: socket.socket) -> None:
     async def read(count: int) -> bytes:
         data = b""
         while len(data) < count:
-            if not (more := await asyncio.get_running_loop().sock_recv(connection, count - len(data))):
+            more = await asyncio.get_running_loop().sock_recv(connection, count - len(data))
+            if not more:
                 raise ConnectionResetError
             data += more
         return data
 
     header = await read(len(V1))
     if header == V2:
-        await read(int.from_bytes((await read(len(LOCAL_V2) - len(V2)))[-2:]))
+        fixed_part = await read(len(LOCAL_V2) - len(V2))
+        length = int.from_bytes(fixed_part[-2:])  # of the rest of the header
+        await read(length)
         return
     while not (header.startswith(V1) and header.endswith(b"\r\n")):
         if not header.startswith(V1) or len(header) >= MAX_LINE:

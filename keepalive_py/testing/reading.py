@@ -1,4 +1,9 @@
-"""The daemon's reading of a configuration, with what the simulated host knows about scripts and keys."""
+"""Load a configuration for a daemon under test.
+
+This differs from the real daemon's loading in three ways: files come from the test's checkout, script
+security is off, and only the test's own scripts and key files are validated. A "loss" is a diagnostic about a
+setting that the daemon ignores.
+"""
 
 from __future__ import annotations
 
@@ -54,8 +59,11 @@ def loaded(
 
 
 def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> LoadedConfig:
-    """Raises ConfigError if the daemon would not start, and with `strict` for an error that loses something
-    or an include that the checkout lacks. Another loss that `-t` accepts is a warning."""
+    """Load the configuration for a start. Raises ConfigError if the daemon would not start.
+
+    With `strict`, it also raises for an error that makes the daemon ignore a setting, and for an include that
+    the checkout lacks. Other ignored settings, which `-t` accepts, cause a warning.
+    """
     ready = loaded(options, checkout=checkout)
     blocker = start_obstacle(options, ready)
     refused = [
@@ -82,22 +90,28 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
 def vetted(
     ready: LoadedConfig, checkout: Checkout, is_own: Callable[[str], bool], *, runs_checks: bool
 ) -> LoadedConfig:
-    """Add what the daemon finds about the files of the test, and about the scripts that really run. The
-    simulated host has all others."""
+    """Add the diagnostics about the test's own files, and about the scripts that really run.
+
+    All other files are assumed to exist on the simulated host.
+    """
     config = ready.config
     assert config is not None
     checker = ScriptChecker(ScriptPolicy(daemon_account()))
-    for check in (each for vs in config.virtual_servers for rs in vs.real_servers for each in rs.checks):
-        script = getattr(check, "script", None)
-        if isinstance(script, Script) and (runs_checks or ("/" in script.argv[0] and is_own(script.argv[0]))):
-            checker.check(
-                replace_fields(check, script=replace(checkout.script(script), user=None, group=None))
-            )
+    for vs in config.virtual_servers:
+        for rs in vs.real_servers:
+            for check in rs.checks:
+                script = getattr(check, "script", None)
+                if not isinstance(script, Script):
+                    continue
+                if runs_checks or ("/" in script.argv[0] and is_own(script.argv[0])):
+                    local_script = replace(checkout.script(script), user=None, group=None)
+                    checker.check(replace_fields(check, script=local_script))
     diagnostics = (*ready.diagnostics, *_about_keys(config, is_own))
     return replace(ready, diagnostics=diagnostics, disabled=tuple(checker.disabled))
 
 
 def _about_keys(config: Config, is_own: Callable[[str], bool]) -> Iterator[Diagnostic]:
+    """Yield the diagnostics about the VRRP and BFD key files that are the test's own."""
     instances = {
         name: instance
         for name, instance in config.vrrp_instances.items()

@@ -52,8 +52,10 @@ class History:
 
 
 class Records:
-    """See `Daemon` for the lists. `node` is the name of the node in a pair. `logged` are the events of
-    the API that are not in the history."""
+    """The events, scripts, mails and webhooks of one node. `Daemon` describes the lists.
+
+    `node` is the name of the node in a pair. `logged` has the events of the API that are not in the history.
+    """
 
     def __init__(self, history: History | None = None, node: str = "") -> None:
         self.history = history or History()
@@ -87,6 +89,8 @@ class Records:
 
 
 class RecordingEventLog(EventLog):
+    """The daemon's event log, which also copies its events to `Records.logged`."""
+
     def __init__(self, records: Callable[[], Records]) -> None:
         super().__init__()
         self._records = records

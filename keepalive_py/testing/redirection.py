@@ -1,7 +1,11 @@
-"""Real checks whose operations go to the backends of the test.
+"""Run the real health checks against the test's backends.
 
-A checker is a generator of operations, so it is enough to translate those. The checker itself still sees the
-address of the configuration, and sends it in its Host header.
+A checker is a generator that yields operations (connect, send, receive, ...) to the engine. `Redirection`
+wraps each checker, and replaces the address in those operations with that of the backend. The checker itself
+still sees the address of the configuration, and sends it in its Host header.
+
+If the kit does not speak a check's protocol, the checker does not run. The result is then derived from the
+backend's behaviour (`_follow`).
 """
 
 from __future__ import annotations
@@ -35,11 +39,12 @@ Steps = Generator[Operation, Any, Any]
 RAW_OPERATIONS: Final = (op.SendSyn, op.Ping, op.RequestWithTcpOption)
 ECHO: Final = (Step("send", Secret("ping")), Step("expect", "ping"))
 MAX_REPLY_BYTES: Final = 4096
+STATUS_CLASS: Final = slice(9, 10)  # the first digit of the status in b"HTTP/1.1 200"
 TOA_CLIENTS: Final = {4: parse_address("198.18.0.1"), 6: parse_address("2001:db8::1")}
 
 
 class Redirection:
-    """With `is_inline`, long searches run without a thread."""
+    """Builds a registry of checkers that are redirected. With `is_inline`, long searches use no thread."""
 
     def __init__(
         self, backends: Backends, programs: Programs, sandbox: Sandbox, checkout: Checkout, *, is_inline: bool
@@ -67,7 +72,11 @@ class Redirection:
         return misc.sharing_key(check)
 
     def _probe(self, checker: Checker, check: CheckConfig, memories: dict[bool, tuple[Any, ...]]) -> Probe:
-        """`memories` has the arguments of the checker, with and without conditions on the content."""
+        """Run one check, and pass each of its operations through `_perform`.
+
+        `memories` caches the checker's arguments: the adapted check, and the checker's memory if it has one.
+        The key says whether the conditions on the content apply, which the test can change between two runs.
+        """
         assert checker.probe is not None
         backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
         if backend is not None and isinstance(check, NetworkCheckConfig) and _lacks_dialogue(check, backend):
@@ -76,9 +85,10 @@ class Redirection:
         has_content = backend is None or backend.has_content
         if has_content not in memories:
             adapted = check if backend is None else _adapt(check, backend)
-            memories[has_content] = (
-                (adapted,) if checker.memory is None else (adapted, checker.memory(adapted))
-            )
+            if checker.memory is None:
+                memories[has_content] = (adapted,)
+            else:
+                memories[has_content] = (adapted, checker.memory(adapted))
         arguments = memories[has_content]
         probe = checker.probe(*arguments)
         try:
@@ -97,16 +107,15 @@ class Redirection:
             probe.close()
 
     def _perform(self, operation: Operation, check: CheckConfig, backend: Backend | None) -> Steps:
+        """Pass one operation to the engine, redirected if there is a backend, and return its result."""
         if isinstance(operation, op.Calculate) and self._is_inline:
             return operation.function()
         if isinstance(operation, op.StartTls):
             operation = self._handshake(operation, backend)
         if isinstance(operation, op.Run):
             operation = replace(operation, script=self._checkout.script(operation.script))
-        if isinstance(operation, op.Run) and (
-            self._sandbox.is_dead or not self._programs.allow(operation.script)
-        ):
-            return op.Exit(status=0)
+            if self._sandbox.is_dead or not self._programs.allow(operation.script):
+                return op.Exit(status=0)
         if isinstance(operation, op.Call):
             return (yield from self._call(operation.check, backend))
         if backend is not None:
@@ -117,8 +126,11 @@ class Redirection:
         return (yield operation)
 
     def _call(self, check: CalledCheck, backend: Backend | None) -> Steps:
-        """Call a function of the user with the address of its backend. Of any other check the test scripts
-        only the outcome."""
+        """Perform a check that calls a function.
+
+        A PYTHON_CHECK that really runs gets the address of its backend. For any other such check, the result
+        is derived from the backend's protocol and behaviour.
+        """
         is_real = isinstance(check, PythonCheck) and self._programs.runs_checks and not self._sandbox.is_dead
         if backend is None:
             return (yield op.Call(check)) if is_real else PASSED
@@ -127,11 +139,9 @@ class Redirection:
             return (yield op.Call(replace(check, target=target)))
         yield op.Connect(target, check.connect_timeout)
         if backend.protocol and isinstance(check, PythonCheck):  # whose protocol is unknown
-            return (
-                PASSED
-                if backend.server.behaviour == "serve"
-                else (yield from _ask(backend, check.connect_timeout))
-            )
+            if backend.server.behaviour == "serve":
+                return PASSED
+            return (yield from _ask(backend, check.connect_timeout))
         if backend.protocol and check.requires_tls:
             yield self._handshake(replace(check.handshake(), clean_close=False), backend)
         if backend.protocol not in ("", check.EXTRA):
@@ -141,7 +151,9 @@ class Redirection:
         return (yield from _ask(backend, check.connect_timeout))
 
     def _handshake(self, request: op.StartTls, backend: Backend | None) -> op.StartTls:
-        """A certificate of the kit counts as one of the authority that the check names."""
+        """Return the TLS request for a backend. A certificate of the kit is trusted instead of the check's
+        CA.
+        """
         if backend is not None and backend.server.tls is None:
             return replace(request, verify=False)  # it fails anyway, and needs no file for that
         authority = backend.authority if backend else None
@@ -162,7 +174,7 @@ class Redirection:
 
 
 def _adapt(check: Any, backend: Backend) -> Any:
-    """Leave out of a check what its backend cannot know."""
+    """Return the check without the conditions that its backend cannot meet."""
     if backend.is_ours and getattr(check, "proxy_protocol", None):
         check = replace(check, proxy_protocol=None)
     if isinstance(check, HttpCheckConfig) and not backend.has_content:
@@ -180,7 +192,7 @@ def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
 
 
 def _lacks_dialogue(check: NetworkCheckConfig, backend: Backend) -> bool:
-    """Tell whether a backend only stands for the server of a check, and does not speak its protocol."""
+    """Tell whether a backend replaces the server of a check without speaking its protocol."""
     protocol = check.server_protocol()
     if is_spoken(protocol) or isinstance(check, CalledCheck):
         return False
@@ -188,7 +200,7 @@ def _lacks_dialogue(check: NetworkCheckConfig, backend: Backend) -> bool:
 
 
 def _follow(backend: Backend, blackhole: Server | None, check: NetworkCheckConfig) -> Probe:
-    """Give the verdict that the behaviour of a backend stands for."""
+    """Connect to a backend, and return the check result that corresponds to its behaviour."""
     target = _target_of(backend, blackhole)
     if check.OVER_UDP:
         yield op.OpenDatagram(target)
@@ -199,7 +211,7 @@ def _follow(backend: Backend, blackhole: Server | None, check: NetworkCheckConfi
 
 
 def _ask(backend: Backend, timeout: float) -> Steps:
-    """Take the behaviour of a backend for that of a server whose protocol the kit does not speak."""
+    """Send an HTTP request in place of an unknown protocol, and derive a result from the reaction."""
     yield op.Send(b"GET / HTTP/1.0\r\n\r\n", timeout)
     if not (yield op.Receive(MAX_REPLY_BYTES, timeout)):
         return Failed(Reason.CLOSED, "the backend closed the connection")
@@ -225,5 +237,6 @@ def _perform_at(
         yield op.Connect(target, operation.timeout, data=operation.request)
         reply: bytes = yield op.Receive(operation.limit)
         # Loopback has no module that reads the option, so a page that works counts as showing the client.
-        return reply + f" {check.client}".encode() if reply[9:10] == b"2" else reply
+        is_success = reply[STATUS_CLASS] == b"2"
+        return reply + f" {check.client}".encode() if is_success else reply
     return (yield operation)

@@ -48,10 +48,13 @@ _created: Final[set[Path]] = set()  # by the tests, with `tempfile`
 
 
 class Sandbox:
-    """`reach` has what the test names beyond its own: addresses, networks, HOST:PORT, URLs and paths. Raises
-    ValueError for another text.
+    """The paths and network peers that a daemon under test may use.
 
-    `refusals` lists what the hook has refused. `is_dead`: the node has lost its power, and touches nothing.
+    `reach` lists what the test allows beyond its own files and listeners: addresses, networks, HOST:PORT,
+    URLs and paths. Raises ValueError for another text.
+
+    `refusals` lists what the hook has refused. With `is_dead`, the node has lost its power, and may use
+    nothing.
     """
 
     def __init__(self, reach: Iterable[str | os.PathLike[str]] = ()) -> None:
@@ -98,7 +101,7 @@ class Sandbox:
         return any(real.is_relative_to(root) for root in self._paths) or _is_temporary(real)
 
     def is_named(self, host: str, port: int | None) -> bool:
-        """`port` None: any."""
+        """Tell whether `reach` names a host and port. `port` None means any port."""
         if any(host == name and (port is None or number in (port, None)) for name, number in self._endpoints):
             return True
         addresses = _addresses_of(host)
@@ -136,8 +139,9 @@ def is_loopback(host: str) -> bool:
 
 def _addresses_of(host: str) -> list[Address]:
     """Return the addresses that are known without a name server."""
+    names = LOCALHOST if host == "localhost" else (host,)
     try:
-        return [ip_address(name) for name in (LOCALHOST if host == "localhost" else (host,))]
+        return [ip_address(name) for name in names]
     except ValueError:
         return []
 
@@ -207,9 +211,9 @@ def _check_open(sandbox: Sandbox, path: Any, mode: str | None, flags: int) -> st
 
 
 def _check_mkdir(sandbox: Sandbox, path: Any, mode: int, directory: int) -> str:
-    return (
-        "" if directory == FROM_DESCRIPTOR and os.path.isdir(path) else _check_path(sandbox, path, directory)
-    )
+    if directory == FROM_DESCRIPTOR and os.path.isdir(path):
+        return ""
+    return _check_path(sandbox, path, directory)
 
 
 def _check_rename(sandbox: Sandbox, old: Any, new: Any, old_directory: int, new_directory: int) -> str:
@@ -299,7 +303,10 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
     rule = RULES.get(event)
     if event in TEMPORARY_EVENTS and current_sandbox() is None:
         _created.add(Path(os.path.realpath(os.fsdecode(arguments[0]))))
-    if rule is None or (sandbox := current_sandbox()) is None:
+    if rule is None:
+        return
+    sandbox = current_sandbox()
+    if sandbox is None:
         return
     with inside(None):
         action = rule(sandbox, *arguments)

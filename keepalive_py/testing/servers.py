@@ -38,6 +38,8 @@ __all__ = ["RUNNING_SERVERS", "Answer", "DatagramServer", "Server", "self_signed
 NO_LINGER: Final = struct.pack("ii", 1, 0)  # close(2) then sends a reset
 CERTIFICATE: Final = "certificate.pem"
 SERVFAIL: Final = 2
+MAX_RCODE: Final = 15
+DNS_RESPONSE_FLAGS: Final = 0x8180  # QR, RD and RA
 
 RUNNING_SERVERS: Final[weakref.WeakSet[Server]] = weakref.WeakSet()
 
@@ -123,7 +125,9 @@ class Server:
         ValueError for one that this kind of server does not have."""
         behaviour = word(behaviour, BEHAVIOURS)
         self._check_behaviour(behaviour)
-        old, self.behaviour, self.delay = self.behaviour, behaviour, delay
+        old = self.behaviour
+        self.behaviour = behaviour
+        self.delay = delay
         if behaviour == "refuse":
             self._stop_listening()
             await asyncio.sleep(0)  # until the listener is closed
@@ -302,7 +306,10 @@ class DatagramServer(Server):
         replies = self._replies(data) if self._transport is not None else []
         for reply in replies:
             self._transport.sendto(reply, sender)  # type: ignore[union-attr]
-        (self._waiting_clients.discard if replies else self._waiting_clients.add)(tuple(sender[:2]))
+        if replies:
+            self._waiting_clients.discard(tuple(sender[:2]))
+        else:
+            self._waiting_clients.add(tuple(sender[:2]))
 
     def _replies(self, data: bytes) -> list[bytes]:
         answer = self.answers[""]
@@ -310,12 +317,15 @@ class DatagramServer(Server):
             return []
         if self.kind == "udp":
             return [answer.body if answer.raw is None else answer.raw]
-        code = answer.status if answer.status < 16 else 0
+        code = answer.status if answer.status <= MAX_RCODE else 0
         if self.behaviour == "fail":
             code = SERVFAIL
-        response = struct.pack("!H", 0x8180 | code) + data[4:]
-        wrong = [bytes(2) + response] if answer.body.strip() == b"wrong" else []
-        return [*wrong, data[:2] + response]
+        # The response is the query with other flags, which follow the identifier in the header.
+        identifier = data[:2]
+        response = struct.pack("!H", DNS_RESPONSE_FLAGS | code) + data[4:]
+        if answer.body.strip() == b"wrong":
+            return [bytes(2) + response, identifier + response]
+        return [identifier + response]
 
 
 class DatagramHandler(asyncio.DatagramProtocol):
@@ -328,7 +338,8 @@ class DatagramHandler(asyncio.DatagramProtocol):
 
 def self_signed(directory: Path, name: str = "localhost") -> ssl.SSLContext:
     """Return a server context with a new certificate for a name or an address. Needs openssl(1)."""
-    key, certificate = directory / "key.pem", directory / CERTIFICATE
+    key = directory / "key.pem"
+    certificate = directory / CERTIFICATE
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -days 2"
     argv = [*command.split(), "-subj", "/CN=localhost", "-keyout", str(key), "-out", str(certificate)]
     try:

@@ -1,4 +1,4 @@
-"""The ways in which a test may write a service, a server or a word, and the error for any other. Pure."""
+"""Match the names and words that a test writes against known ones, and build the error for a typo."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ class UnknownName(LookupError, ValueError, AssertionError):
 
 
 def advice(name: object, known: Collection[str]) -> str:
+    """Return " (did you mean X?)" for the nearest known name, or ""."""
     by_lower_case = {word.lower(): word for word in known}
     near = difflib.get_close_matches(str(name).lower(), by_lower_case, 1, cutoff=0.5)
     return f" (did you mean {by_lower_case[near[0]]}?)" if near else ""

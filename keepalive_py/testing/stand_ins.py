@@ -1,4 +1,4 @@
-"""What the simulated host has in place of FIFOs, BFD peers, kernel modules and etcd."""
+"""The simulated host's stubs for FIFOs, BFD peers, kernel modules and etcd."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ __all__ = ["ConfinedGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"
 
 
 class RecordedFifo(Fifo):
-    """With `is_moved` the path is not the configured one. No reader knows it, so lines are only recorded."""
+    """A notify FIFO that records its lines.
+
+    With `is_moved` the path is not the configured one. No reader knows it, so lines are not written.
+    """
 
     def __init__(self, path: str, record: Callable[[str], None], *, is_moved: bool) -> None:
         super().__init__(path, None)
@@ -68,7 +71,7 @@ class SimulatedBfd(SpeakerThread):
 
 
 class SimulatedModules(ModuleKeeper):
-    """Every module works, unless it is in `failed`. None is loaded."""
+    """A stub that loads no kernel module. Every module works, unless it is in `failed`."""
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None], failed: Collection[str]) -> None:
         super().__init__(state, on_change)
@@ -85,7 +88,7 @@ class SimulatedModules(ModuleKeeper):
 
 
 class ConfinedGateway(Gateway):
-    """A member of etcd that the test has not named does not answer."""
+    """An etcd client that reaches only the members that the sandbox allows."""
 
     def __init__(self, block: Cluster, sandbox: Sandbox) -> None:
         super().__init__(block)

@@ -25,7 +25,7 @@ HOP_OPTIONS: Final = (socket.IPV6_MULTICAST_HOPS, socket.IPV6_UNICAST_HOPS)
 
 
 class Packet(NamedTuple):
-    """`data` has the IP header over IPv4, as with raw(7)."""
+    """A packet on the switch. Over IPv4, `data` includes the IP header, as with raw(7)."""
 
     data: bytes
     protocol: int
@@ -35,9 +35,12 @@ class Packet(NamedTuple):
 
 
 class Switch:
-    """Multicast reaches the links of the same segment, unicast any node that has the address.
+    """Delivers VRRP packets between the sockets of simulated nodes.
 
-    `segments` has the segment by node and link; the default is the name of the link."""
+    Multicast reaches the links of the same segment, unicast any node that has the address.
+
+    `segments` has the segment by node and link; the default is the name of the link.
+    """
 
     def __init__(self) -> None:
         self.segments: dict[tuple[str, str], str] = {}
@@ -54,15 +57,22 @@ class Switch:
         self._detached.append(machine)
 
     def carry(self, sender: RawSocket, packet: Packet) -> None:
-        segment = self._segment(sender, packet.source) if sender.fileno() >= 0 else None
-        for receiver in self.receivers if segment is not None else ():
-            if (
-                receiver.node != sender.node
-                and self._sides.get(receiver.node) == self._sides.get(sender.node)
-                and (receiver.protocol, receiver.address) == (packet.protocol, packet.destination)
-                and (theirs := self._segment(receiver, packet.destination)) is not None
-                and (theirs == segment or not packet.destination.is_multicast)
-            ):
+        if sender.fileno() < 0:
+            return
+        segment = self._segment(sender, packet.source)
+        if segment is None:
+            return
+        for receiver in self.receivers:
+            if receiver.node == sender.node:
+                continue
+            if self._sides.get(receiver.node) != self._sides.get(sender.node):
+                continue
+            if receiver.protocol != packet.protocol or receiver.address != packet.destination:
+                continue
+            receiver_segment = self._segment(receiver, packet.destination)
+            if receiver_segment is None:
+                continue
+            if receiver_segment == segment or not packet.destination.is_multicast:
                 asyncio.get_running_loop().call_later(LATENCY, receiver.deliver, packet)
 
     def _segment(self, end: RawSocket, address: Address) -> str | None:
@@ -71,8 +81,8 @@ class Switch:
         if end.interface:
             link = machine.link(end.interface)
         else:
-            places = (place for place in machine.addresses if place[1] == address.packed)
-            link = next((machine.links[place[0]] for place in places), None)
+            indexes = (index for index, packed, _ in machine.addresses if packed == address.packed)
+            link = next((machine.links[index] for index in indexes), None)
         if link is None or machine in self._detached or not machine.is_running(link.ifindex):
             return None
         name = machine.links[link.base or link.ifindex].name
@@ -80,14 +90,19 @@ class Switch:
 
 
 class RawSocket(socket.socket):
-    """What `vrrp.adverts.sockets` uses of a raw socket. Its descriptor is one end of a Unix socket pair, and
-    is readable while packets wait."""
+    """A fake raw socket with the methods that `vrrp.adverts.sockets` uses.
+
+    Its descriptor is one end of a Unix socket pair. One byte from the other end, `_bell`, keeps it readable
+    while packets wait.
+    """
 
     def __init__(self, switch: Switch, node: str, machine: Machine, protocol: int) -> None:
         ours, self._bell = socket.socketpair()
         super().__init__(fileno=ours.detach())
         self.setblocking(False)
-        self.node, self.machine, self.protocol = node, machine, protocol
+        self.node = node
+        self.machine = machine
+        self.protocol = protocol
         self.interface = ""
         self.address: Address | None = None
         self._switch = switch
@@ -110,10 +125,12 @@ class RawSocket(socket.socket):
     def sendto(self, data: Any, *arguments: Any) -> int:
         destination = ip_address(arguments[-1][0])
         if destination.version == 4:
-            protocol, source = data[PROTOCOL_OFFSET], ip_address(data[SOURCE_FIELD])
+            protocol = data[PROTOCOL_OFFSET]
+            source = ip_address(data[SOURCE_FIELD])
         else:
             assert self.address is not None
-            protocol, source = self.protocol, self.address
+            protocol = self.protocol
+            source = self.address
         self._switch.carry(self, Packet(data, protocol, source, destination, self._hops))
         return len(data)
 

@@ -1,4 +1,4 @@
-"""The work that an event loop gives to threads."""
+"""Track the calls that an event loop runs in threads, so that the virtual clock can wait for them."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ class Threads:
         if current_sandbox() is not None:
             if self.is_inline:
                 return self._call_inline(function, *args)
-            function, args = contextvars.copy_context().run, (function, *args)
+            args = (function, *args)
+            function = contextvars.copy_context().run
         with inside(None):  # a new thread of the pool serves the test, too
             future = self._run_in_executor(executor, function, *args)
         self.pending.add(future)

@@ -18,7 +18,10 @@ __all__ = ["SimulatedVrrpProcess"]
 
 
 class SimulatedVrrpProcess(WorkerProcess):
-    """Messages arrive in the next turn of the loop, and in their order. It has no pid, and never hangs."""
+    """Runs `VrrpCore` as a task instead of a child process. It has no pid, and never hangs.
+
+    Messages arrive in the next iteration of the loop, and in their order.
+    """
 
     def __init__(
         self, title: str, on_message: OnMessage, on_start: Callable[[], None], machine: Machine,
@@ -50,12 +53,14 @@ class SimulatedVrrpProcess(WorkerProcess):
 
     async def stop(self) -> None:
         self.is_stopping = True
-        task, self._task = self._task, None
+        task = self._task
+        self._task = None
         if task is not None:
             await task
 
     async def _serve(self) -> None:
-        loop, context = asyncio.get_running_loop(), contextvars.copy_context()
+        loop = asyncio.get_running_loop()
+        context = contextvars.copy_context()
 
         def send(message: object) -> None:
             loop.call_soon(self._pass_on, message)
@@ -63,12 +68,15 @@ class SimulatedVrrpProcess(WorkerProcess):
         # The test changes the machine from outside of the daemon's sandbox.
         kernel = MachineKernel(self._machine, lambda function: loop.call_soon(function, context=context))
         core = self._core = VrrpCore(send, kernel, self._open_socket, lambda: loop.time() - self._booted_at)
-        while not isinstance(message := await self._inbox.get(), messages.Stop):
+        while True:
+            message = await self._inbox.get()
+            if isinstance(message, messages.Stop):
+                break
             with log.guard(self.title):
                 core.handle(message)
         await core.close(keep=message.keep)
-        # What the end of a process does: with `keep` the routers still run, and no peer may hear of their
-        # stop.
+        # Imitate the exit of a process: with `keep` the routers are still running, and no peer may hear of
+        # their stop.
         core.send = lambda message: None
         core.speaker.adverts.open_sockets(())
         core.speaker.stop()
