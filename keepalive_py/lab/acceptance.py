@@ -1,6 +1,7 @@
-"""The acceptance test of a dataplane: the daemon runs one FULLNAT service, and real connections judge it.
+"""The acceptance test of a dataplane (`keepalive-ctl lab accept`): one FULLNAT service, and real connections.
 
-Each step begins and ends with healthy servers, and returns what it saw. The first failure ends the test.
+Each step begins and ends with healthy servers. It returns a line for the report, or raises LabError, which
+ends the test. More steps are in `acceptance_promises`.
 """
 
 from __future__ import annotations
@@ -39,10 +40,12 @@ from keepalive_py.net import DPVS, IPVS
 
 __all__ = ["Subject", "run"]
 
-FIRST_WEIGHTS, WEIGHTS = (1, 3, 2), (3, 1, 2)  # before and after the reload
+FIRST_WEIGHTS: Final = (1, 3, 2)  # before the reload
+WEIGHTS: Final = (3, 1, 2)  # after it
 REQUESTS: Final = 60  # whole rounds of all weights that are used
 # Each worker of DPVS has its own round, and may stop in the middle of it.
-DPVS_REQUESTS, DPVS_TOLERANCE = 300, 20
+DPVS_REQUESTS = 300
+DPVS_TOLERANCE = 20
 TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover
 
 
@@ -51,8 +54,13 @@ class LeftOut(Exception):
 
 
 class Acceptance:
+    """The steps of the test, in the order of `steps`."""
+
     def __init__(self, node: Node) -> None:
-        self.node, self.network, self.daemon, self.subject = node, node.network, node.daemon, node.subject
+        self.node = node
+        self.network = node.network
+        self.daemon = node.daemon
+        self.subject = node.subject
 
     def steps(self) -> dict[str, Callable[[], str]]:
         return {
@@ -76,12 +84,16 @@ class Acceptance:
     def count(self, weights: Weights) -> str:
         """Wait until the table has these weights, then send requests and count the answers."""
         self.node.wait_weights(weights)
-        total, tolerance = (DPVS_REQUESTS, DPVS_TOLERANCE) if self.node.dataplane == DPVS else (REQUESTS, 0)
+        is_dpvs = self.node.dataplane == DPVS
+        total = DPVS_REQUESTS if is_dpvs else REQUESTS
+        tolerance = DPVS_TOLERANCE if is_dpvs else 0
         answers = Counter(self.network.request()[0] for _ in range(total))
         shares = ":".join(str(answers[server]) for server in SERVERS)
         text = f"{shares} connections for the weights {':'.join(map(str, weights))}"
         for server, weight in zip(SERVERS, weights, strict=True):
-            require(abs(answers[server] - total * weight / sum(weights)) <= (weight and tolerance), text)
+            expected = total * weight / sum(weights)
+            allowed_error = tolerance if weight else 0
+            require(abs(answers[server] - expected) <= allowed_error, text)
         return text
 
     @contextlib.contextmanager
@@ -98,7 +110,9 @@ class Acceptance:
                 require(ask(connection) == answer, f"an open connection to {answer[0]} has moved")
 
     def problems(self) -> list[str]:
-        """Return the critical ones. Warnings may be about the host, such as the size of its tables."""
+        """Return the daemon's critical problems. Warnings may be about the host, such as the size of its
+        tables.
+        """
         problems = self.daemon.status()["problems"]
         return [" ".join(problem.values()) for problem in problems if problem["severity"] == "critical"]
 
@@ -179,7 +193,7 @@ class Acceptance:
             raise LeftOut("its probes do not pass DPVS")
         with ThreadPoolExecutor(1) as pool:
             doctor = pool.submit(self.node.ctl, "doctor", "--timeout", "10", "--wait", "30")
-            while not doctor.done():  # it trusts only the clients that it sees
+            while not doctor.done():  # the doctor has to see a client get through
                 self.network.request()
                 time.sleep(TAKEOVER_PAUSE)
         doctor.result()
@@ -191,7 +205,8 @@ class Acceptance:
         return "; ".join(self.with_module(*module) for module in self.subject.modules)
 
     def with_module(self, file: str, *parameters: str) -> str:
-        name, state = Path(file).name.partition(".")[0], f"--state-directory={self.node.home}/modules"
+        name = Path(file).name.partition(".")[0]
+        state = f"--state-directory={self.node.home}/modules"
         self.node.ctl("toa", "load", name, state, f"--file={file}", *(f"--parameter={p}" for p in parameters))
         try:
             for _ in range(sum(WEIGHTS)):
@@ -207,7 +222,8 @@ class Acceptance:
         for services in (total, 1):
             self.node.configure(WEIGHTS, local=len(LOCAL), services=services)
             self.node.ctl("reload")
-            table, refusals = self.node.table(), self.daemon.status()["table"]["refusals"]
+            table = self.node.table()
+            refusals = self.daemon.status()["table"]["refusals"]
             require(not refusals, f"refused: {refusals[:1]}")
             require(len(table) == services, f"the table has {len(table)} services, not {services}")
             for port in extra_ports(services):
@@ -239,12 +255,16 @@ class Acceptance:
         return "the table is empty, and the address is withdrawn"
 
     def takeover(self) -> str:
-        """Keepalived has FULLNAT only with the patches. With NAT the servers need a route to the client."""
+        """Take over from keepalived, which has FULLNAT only with the kernel patches.
+
+        Otherwise the step uses NAT, for which the servers need a route to the client.
+        """
         if self.node.dataplane != IPVS:
             raise LeftOut("only with IPVS")
         if not self.subject.keepalived:
             raise LeftOut("needs --keepalived")
-        node, method = self.node, "FNAT" if self.node.is_patched else "NAT"
+        node = self.node
+        method = "FNAT" if self.node.is_patched else "NAT"
         service = virtual_server(PORT, WEIGHTS, method, "delay_loop 3\nalpha")
         self.daemon.config.write_text(f"{node.local_addresses(2) if node.is_patched else ''}\n{service}\n")
         node.host.add_addresses(HELD, VIP)
@@ -256,7 +276,8 @@ class Acceptance:
             self.count(WEIGHTS)
             with self.open_connections(), ThreadPoolExecutor(1) as thread:
                 options = ("-G", f"--control={self.daemon.control}", *node.own_options)
-                takeover, requests = thread.submit(node.ctl, "takeover", "--", *options), 0
+                takeover = thread.submit(node.ctl, "takeover", "--", *options)
+                requests = 0
                 while not takeover.done():
                     self.network.request()
                     requests += 1

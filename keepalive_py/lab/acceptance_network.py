@@ -21,7 +21,10 @@ from keepalive_py.lab.waiting import LabError
 from keepalive_py.wire import dpvs
 
 # RFC 2544 reserves 198.18.0.0/15 for tests.
-CLIENT, FRONT, BACK, VIP = "198.18.0.7", "198.18.0.1", "198.18.1.1", "198.18.2.1"
+CLIENT: Final = "198.18.0.7"
+FRONT: Final = "198.18.0.1"  # the node's address towards the client
+BACK: Final = "198.18.1.1"  # the node's address towards the servers
+VIP: Final = "198.18.2.1"
 # By default, the FULLNAT kernel drops UDP to an address that has a TCP service.
 UDP_VIP: Final = "198.18.2.2"
 VIP_PREFIX: Final = "198.18.2.0/30"
@@ -37,8 +40,12 @@ DPVS_NETWORK: Final = (
     f"address {FRONT}/24\naddress {BACK}/24\naddress {FRONT6}/64\nroute {FAR_CLIENT}/32 via {CLIENT}"
 )
 PORT: Final = 80
-FRONT_LINK, BACK_LINK = "accept-front", "accept-back"
-ANNOUNCED, DRAINING, HELD = "accept-vip", "accept-drain", "accept-hold"
+FRONT_LINK = "accept-front"
+BACK_LINK = "accept-back"
+# The announcer's interfaces for addresses that are announced, draining, and not announced.
+ANNOUNCED = "accept-vip"
+DRAINING = "accept-drain"
+HELD = "accept-hold"
 TIMEOUT: Final = 20.0  # s for a connection
 UDP_TIMEOUT: Final = 1.0  # s for the answer to a datagram
 
@@ -87,22 +94,26 @@ def _delete(host: Host, name: str) -> None:
 
 
 class Network:
-    """With `agent`, all hosts are on `interface`, which leads to the device of DPVS. The methods raise
-    KeepaliveError and OSError."""
+    """The three hosts of the test and their links. The methods raise KeepaliveError and OSError.
+
+    With `agent`, all hosts are on `interface`, which leads to the device of DPVS.
+    """
 
     def __init__(self, *, is_isolated: bool, agent: DpvsAgent | None = None, interface: str = "") -> None:
-        self._agent, self._interface = agent, interface
+        self._agent = agent
+        self._interface = interface
         self._undo = contextlib.ExitStack()
         self._listeners: dict[str, asyncio.Server] = {}
         self._transports: set[Any] = set()
         self.node = Host("node", is_new=is_isolated)
-        self.client, self.servers = Host("client"), Host("servers")
+        self.client = Host("client")
+        self.servers = Host("servers")
         for host in (self.node, self.client, self.servers):
             self._undo.callback(host.close)
         self._undo.callback(self.servers.call, self._close_sockets)
 
     def wire(self) -> None:
-        """The real servers get no route to the client."""
+        """Create the links, addresses and routes, and start the servers. They get no route to the client."""
         for name in (ANNOUNCED, DRAINING, HELD):  # the daemon would need the module dummy to create them
             self._connect(name, self.node, f"{name}-e")
         if self._agent is None:
@@ -134,7 +145,9 @@ class Network:
         self._undo.callback(_delete, self.node, name)
 
     def _attach(self, host: Host, name: str, address: str) -> None:
-        """The MAC address is the same in each run, because DPVS remembers its neighbours."""
+        """Connect a host by a macvlan. Its MAC address is the same in each run, because DPVS caches
+        neighbours.
+        """
         mac = f"02:00:{socket.inet_aton(address).hex(':')}"
         try:
             link = self.node.index(self._interface)
@@ -159,7 +172,8 @@ class Network:
         from keepalive_py.dataplane.dpvs_client import AgentClient
 
         assert self._agent is not None
-        client, path = AgentClient(self._agent), f"{dpvs.device_path(self._agent.device)}/addr"
+        client = AgentClient(self._agent)
+        path = f"{dpvs.device_path(self._agent.device)}/addr"
         client.open()
         try:
             replies = [

@@ -69,12 +69,15 @@ async def _has_ipvs() -> bool:
 
 
 class Node:
-    """The methods raise KeepaliveError and OSError."""
+    """The load balancer under test. The methods raise KeepaliveError and OSError."""
 
     def __init__(self, subject: Subject, home: Path) -> None:
-        self.subject, self.home = subject, home
+        self.subject = subject
+        self.home = home
         has_ipvs = subject.dataplane in (AUTO, IPVS) and asyncio.run(_has_ipvs())
-        self.dataplane = subject.dataplane if subject.dataplane != AUTO else IPVS if has_ipvs else NFTABLES
+        self.dataplane = subject.dataplane
+        if self.dataplane == AUTO:
+            self.dataplane = IPVS if has_ipvs else NFTABLES
         self.is_patched = has_ipvs and read_sysctl(SENDS_TOA) != ""
         self.sends_toa = self.is_patched or self.dataplane == DPVS  # without `toa { insert }`
         self.network = Network(
@@ -146,13 +149,14 @@ class Node:
 
     def weights(self, port: int = PORT) -> dict[str, int]:
         """Return the servers of a service that get new connections."""
-        return {
-            str(server.address): destination.weight
-            for key, entry in self.table().items()
-            if key.endpoint and key.endpoint.port == port
-            for server, destination in entry.destinations.items()
-            if destination.weight
-        }
+        weights = {}
+        for key, entry in self.table().items():
+            if not key.endpoint or key.endpoint.port != port:
+                continue
+            for server, destination in entry.destinations.items():
+                if destination.weight:
+                    weights[str(server.address)] = destination.weight
+        return weights
 
     def wait_weights(self, weights: Weights) -> None:
         wanted = {server: weight for server, weight in zip(SERVERS, weights, strict=True) if weight}

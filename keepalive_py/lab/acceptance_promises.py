@@ -23,7 +23,7 @@ OWN_PORT: Final = 81  # of the service that a step adds
 EVEN: Final = (1, 1, 1)
 PERSISTENT: Final = "persistence_timeout 300"
 SAMPLE: Final = 12  # new connections that show who serves
-ENDED: Final = "nobody"  # answers a connection that is reset
+ENDED: Final = "nobody"  # in place of a server's name, for a connection that was reset
 UDP_WATCH: Final = 3.0  # s; longer than the daemon lets the flows of a drained server go on
 
 
@@ -41,7 +41,7 @@ def answerer(connection: socket.socket) -> str:
 
 
 class Promises:
-    """The steps. Each works on a service of its own beside the first one, which has these `weights`."""
+    """The steps. Each adds a service of its own beside the first service, which has these `weights`."""
 
     def __init__(self, node: Node, weights: Weights) -> None:
         self.node = node
@@ -77,9 +77,10 @@ class Promises:
 
         return run
 
-    # ------------------------------------------------------------ the means
+    # ------------------------------------------------------------ helpers
 
     def write(self, blocks: str) -> None:
+        """Write the configuration with these further blocks, without a reload."""
         self.node.configure(self._first_weights, local=len(LOCAL), more=blocks)
 
     def reload(self, blocks: str) -> None:
@@ -87,6 +88,7 @@ class Promises:
         self.node.daemon.reload_and_wait()
 
     def serve(self, settings: str = "", weights: Weights = EVEN) -> None:
+        """Reload with the step's own service, which has these settings and weights."""
         self.reload(virtual_server(OWN_PORT, weights, "FNAT", f"{QUICK_CHECKS}\n{settings}"))
 
     def wait_serving(self, servers: Sequence[str]) -> None:
@@ -136,10 +138,15 @@ class Promises:
     def override(
         self, action: str, server: str, weight: int | None = None, refusal: str = "", address: str = VIP
     ) -> Iterator[None]:
-        """With `refusal`, DPVS must refuse it for that reason, and gets it by force."""
+        """Apply an override during the block. With `refusal`, DPVS must first refuse it with that text, and
+        then accept it with --force.
+        """
         service = f"{address}:{OWN_PORT}"
         if refusal and self._is_dpvs:
-            words = [action, server, *([] if weight is None else [str(weight)]), f"--service={service}"]
+            words = [action, server]
+            if weight is not None:
+                words.append(str(weight))
+            words.append(f"--service={service}")
             self.require_refusal(words, refusal)
             self.node.ctl(*words, "--force")
         else:
@@ -224,9 +231,9 @@ class Promises:
         self.serve(PERSISTENT)
         connection, server = self.hold()
         with self.override("weight", server, 0, refusal="resets the open connections"):
-            return self._judge_weight_zero(connection, server)
+            return self._check_weight_zero(connection, server)
 
-    def _judge_weight_zero(self, connection: socket.socket, server: str) -> str:
+    def _check_weight_zero(self, connection: socket.socket, server: str) -> str:
         if self.node.dataplane == IPVS:
             self.wait_serving(_all_but(server))
             require(self.new_connections() == {server}, f"the client has left {server}")
@@ -286,7 +293,7 @@ class Promises:
             self.node.ctl("reload", "--confirm")
         else:
             self.node.daemon.reload_and_wait()
-        return f"with persistence: {self._judge_weight_zero(connection, server)}"
+        return f"with persistence: {self._check_weight_zero(connection, server)}"
 
     def reload_local_addresses(self) -> str:
         service = virtual_server(OWN_PORT, EVEN, "FNAT", check="", group="own")

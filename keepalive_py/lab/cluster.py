@@ -1,6 +1,8 @@
 """A cluster: the network, with keepalive-py and a routing daemon on each node.
 
 The configurations of the routing daemons, also of the switches', are rendered from those of keepalive-py.
+
+As in `network`, `i` is the number of a node and `j` that of a switch.
 """
 
 from __future__ import annotations
@@ -127,9 +129,11 @@ DEFAULT_DAEMON: Final[MakeDaemon] = partial(KeepalivePy, options=NO_SYSLOG)
 
 
 class Cluster:
-    """`kind`: the routing daemon; `bfd`: milliseconds; `make` creates the daemon of a node.
+    """The lab's cluster: its network, real servers, daemons and routing daemons.
 
-    Raises LabError if the cluster cannot be built. The methods `wait_...` raise it after their time limit.
+    `kind` names the routing daemon, `bfd` is the BFD interval in milliseconds, and `make` creates the daemon
+    of a node. Raises LabError if the cluster cannot be built. The methods `wait_...` raise it after their
+    time limit.
     """
 
     def __init__(
@@ -144,7 +148,9 @@ class Cluster:
     ) -> None:
         self.services = services
         raise_descriptor_limit(log.event)  # both ends of all connections are in this process
-        self.directory, self.kind, self.bfd = directory, kind, bfd
+        self.directory = directory
+        self.kind = kind
+        self.bfd = bfd
         self.routing_daemons: dict[str, RoutingDaemonProcess] = {}
         self.route_watches: dict[int, RouteWatch] = {}
         self.daemons: dict[int, KeepalivePy] = {}
@@ -176,7 +182,8 @@ class Cluster:
             i=i, kind=self.kind, control=control, directory=home, bfd=self.bfd,
             members="\n    ".join(f"member 10.2.0.{number}" for number in self.numbers),
             certificate=self.certificate, key=self.key,
-        ) + "".join(service(*each) for each in self.services)  # fmt: skip
+        )  # fmt: skip
+        text += "".join(service(*definition) for definition in self.services)
         node.sysctl("net.ipv4.vs.sloppy_tcp", 1)  # a node takes over connections that began on another
         daemon = self.daemons[i] = make(node, home)
         daemon.config.write_text(text)
@@ -244,6 +251,7 @@ class Cluster:
 
     def next_hops(self, j: int) -> set[int]:
         """Return the nodes to which switch j sends, and OTHER_SWITCH."""
+        # Node i is 10.j.i.2, and the other switch is 10.10.0.x: the third byte identifies the next hop.
         return {int(gateway.split(".")[2]) for gateway in self.route_watches[j].gateways(VIP)}
 
     def change_delay(self, since: float, j: int) -> float:
@@ -251,7 +259,8 @@ class Cluster:
         changes = eventually(
             lambda: self.route_watches[j].changes(VIP, since), within=10, what=f"route change of switch{j}"
         )
-        return (changes[0][0] - since) * 1000
+        changed_at, _text = changes[0]
+        return (changed_at - since) * 1000
 
     def wait_next_hops(self, *nodes: int, switches: tuple[int, ...] = SWITCHES, within: float = 60.0) -> None:
         for j in switches:
@@ -289,7 +298,8 @@ def service(vip: str, protocol: str, port: int, forwarding: str) -> str:
 
 def create_certificate(directory: Path) -> tuple[Path, Path]:
     """Create the certificate of all nodes, and return the paths of it and of its key."""
-    certificate, key = directory / "cluster.pem", directory / "cluster.key"
+    certificate = directory / "cluster.pem"
+    key = directory / "cluster.key"
     command = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:prime256v1 -nodes -subj /CN=lab"
     argv = [*command.split(), "-keyout", str(key), "-out", str(certificate)]
     subprocess.run(argv, check=True, capture_output=True, timeout=LIMIT)

@@ -146,7 +146,9 @@ def start(kind: str, nodes: int) -> str:
     os.close(write_end)
     with os.fdopen(read_end, encoding="utf-8") as ready:
         reply = ready.read().strip()
-    return "" if reply == "up" else reply or "the process of the lab ended without a message"
+    if reply == "up":
+        return ""
+    return reply or "the process of the lab ended without a message"
 
 
 def _run_server_process(kind: str, nodes: int, ready: int) -> None:

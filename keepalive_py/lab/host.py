@@ -16,7 +16,7 @@ IFA_F_NODAD: Final = 0x02
 
 
 class Host(Namespace):
-    """The methods raise KernelError and OSError."""
+    """A namespace that is configured through pyroute2. The methods raise KernelError and OSError."""
 
     def inside(self, work: Callable[[], Any]) -> Any:
         """Run a function that may block, in a thread of its own."""

@@ -16,7 +16,8 @@ from typing import Any, Final
 from keepalive_py.lab.namespace import Namespace
 from keepalive_py.lab.waiting import LabError, eventually
 
-ECHO, PUSH = b"e", b"p"
+ECHO = b"e"
+PUSH = b"p"
 PORT: Final = 7
 INTERVAL: Final = 1.0  # s between two bytes
 BATCH_COUNT: Final = 10  # in which the connections send during one interval
@@ -89,9 +90,13 @@ class _EchoDatagrams(asyncio.DatagramProtocol):
 
 
 class LongConnection(asyncio.Protocol, asyncio.DatagramProtocol):
-    """One connection or UDP flow that sends `data` at an interval. `error`: why it ended; `answered_at`:
-    monotonic time of the last byte from the server, `silence`: the longest time between two in seconds;
-    `unanswered`: bytes that were sent and have not come back."""
+    """The client's end of one TCP connection or UDP flow, which sends `data` at an interval.
+
+    - `error`: why it ended.
+    - `answered_at`: the monotonic time of the last byte from the server.
+    - `silence`: the longest time between two answers, in seconds.
+    - `unanswered`: the bytes that were sent and have not come back.
+    """
 
     def __init__(self, data: bytes, *, is_flow: bool = False) -> None:
         self.data = data
@@ -123,7 +128,8 @@ class LongConnection(asyncio.Protocol, asyncio.DatagramProtocol):
             self.error = "another server"
         if self.answered_at:
             self.silence = max(self.silence, now - self.answered_at)
-        self.server, self.answered_at = data[:1], now
+        self.server = data[:1]
+        self.answered_at = now
 
     def datagram_received(self, data: bytes, address: Any) -> None:
         self.data_received(data)
@@ -140,7 +146,10 @@ def _identity(connection: LongConnection) -> LongConnection:
 
 
 class LongConnections:
-    """`echoing` connections and `silent` ones, `streams`, and `flows` of UDP, inside of the `with` block."""
+    """A set of long connections to one address, which are open inside the `with` block.
+
+    The arguments are the numbers of `echoing` and `silent` connections, of `streams`, and of UDP `flows`.
+    """
 
     def __init__(
         self,
@@ -155,14 +164,15 @@ class LongConnections:
         self.namespace = namespace
         self.address = address
         self.streams = [LongConnection(ECHO * STREAM_PIECE) for _ in range(streams)]
-        self.connections = [
-            LongConnection(data) for data in [ECHO] * echoing + [PUSH] * silent
-        ] + self.streams
+        self.connections = [LongConnection(ECHO) for _ in range(echoing)]
+        self.connections += [LongConnection(PUSH) for _ in range(silent)]
+        self.connections += self.streams
         self.flows = [LongConnection(ECHO, is_flow=True) for _ in range(flows)]
         self._tasks: list[asyncio.Task[None]] = []
 
     def __str__(self) -> str:
-        count, lost = len(self.connections) + len(self.flows), self.errors().total()
+        count = len(self.connections) + len(self.flows)
+        lost = self.errors().total()
         return f"{lost} of {count} long connections lost, longest silence {self.longest_silence():.1f} s"
 
     def __enter__(self) -> LongConnections:

@@ -49,7 +49,8 @@ class ClusterNetwork:
         if not Path("/proc/sys/net/ipv6/fib_multipath_hash_policy").exists():
             raise LabError("the lab needs Linux 4.17 or newer with IPv6; `lab accept` needs neither")
         try:
-            self.client, self.bridge = self._namespace("client"), self._namespace("bridge")
+            self.client = self._namespace("client")
+            self.bridge = self._namespace("bridge")
             self.switches = {j: self._namespace(f"switch{j}") for j in SWITCHES}
             self.nodes = {i: self._namespace(f"node{i}") for i in self.numbers}
             self.real_servers = [self._namespace(f"rs{number}") for number in (1, 2)]

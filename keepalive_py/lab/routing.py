@@ -24,7 +24,9 @@ OWN_RUN_DIRECTORY: Final = 'mkdir -p /run/frr && mount --bind "$0" /run/frr && e
 
 
 class RoutingDaemonProcess(Protocol):
-    """`packages` are the Debian packages of the programs that it needs."""
+    """A routing daemon that runs in a namespace. `packages` has the Debian package of each program that it
+    needs.
+    """
 
     packages: ClassVar[dict[str, str]]
 
@@ -49,7 +51,8 @@ class BirdProcess:
 
     def __init__(self, namespace: Namespace, directory: Path, text: str) -> None:
         self.namespace = namespace
-        self.config, self.control = directory / "bird.conf", Path(self.location(directory))
+        self.config = directory / "bird.conf"
+        self.control = Path(self.location(directory))
         self.config.write_text(text)
         self.process: subprocess.Popen[bytes] | None = None
 
@@ -73,7 +76,8 @@ class BirdProcess:
         """Return the gateways to `address` whose routes have GRACEFUL_SHUTDOWN and local preference 0."""
         routes = re.split(r"^.*\bunicast\b", self.query(f"show route for {address} all"), flags=re.M)[1:]
         draining = [route for route in routes if "(65535,0)" in route and "local_pref: 0\n" in route]
-        return {match[1] for route in draining if (match := re.search(r"via (\S+)", route))}
+        matches = [re.search(r"via (\S+)", route) for route in draining]
+        return {match[1] for match in matches if match}
 
 
 class FrrProcess:
@@ -83,7 +87,8 @@ class FrrProcess:
     daemons = ("zebra", "staticd", "bfdd", "bgpd")
 
     def __init__(self, namespace: Namespace, directory: Path, text: str) -> None:
-        self.namespace, self.directory = namespace, directory
+        self.namespace = namespace
+        self.directory = directory
         self.config = directory / "frr.conf"
         self.config.write_text(text)
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -123,12 +128,12 @@ class FrrProcess:
 
     def draining_gateways(self, address: str) -> set[str]:
         paths = json.loads(self.query(f"show bgp ipv4 unicast {address}/32 json")).get("paths", [])
-        return {
-            hop["ip"]
-            for path in paths
-            if path.get("locPrf") == 0 and "graceful-shutdown" in path.get("community", {}).get("string", "")
-            for hop in path["nexthops"]
-        }
+        gateways: set[str] = set()
+        for path in paths:
+            communities = path.get("community", {}).get("string", "")
+            if path.get("locPrf") == 0 and "graceful-shutdown" in communities:
+                gateways.update(hop["ip"] for hop in path["nexthops"])
+        return gateways
 
 
 # Those that the lab can run, for nodes and switches.
@@ -188,5 +193,8 @@ def read_gateways(address: str) -> set[str]:
 
     with IPRoute() as route:
         routes = route.get_routes(family=socket.AF_INET, match={"dst": address, "dst_len": 32})
-        hops = [hop for one in routes for hop in (one, *(one.get_attr("RTA_MULTIPATH") or ()))]
-    return {gateway for hop in hops if (gateway := hop.get_attr("RTA_GATEWAY"))}
+        hops = []
+        for entry in routes:
+            hops += [entry, *(entry.get_attr("RTA_MULTIPATH") or ())]
+    gateways = [hop.get_attr("RTA_GATEWAY") for hop in hops]
+    return {gateway for gateway in gateways if gateway}

@@ -1,7 +1,7 @@
 """Failure scenarios: what happens to the cluster, and what the client loses.
 
 A scenario starts and ends with a healthy cluster and raises LabError if the outcome is not the expected one.
-It checks order and outcome; durations are only reported.
+It checks order and outcome; durations are only reported. Its docstring is its heading in the report.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from keepalive_py.lab.waiting import LabError, equal, eventually
 
 RESET: Final = "Connection reset by peer"
 MAX_RESETS: Final = 4  # short connections of a server that stops, or too young for a copy
-SAMPLE_SIZE: Final = 20  # connections from which the outcome is judged
+SAMPLE_SIZE: Final = 20  # connections from which the outcome is determined
 
 
 @dataclass(frozen=True, slots=True)

@@ -152,7 +152,8 @@ def run_step(step: Step, cluster: Cluster, load: Load) -> list[str]:
     cluster.wait_copied()
     for connections in load.long.values():
         connections.forget_silence()
-    started, opened = time.monotonic(), load.short.opened
+    started = time.monotonic()
+    opened = load.short.opened
     step(cluster, load)
     cluster.wait_healthy()
     load.check_alive()

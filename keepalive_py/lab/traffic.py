@@ -114,7 +114,9 @@ class Client:
 
     async def _run(self) -> None:
         requests: list[Request] = []
-        last, live_time, due = time.monotonic(), 0.0, 0.0
+        last = time.monotonic()
+        live_time = 0.0  # see the module `live_time`
+        due = 0.0  # the number of connections that `rate` asks for so far
         while self._is_running or requests:
             now = time.monotonic()
             live_time += min(now - last, MAX_TICK)
