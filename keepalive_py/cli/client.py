@@ -60,8 +60,10 @@ class UnixConnection(http.client.HTTPConnection):
 
 
 class Client:
-    """Opens one connection for each request. All methods raise NotAnswered and RequestRejected, and leave
-    out parameters that are None."""
+    """A client of the daemon's API on its Unix socket. It opens one connection for each request.
+
+    All methods raise NotAnswered and RequestRejected, and leave out parameters that are None.
+    """
 
     def __init__(self, path: str, timeout: float = REPLY_TIMEOUT, *, is_checks_only: bool = False) -> None:
         self.path = path
@@ -84,7 +86,9 @@ class Client:
                 data = response.read()
             except (OSError, http.client.HTTPException) as error:
                 raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
-        if self.is_checks_only and not resource.startswith("/v1/config/history"):  # which has users' files
+        # Point the commands in hints at the checks-only daemon. The history contains users' files, which must
+        # stay unchanged.
+        if self.is_checks_only and not resource.startswith("/v1/config/history"):
             data = data.replace(b"`keepalive-ctl reload", b"`keepalive-ctl --checks-only reload")
             data = data.replace(b"keepalive-ctl config ", b"keepalive-ctl --checks-only config ")
         if response.headers.get_content_type() == "application/json":

@@ -42,25 +42,24 @@ def config_test(options: Options) -> int:
 def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     """With --strict, every error and each feature without effect fails the test; keepalived returns 0 for
     some errors."""
-    print_diagnostics(
-        [diagnostic for diagnostic in ready.diagnostics if diagnostic.code not in DIALECT_NOTES], out
-    )
-    if notes := [diagnostic for diagnostic in ready.diagnostics if diagnostic.code in DIALECT_NOTES]:
+    diagnostics = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code not in DIALECT_NOTES]
+    print_diagnostics(diagnostics, out)
+    notes = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code in DIALECT_NOTES]
+    if notes:
         print(one_line(notes), file=out)
-    for remark in (
+    for line in (
         *ready.remarks,
         *fullnat_remarks(ready.config, options.dataplane),
         *script_remarks(ready.config),
         *omega_remarks(ready.config, options),
-        *(f"note: {diagnostic}" for diagnostic in rule_notes(ready.config)),
-    ):
-        print(remark, file=out)
-    refused, unused = misfits(ready.config, options.dataplane)
-    for line in (
-        *(f"error: {diagnostic}" for diagnostic in refused),
-        *(f"warning: {diagnostic}" for diagnostic in unused),
+        *(f"note: {text}" for text in rule_notes(ready.config)),
     ):
         print(line, file=out)
+    refused, unused = misfits(ready.config, options.dataplane)
+    for text in refused:
+        print(f"error: {text}", file=out)
+    for text in unused:
+        print(f"warning: {text}", file=out)
     has_errors = any(diagnostic.severity is Severity.ERROR for diagnostic in ready.diagnostics)
     lacks_includes = any(map(is_lost_include, ready.diagnostics)) and not is_installed(
         main_directory(options)
@@ -86,14 +85,19 @@ def summary(config: Config, files: tuple[str, ...]) -> str:
 
 
 def one_line(notes: list[Diagnostic]) -> str:
-    notes = [each for note in notes for each in note.omitted or (note,)]
-    own = ", ".join(f"`{each.keyword}`" for each in notes if each.code == "own-keyword")
-    others = dict.fromkeys(each.summary for each in notes if each.code != "own-keyword")
-    return "note: " + "; ".join([f"keepalived does not know {own}", *others] if own else others)
+    """Combine the notes about differences from keepalived's language into one line."""
+    expanded: list[Diagnostic] = []
+    for note in notes:
+        expanded += note.omitted or (note,)
+    own = ", ".join(f"`{note.keyword}`" for note in expanded if note.code == "own-keyword")
+    parts = list(dict.fromkeys(note.summary for note in expanded if note.code != "own-keyword"))
+    if own:
+        parts.insert(0, f"keepalived does not know {own}")
+    return "note: " + "; ".join(parts)
 
 
 def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]]:
-    """Return the combinations that serve no client, and those in which a feature has no effect."""
+    """Return the settings that would serve no client with this dataplane, and those without effect."""
     if config is None or not config.virtual_servers:
         return [], []
     is_plain = "flowtable" not in config.extensions and not any(vs.syn_proxy for vs in config.virtual_servers)

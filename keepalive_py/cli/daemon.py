@@ -19,11 +19,16 @@ from keepalive_py.cli.version import version_text
 from keepalive_py.system.linux import IS_LINUX, needs_linux
 from keepalive_py.system.options import Options
 
-EXIT_OK, EXIT_FATAL, EXIT_SOFTWARE, EXIT_MEMORY = 0, 1, 70, 204
+EXIT_OK = 0
+EXIT_FATAL = 1
+EXIT_SOFTWARE = 70
+EXIT_MEMORY = 204
 
 
 def main(words: Sequence[str] | None = None, *, is_whole_program: bool = False) -> int:
-    """`is_whole_program`: the process has no threads, and ends with this function."""
+    """Run the program, and return its exit status. With `is_whole_program`, the process has no threads, and
+    ends with this function.
+    """
     if words is None:
         is_genhash = os.path.basename(sys.argv[0]) == "genhash"
         words = ["--genhash", *sys.argv[1:]] if is_genhash else sys.argv[1:]

@@ -1,4 +1,8 @@
-"""Lets `keepalive-ctl` accept the names of earlier releases. Help and completion leave them out."""
+"""Add the commands, options and choices of earlier releases to the parser of `keepalive-ctl`.
+
+Help and completion leave them out. The tables are in `aliases.names`. argparse has no public way to find a
+parser's options or subcommands, so this uses its private attributes.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from keepalive_py.aliases.names import COMMAND_CHOICES, COMMAND_OPTIONS, COMMAND
 
 
 def add_former_names(top: argparse.ArgumentParser) -> None:
-    """`top` may have only some commands (`ctl.commands`)."""
+    """Add the former names of those commands that `top` has, which may be only some (`ctl.commands`)."""
     for name, options in COMMAND_OPTIONS.items():
         if parser := _find(top, name):
             for former, present in options.items():
@@ -40,6 +44,7 @@ def _add_commands(top: argparse.ArgumentParser) -> None:
 
 
 def _add(top: argparse.ArgumentParser, name: str, **options: Any) -> Any:
+    """Add a parser for a command, and for its group if that is missing."""
     group, _, word = name.rpartition(" ")
     parent = _find(top, group) or _add(top, group)
     commands = _commands(parent) or parent.add_subparsers(metavar="COMMAND", required=True)

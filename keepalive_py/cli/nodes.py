@@ -1,7 +1,7 @@
-"""A configuration as each of its nodes reads it, for the commands and the library.
+"""Read a configuration once for each node that its `@ID` conditions name, for the commands and the library.
 
-They often run on a host that is no node, such as a runner of CI. Its name must not select the `@ID` lines,
-and an interface or account that only it lacks is no mistake of the files.
+These often run on a host that is not a node, such as a CI runner. That host's name must not select `@ID`
+lines, and an interface or account that only that host lacks is not an error in the files.
 """
 
 from __future__ import annotations
@@ -51,9 +51,11 @@ T = TypeVar("T", bound=NamesNodes)
 
 
 def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool = False) -> dict[str, T]:
-    """Call `read` for each node of the files, and return the results by its name. The name is "" if the files
-    are read only once: for `--config-id`, on a node itself, or because they have no conditions. With
-    `every`, a node also reads them as the others."""
+    """Call `read` for each node that the files name, and return the results by the node's name.
+
+    The name is "" if the files are read only once: for `--config-id`, on a node itself, or because they have
+    no conditions. With `every`, they are read for all nodes even on a node.
+    """
     host = node_of(options)
     own = read(options)
     is_node = host in own.named_ids and (options.checkout is None or options.template is not None)
@@ -65,15 +67,18 @@ def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool 
         name = min(unread)
         results[name] = own if name == host else read(replace(options, config_id=name))
         unread = (unread | results[name].named_ids) - results.keys()
-    if len(results) == 1:  # a condition tells one node from others
+    if len(results) == 1:  # a condition with a single name separates that node from all others
         results[OTHER_NODES] = read(replace(options, config_id=OTHER_NODES)) if host in results else own
     return results
 
 
 @dataclass(frozen=True, slots=True)
 class Reading:
-    """The files as one node reads them. `ready` has what this host finds about their scripts and keys.
-    `place` maps a position to the template. `is_for_this_host`: what this host lacks counts as an error."""
+    """The files as one node reads them.
+
+    `written` is the parser's result. `ready` adds what this host finds about the scripts and keys. `place`
+    maps a position to the template. With `is_for_this_host`, whatever this host lacks counts as an error.
+    """
 
     written: Loaded
     ready: LoadedConfig
@@ -95,7 +100,7 @@ class Reading:
 
     @property
     def remarks(self) -> list[Diagnostic]:
-        """The remarks about this host. They are errors if only they can explain the exit status."""
+        """The notes about this host. They are errors if nothing else explains the exit status."""
         is_reason = self.exit_status != 0 and exit_status(self.diagnostics) == 0
         severity = Severity.ERROR if is_reason else Severity.WARNING
         return [Diagnostic(severity, "host", text, loses=False) for text in self.ready.remarks]
@@ -163,7 +168,10 @@ def describe_nodes(names: Iterable[str]) -> str:
 def pair_nodes(
     old: Mapping[str, T], new: Mapping[str, T], read_old: Callable[[str], T], read_new: Callable[[str], T]
 ) -> dict[str, tuple[T, T]]:
-    """Return both versions for each node that one of them has. The functions read one as another node."""
+    """Return the old and the new configuration of each node that either of them names.
+
+    `read_old` and `read_new` read the files for a node that is missing in `old` or `new`.
+    """
 
     def version(known: Mapping[str, T], name: str, read: Callable[[str], T]) -> T:
         if name in known:

@@ -1,7 +1,7 @@
 """The command line of `keepalive-py`: keepalived's options and our own, as one table.
 
 The grammar is GNU's with keepalived's limits: long options cannot be abbreviated, an optional argument must
-be attached (`-t/tmp/log`, `--config-test=/tmp/log`), short options can be combined, and surplus words cause
+be attached (`-t/tmp/log`, `--config-test=/tmp/log`), short options can be combined, and extra arguments cause
 only a warning.
 
 Source: keepalived(8).
@@ -137,7 +137,12 @@ def store_facility(values: Values, argument: str | None) -> None:
 def store_umask(values: Values, argument: str | None) -> None:
     """Parse a number in C syntax: 0x for hexadecimal, a leading 0 for octal, else decimal."""
     word = argument or ""
-    base = 16 if word[:2] in {"0x", "0X"} else 8 if word.startswith("0") else 10
+    if word[:2] in {"0x", "0X"}:
+        base = 16
+    elif word.startswith("0"):
+        base = 8
+    else:
+        base = 10
     try:
         mask = int(word, base)
     except ValueError:
@@ -278,23 +283,23 @@ class Parser:
         self.position = 0
         self.values: Values = {}
         self.result = CommandLine()
-        self.surplus: list[str] = []
+        self.extra_arguments: list[str] = []
 
     def run(self) -> CommandLine:
         while self.position < len(self.words) and self.result.action == "run":
             word = self.words[self.position]
             self.position += 1
             if word == "--":
-                self.surplus += self.words[self.position :]
+                self.extra_arguments += self.words[self.position :]
                 break
             if word.startswith("--"):
                 self.read_long(word)
             elif word.startswith("-") and word != "-":
                 self.read_short(word)
             else:
-                self.surplus.append(word)
-        if self.surplus and self.result.action == "run":
-            self.result.remarks.append("Unexpected argument(s): " + " ".join(self.surplus))
+                self.extra_arguments.append(word)
+        if self.extra_arguments and self.result.action == "run":
+            self.result.remarks.append("Unexpected argument(s): " + " ".join(self.extra_arguments))
         if self.result.action == "run" and "values" in self.values and "template" not in self.values:
             raise UsageError("--values needs --template")
         if self.result.action == "run":
@@ -307,8 +312,10 @@ class Parser:
             if "checkout" in self.values:
                 raise UsageError("--installed-includes needs --checks-only")
             return
-        if self.surplus:
-            raise UsageError(f"Unexpected argument {self.surplus[0]}: name the configuration with -f FILE")
+        if self.extra_arguments:
+            raise UsageError(
+                f"Unexpected argument {self.extra_arguments[0]}: name the configuration with -f FILE"
+            )
         for flag, _ in self.result.flags:
             if flag.long in ("config-test", "dry-run", "role", "vrrp", "namespace"):
                 raise UsageError(f"--checks-only cannot be combined with --{flag.long}")
@@ -349,8 +356,8 @@ class Parser:
         elif flag.effect is not None:
             try:
                 flag.effect(self.values, argument)
-            except IgnoredValue as remark:
-                self.result.remarks.append(str(remark))
+            except IgnoredValue as error:
+                self.result.remarks.append(str(error))
 
     def start_action(self, action: str, argument: str | None) -> None:
         self.result.action = action
@@ -375,6 +382,11 @@ def usage(program: str = "keepalive-py") -> str:
 
 def describe(flag: Flag) -> str:
     short = f"-{flag.short}, " if flag.short else "    "
-    argument = f"[={flag.argument}]" if flag.optional else f"={flag.argument}" if flag.argument else ""
+    if flag.optional:
+        argument = f"[={flag.argument}]"
+    elif flag.argument:
+        argument = f"={flag.argument}"
+    else:
+        argument = ""
     here = f" ({flag.here})" if flag.here else ""
     return f"  {short}--{flag.long + argument:<28} {flag.help}{here}"

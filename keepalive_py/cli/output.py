@@ -23,9 +23,8 @@ from keepalive_py.sources.files import FileSystem
 __all__ = ["clear_screen", "print_diagnostics", "safe_output", "unexpected", "write_document"]
 
 KEPT_CHARACTERS: Final = "\n\t"
-COLOUR: Final = re.compile(
-    r"(\x1b\[(?:0|1|3[1-6]|90|1;3[1-6])m)"
-)  # written by `Colorizer` and `config.tools.render`
+# The colours that `Colorizer` and `config.tools.render` write.
+COLOUR: Final = re.compile(r"(\x1b\[(?:0|1|3[1-6]|90|1;3[1-6])m)")
 KEPT_STREAMS: Final = 256
 CLEAR: Final = "\x1b[H\x1b[2J"
 

@@ -148,7 +148,8 @@ def upstream_url(route: Route, target: str) -> URL:
 
 def check_origin(request: web.Request) -> None:
     """Accept requests of this page only, under a name of loopback. Raises ApiError."""
-    host, origin = request.headers.get("Host", ""), request.headers.get("Origin")
+    host = request.headers.get("Host", "")
+    origin = request.headers.get("Origin")
     is_foreign = origin is not None and origin != f"http://{host}"
     is_foreign |= request.headers.get("Sec-Fetch-Site") in ("cross-site", "same-site")
     if is_foreign or LOOPBACK_HOST.fullmatch(host) is None:

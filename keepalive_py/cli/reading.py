@@ -16,8 +16,10 @@ __all__ = ["load_with_tokens", "with_checkout", "with_tokens"]
 
 
 def with_checkout(options: Options) -> Options:
-    """Let the directory of the main file stand for /etc/keepalived. A single new file, as deployment tools
-    test it, keeps the installed includes."""
+    """Return options with which the main file's directory replaces /etc/keepalived, as in a repository.
+
+    A single new file, as deployment tools test it, keeps the installed includes.
+    """
     directory = main_directory(options)
     if is_installed(directory) or not os.path.isdir(directory):
         return options
@@ -29,7 +31,9 @@ def with_checkout(options: Options) -> Options:
 
 
 def is_single_file(options: Options, directory: str) -> bool:
-    """Tell whether only this host has the includes of a file that is not named keepalived.conf."""
+    """Tell whether a file is tested alone: it is not named keepalived.conf, and its includes exist in
+    /etc/keepalived but not beside it.
+    """
     if os.path.basename(options.template or options.config_file) == os.path.basename(DEFAULT_CONFIG):
         return False
     checkout = CheckoutFiles(directory)

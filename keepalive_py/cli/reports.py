@@ -80,7 +80,7 @@ def _changes(old: Config, new: Config) -> list[Change]:
 
 
 def errors_of(nodes: Mapping[str, Loaded]) -> list[Diagnostic]:
-    """Return the errors for which a node loses a part of the files, or all of them."""
+    """Return the errors because of which a node ignores a part of the files, or cannot use them at all."""
     return list(merged({name: _errors(loaded) for name, loaded in nodes.items()}))
 
 

@@ -17,7 +17,11 @@ from keepalive_py.sources.capture import ConfigSnapshot
 
 
 class Reading(NamedTuple):
-    """`files_differ`: the files have another text. `doubt` says why `loaded` may not be what runs."""
+    """The result of `read_running`.
+
+    `files_differ`: the files no longer have the running text. `doubt`: a warning if `loaded` may not be what
+    runs.
+    """
 
     loaded: Loaded
     files_differ: bool = False
@@ -40,7 +44,7 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
 
 
 def _fetch_snapshot(control: str) -> tuple[ConfigSnapshot, str]:
-    """Return it with the directory in which its relative paths start."""
+    """Return the daemon's copy of its configuration, and the directory in which its relative paths start."""
     with private_file(control) as token:
         reply = Client(control).post("/v1/config/copy", token=token)
         content = Path(path_of(control, token)).read_bytes()

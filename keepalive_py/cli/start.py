@@ -1,4 +1,9 @@
-"""Start the daemon: logs, configuration, network namespace, pid files, event loop."""
+"""Start the daemon: logs, configuration, network namespace, pid files, event loop.
+
+Each step calls the next, and returns its exit status:
+
+    start -> read_and_run -> enter_namespace -> lock_and_run -> run_daemon -> run_until_stopped
+"""
 
 from __future__ import annotations
 
@@ -39,7 +44,11 @@ if TYPE_CHECKING:
 
 __all__ = ["start"]
 
-EXIT_OK, EXIT_FATAL, EXIT_PERMISSION, EXIT_TABLE_MANAGED, EXIT_SOFTWARE = 0, 1, 4, 69, 70
+EXIT_OK = 0
+EXIT_FATAL = 1
+EXIT_PERMISSION = 4
+EXIT_TABLE_MANAGED = 69
+EXIT_SOFTWARE = 70
 
 
 def start(options: Options, words: Sequence[str], starter: Starter | None = None) -> int:
@@ -72,9 +81,7 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
 
 
 def report_until_restart(path: str, error: Exception, text: str, *, is_error: bool = False) -> None:
-    problem = dataclasses.replace(
-        unwritten(path, str(error)), remedy="mend the cause, and restart the daemon"
-    )
+    problem = dataclasses.replace(unwritten(path, str(error)), remedy="fix the cause, and restart the daemon")
     Condition().report(problem, text, is_error=is_error)
 
 
@@ -133,11 +140,11 @@ def with_absolute_paths(options: Options) -> Options:
     files."""
     if options.foreground:
         return options
-    absolute = {
-        name: os.path.abspath(path)
-        for name in ("config_file", "extra_file", "template", "values", "state_directory")
-        if (path := getattr(options, name))
-    }
+    absolute = {}
+    for name in ("config_file", "extra_file", "template", "values", "state_directory"):
+        path = getattr(options, name)
+        if path:
+            absolute[name] = os.path.abspath(path)
     return dataclasses.replace(options, **absolute)
 
 
@@ -167,8 +174,10 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
     refuse_second_manager(managers, but_ours=True)
     held: list[PidFile] = []
     try:
-        has_checkers = ready.config is not None and ready.config.virtual_servers
-        for path in dict.fromkeys((files.pid, files.checkers_pid) if has_checkers else (files.pid,)):
+        pid_paths = [files.pid]
+        if ready.config is not None and ready.config.virtual_servers:
+            pid_paths.append(files.checkers_pid)
+        for path in dict.fromkeys(pid_paths):
             held.append(PidFile(path))  # for the same pid file, keepalived's answer is "already running"
         refuse_second_manager(managers)
         files = with_free_control_socket(options, files)
@@ -209,7 +218,7 @@ def hold_pid_file(held: list[PidFile], path: str) -> None:
 
 
 def write_pid(files: Sequence[PidFile], pid: int) -> None:
-    """A full disk does not stop the daemon: the locks keep a second one away."""
+    """Write the pid to the files. A full disk does not stop the daemon: the locks keep a second one out."""
     for pid_file in files:
         try:
             pid_file.write(pid)
@@ -234,16 +243,19 @@ def other_managers(options: Options, ready: LoadedConfig) -> dict[Manager, str]:
 
 
 def refuse_second_manager(managers: Mapping[Manager, str], *, but_ours: bool = False) -> None:
+    """Raise TableManaged if another program manages the table. `but_ours` ignores keepalive-py itself."""
     if not managers:
         return
     from keepalive_py.dataplane.table_managers import OURS, TableManaged
 
-    if conflicts := {each: why for each, why in managers.items() if not (but_ours and each.name == OURS)}:
-        raise TableManaged(conflicts)
+    if but_ours:
+        managers = {manager: why for manager, why in managers.items() if manager.name != OURS}
+    if managers:
+        raise TableManaged(dict(managers))
 
 
 def with_free_control_socket(options: Options, files: Paths) -> Paths:
-    """One of several daemons on a host has its socket beside its pid file, if another has the usual one."""
+    """Move the control socket beside the pid file if another daemon on this host has the usual socket."""
     if (
         options.control is None
         and options.pid_file

@@ -42,10 +42,12 @@ def rehearse(options: Options) -> None:
         raise KeepaliveError(f"cannot open the log file {options.log_file}")
     options = start.with_absolute_paths(options)
     ready = load_at_start(options, read_only=True, is_upgrade=True)
-    if (why := start_obstacle(options, ready)) or ready.config is None:
-        raise KeepaliveError(why)
-    if name := options.namespace or ready.settings.net_namespace:
-        namespaces.enter(name)
+    blocker = start_obstacle(options, ready)
+    if blocker or ready.config is None:
+        raise KeepaliveError(blocker)
+    namespace = options.namespace or ready.settings.net_namespace
+    if namespace:
+        namespaces.enter(namespace)
     start.refuse_second_manager(start.other_managers(options, ready), but_ours=True)
     asyncio.run(open_dataplane(options, ready.config))
     for module in MODULES:

@@ -33,8 +33,13 @@ Cell = str | tuple[str, str]  # a text, or a colour and a text
 def table(heads: Sequence[str], rows: Iterable[Sequence[Cell]], paint: Colorizer) -> Iterator[str]:
     """Format rows as aligned columns, numbers to the right."""
     body = [[cell if isinstance(cell, tuple) else ("", str(cell)) for cell in row] for row in rows]
-    widths = [max([len(head), *(len(row[i][1]) for row in body)]) for i, head in enumerate(heads)]
-    right = [bool(body) and all(is_number(row[i][1]) for row in body) for i in range(len(heads))]
+    widths = []
+    right = []
+    for column, head in enumerate(heads):
+        column_cells = [row[column] for row in body]
+        texts = [text for _colour, text in column_cells]
+        widths.append(max([len(head), *map(len, texts)]))
+        right.append(bool(texts) and all(map(is_number, texts)))
     yield paint("bold", "  ".join(map(align, heads, widths, right)).rstrip())
     for row in body:
         cells = [paint(colour, align(text, widths[i], right[i])) for i, (colour, text) in enumerate(row)]
@@ -79,7 +84,8 @@ def format_duration(seconds: float) -> str:
     """Format with the two largest units: 93784 as `1d 2h`, 75 as `1m 15s`."""
     if isinstance(seconds, Missing):
         return str(seconds)
-    rest, parts = int(seconds), list[str]()
+    rest = int(seconds)
+    parts: list[str] = []
     for unit, size in (("d", 86400), ("h", 3600), ("m", 60), ("s", 1)):
         number, rest = divmod(rest, size)
         if number or (unit == "s" and not parts):

@@ -20,7 +20,9 @@ def title() -> str:
 
 
 def version_text() -> str:
-    """As keepalived, the first line has no other version: programs search it for the last one."""
+    """Return the text of --version. Under keepalived's name, the first line has only keepalived's version,
+    because programs search that line for the last version in it.
+    """
     if not identity.command_line():
         return f"{NAME}\n{running_on()}"
     options = "configure options: --enable-json --enable-bfd --enable-regex"

@@ -91,7 +91,11 @@ def run(args: argparse.Namespace) -> int:
 def _commands(
     parser: argparse.ArgumentParser, path: tuple[str, ...], keywords: list[str]
 ) -> Iterator[tuple[tuple[str, ...], list[str]]]:
-    """List the words of a parser and of all below it. `keywords` complete arguments called KEYWORD."""
+    """Yield (path, words) for a parser, its options and its subcommands.
+
+    `path` is the command so far, perhaps with an option at its end. `words` are what may follow it.
+    `keywords` complete the arguments that are called KEYWORD.
+    """
     words: list[str] = []
     for action in parser._actions:
         words += [option for option in action.option_strings if option.startswith("--")]
@@ -104,7 +108,8 @@ def _commands(
                 yield from _commands(below, (*path, name), keywords)
         elif not action.option_strings:
             words += map(str, action.choices or ())
-            words += keywords if action.metavar == "KEYWORD" else ()
+            if action.metavar == "KEYWORD":
+                words += keywords
     for name, below in getattr(parser, "below", {}).items():
         words.append(name)
         yield from _commands(below, (*path, name), keywords)
@@ -112,9 +117,12 @@ def _commands(
 
 
 def _cases(words: Words) -> Iterator[str]:
+    """Yield a branch of the shell's `case` for each path: " config check", or " config check|--format"."""
     for path, values in words.items():
-        option = f"|{path[-1]}" if path and path[-1].startswith("-") else ""
-        command = "".join(f" {word}" for word in (path[:-1] if option else path)) + option
+        if path and path[-1].startswith("-"):
+            command = "".join(f" {word}" for word in path[:-1]) + f"|{path[-1]}"
+        else:
+            command = "".join(f" {word}" for word in path)
         yield f"""        "{command}") echo "{" ".join(values)}" ;;"""
 
 

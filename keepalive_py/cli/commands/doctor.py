@@ -1,4 +1,11 @@
-"""`keepalive-ctl doctor`: why does nothing get through? It needs no daemon, and leaves nothing behind."""
+"""`keepalive-ctl doctor`: find out why clients do not get through. It needs no daemon, and leaves nothing
+behind.
+
+The tests are in the package `diagnosis`. This file selects what to examine, combines the reports with the
+daemon's own problems, and prints the result as a monitoring plugin does: a summary line, the details, and an
+exit status. A gap is something that could not be examined. Gaps make the result "unknown" unless a problem
+was found.
+"""
 
 from __future__ import annotations
 
@@ -41,12 +48,14 @@ Row = dict[str, Any]
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
 COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
 MAX_TIMEOUT: Final = 60.0
-WAIT, WAIT_FOR_NAMED = 3.0, 30.0  # s
-# The daemon infers these. The doctor makes the same tests, and also knows what clients get.
+WAIT = 3.0  # s for any client
+WAIT_FOR_NAMED = 30.0  # s for the client of --client
+# Problems that the daemon only infers. The doctor leaves them out: it makes the same tests, and also knows
+# what clients get.
 WEIGHED_KINDS: Final = frozenset((
     "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
 ))  # fmt: skip
-# What the examination of a service makes of a problem of VRRP, with a remedy that would mislead.
+# For each VRRP problem, the symptoms that it causes in a service's report. Their remedies would mislead.
 SYMPTOMS: Final = {
     "vrrp_balancing_loop": (
         "server_lacks_address", "no_answer", "answers_lost", "half_open", "no_return_route", "own_source",
@@ -58,6 +67,7 @@ SYMPTOMS: Final = {
     ),
     "vrrp_second_master": ("second_owner",),
 }  # fmt: skip
+# Problems of a service that explain why its VRRP instance sees a second owner of the address.
 EXPLAINING_AN_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
 MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
 
@@ -124,16 +134,17 @@ def run(args: argparse.Namespace) -> int:
     except (KeepaliveError, OSError) as error:
         examination = Examination(gaps=[str(error)])
     reports = (*examination.instances, *examination.reports)
-    problems = [*(problem for report in reports for problem in report.problems()), *daemon_problems]
+    problems = [*problems_in(reports), *daemon_problems]
     cause = main_cause(problems, examination.instances)
-    state = cause.severity.value if cause else "unknown" if examination.gaps else "ok"
-    summary = (
-        str(cause)
-        if cause
-        else examination.gaps[0]
-        if examination.gaps
-        else all_clear(examination.reports, examination.instances)
-    )
+    if cause:
+        state = cause.severity.value
+        summary = str(cause)
+    elif examination.gaps:
+        state = "unknown"
+        summary = examination.gaps[0]
+    else:
+        state = "ok"
+        summary = all_clear(examination.reports, examination.instances)
     if args.json:
         print_json(
             {
@@ -168,10 +179,11 @@ def run(args: argparse.Namespace) -> int:
 
 
 def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
-    """Return the result, and the problems of the daemon that it does not have."""
+    """Return the examination, and the daemon's problems that the examination does not cover."""
     from keepalive_py.diagnosis.doctor import DaemonView, Doctor, Examination
 
-    (status, daemon_error), daemon = daemon_status(args.control), None
+    status, daemon_error = daemon_status(args.control)
+    daemon = None
     if daemon_error and not args.file:  # its configuration is not known
         raise KeepaliveError(f"{daemon_error}; name its configuration with -f")
     if status is not None:
@@ -192,22 +204,30 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     config = valid(loaded.config, options)
     if any(vs.has_dns_pools for vs in config.virtual_servers):
         config = with_running_members(config, args.control)
-    is_instance = args.service in config.vrrp_instances
-    chosen, only = ((), None) if is_instance else select(config, args.service)
+    chosen: Sequence[VirtualServer] = ()
+    only = None
+    if args.service not in config.vrrp_instances:
+        chosen, only = select(config, args.service)
     instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
     settings = config.global_defs
     wait = args.wait or (WAIT_FOR_NAMED if args.client else WAIT)
     examination = Examination(files_differ=reading.files_differ)
     with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
         if chosen:
-            places = (args.namespace, settings.net_namespace_ipvs, options.namespace, settings.net_namespace)
+            namespaces = (
+                args.namespace,
+                settings.net_namespace_ipvs,
+                options.namespace,
+                settings.net_namespace,
+            )
             of_services = run_in(
-                next((place for place in places if place is not None), None),
+                next((name for name in namespaces if name is not None), None),
                 lambda: Doctor(config, loaded.diagnostics, daemon, args.timeout, wait, args.client).examine(
                     chosen, only
                 ),
             )
-            examination.reports, examination.gaps = of_services.reports, of_services.gaps
+            examination.reports = of_services.reports
+            examination.gaps = of_services.gaps
     examination.gaps += filter(None, (daemon_error, reading.doubt))
     return examination, conclude(examination, config, daemon.problems if daemon else (), args)
 
@@ -215,47 +235,67 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
 def conclude(
     examination: Examination, config: Config, known: Sequence[Problem], args: argparse.Namespace
 ) -> list[Problem]:
-    """Weigh the findings against each other. Return those of the daemon's problems that they do not have."""
-    reports = (*examination.instances, *examination.reports)
-    of_vrrp = (problem for report in examination.instances for problem in report.problems())
-    causes = {problem.kind for problem in of_vrrp if problem.severity is Severity.CRITICAL}
-    of_services = {problem.kind for report in examination.reports for problem in report.problems()}
-    for report in examination.instances if of_services & EXPLAINING_AN_OWNER else ():
-        report.findings = without(report.findings, {"second_owner"})
-    for report in examination.reports:
-        report.findings = without(
-            report.findings, {kind for each in causes for kind in SYMPTOMS.get(each, ())}
-        )
-    for report in reports:
+    """Complete the examination, and return those of the daemon's `known` problems that it does not cover."""
+    remove_symptoms(examination)
+    for report in (*examination.instances, *examination.reports):
         report.expect(config.global_defs.expected_problems)
-    is_explained = any(report.is_seen or first_cause(report.problems()) for report in examination.reports)
-    examination.gaps += [
-        f"{report.service}: handshakes complete, but no client was seen to get an answer"
-        for report in examination.reports
-        if report.is_waiting and not report.has_failed
-    ]
-    examination.gaps += [f"{report.service}: {report.gap}" for report in examination.reports if report.gap]
-    if examination.reports and not examination.gaps and not is_explained:
-        examination.gaps.append(
-            f"{args.client or 'no client'} was {'not ' * bool(args.client)}seen to get through"
-        )
-    if not reports and not examination.gaps:
-        examination.gaps.append(
-            "nothing was examined: the configuration has no virtual server or VRRP instance"
-        )
-    found = {problem.kind for report in reports for problem in report.problems()}
-    found |= {"half_open"} if found else set()  # a symptom of what was found
-    found |= WEIGHED_KINDS
-    names, examined = [report.service for report in reports], {each.service for each in examination.instances}
-    return [
-        problem
-        for problem in known
-        if problem.kind not in found
-        and problem.where not in examined
-        and (
-            not args.service or not problem.where or any(f"{name} " in f"{problem.where} " for name in names)
-        )
-    ]
+    add_gaps(examination, args)
+    return uncovered_problems(examination, known, args)
+
+
+def problems_in(reports: Sequence[Report]) -> list[Problem]:
+    return [problem for report in reports for problem in report.problems()]
+
+
+def remove_symptoms(examination: Examination) -> None:
+    """Remove the findings about services that a VRRP problem explains, and the reverse."""
+    symptoms: set[str] = set()
+    for problem in problems_in(examination.instances):
+        if problem.severity is Severity.CRITICAL:
+            symptoms.update(SYMPTOMS.get(problem.kind, ()))
+    if any(problem.kind in EXPLAINING_AN_OWNER for problem in problems_in(examination.reports)):
+        for report in examination.instances:
+            report.findings = without(report.findings, {"second_owner"})
+    for report in examination.reports:
+        report.findings = without(report.findings, symptoms)
+
+
+def add_gaps(examination: Examination, args: argparse.Namespace) -> None:
+    """Add what the examination could not show, so that an unknown state is not reported as ok."""
+    reports = examination.reports
+    gaps = examination.gaps
+    is_explained = any(report.is_seen or first_cause(report.problems()) for report in reports)
+    for report in reports:
+        if report.is_waiting and not report.has_failed:
+            gaps.append(f"{report.service}: handshakes complete, but no client was seen to get an answer")
+    gaps += [f"{report.service}: {report.gap}" for report in reports if report.gap]
+    if reports and not gaps and not is_explained:
+        if args.client:
+            gaps.append(f"{args.client} was not seen to get through")
+        else:
+            gaps.append("no client was seen to get through")
+    if not reports and not examination.instances and not gaps:
+        gaps.append("nothing was examined: the configuration has no virtual server or VRRP instance")
+
+
+def uncovered_problems(
+    examination: Examination, known: Sequence[Problem], args: argparse.Namespace
+) -> list[Problem]:
+    """Return the daemon's problems that concern the selected service, and that the reports do not cover."""
+    reports = (*examination.instances, *examination.reports)
+    covered_kinds = {problem.kind for problem in problems_in(reports)}
+    if covered_kinds:
+        covered_kinds.add("half_open")  # a symptom of what was found
+    covered_kinds |= WEIGHED_KINDS
+    examined_instances = {report.service for report in examination.instances}
+    uncovered = []
+    for problem in known:
+        if problem.kind in covered_kinds or problem.where in examined_instances:
+            continue
+        names_a_report = any(f"{report.service} " in f"{problem.where} " for report in reports)
+        if not args.service or not problem.where or names_a_report:
+            uncovered.append(problem)
+    return uncovered
 
 
 def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Problem | None:
@@ -277,13 +317,13 @@ def without(findings: Sequence[Finding], kinds: Collection[str]) -> list[Finding
 
 def instances_of(config: Config, name: str | None, chosen: Sequence[VirtualServer]) -> list[VrrpInstance]:
     """Return all instances, that of this name, or those with the addresses of the chosen services."""
-    addresses = {each.address for each in services_of(config, chosen)} if name else set()
-    return [
-        each
-        for each in config.vrrp_instances.values()
-        if each.is_complete
-        and (name in (None, each.name) or any(line.address in addresses for line in each.virtual_addresses))
-    ]
+    addresses = {service.address for service in services_of(config, chosen)} if name else set()
+    instances = []
+    for instance in config.vrrp_instances.values():
+        has_address = any(line.address in addresses for line in instance.virtual_addresses)
+        if instance.is_complete and (name in (None, instance.name) or has_address):
+            instances.append(instance)
+    return instances
 
 
 @contextlib.contextmanager
@@ -291,7 +331,7 @@ def examining(
     instances: Sequence[VrrpInstance], config: Config, diagnostics: Sequence[Diagnostic],
     args: argparse.Namespace, namespace: str | None, examination: Examination,
 ) -> Iterator[None]:  # fmt: skip
-    """Listen for the instances during the block, and then add their reports."""
+    """Capture the VRRP adverts of the instances while the block runs, then add their reports."""
     from keepalive_py.diagnosis.instances import InstanceDoctor
 
     def read_rows() -> dict[str, Row] | None:
@@ -321,13 +361,15 @@ def examining(
         )
     examination.gaps += doctor.gaps
     balancing = {str(server) for server in doctor.balancing}  # they have the address, or would not balance
+
+    def is_disproved(finding: Finding) -> bool:
+        problem = finding.problem
+        if not problem or problem.kind != "server_lacks_address":
+            return False
+        return server_in(problem.where) in balancing
+
     for report in examination.reports:
-        report.findings = [
-            each
-            for each in report.findings
-            if not (each.problem and each.problem.kind == "server_lacks_address")
-            or server_in(each.problem.where) not in balancing
-        ]
+        report.findings = [finding for finding in report.findings if not is_disproved(finding)]
 
 
 def daemon_status(path: str, resource: str = "/v1/status") -> tuple[Row | None, str]:
@@ -379,12 +421,15 @@ def select(config: Config, name: str | None) -> tuple[Sequence[VirtualServer], E
         return config.virtual_servers, None
     wanted = parse_name(name)
     only = None if wanted.address is None else Endpoint(wanted.address, wanted.port or 0)
-    chosen = [
-        vs
-        for vs in config.virtual_servers
-        if is_service(vs, name, config)
-        or (only and vs.group and any(each.is_at(only) for each in services_of(config, [vs])))
-    ]
+
+    def is_chosen(vs: VirtualServer) -> bool:
+        if is_service(vs, name, config):
+            return True
+        if not only or not vs.group:
+            return False
+        return any(service.is_at(only) for service in services_of(config, [vs]))
+
+    chosen = [vs for vs in config.virtual_servers if is_chosen(vs)]
     if not chosen:
         raise KeepaliveError(f"the configuration has no virtual server {name}")
     return chosen, only
@@ -406,17 +451,21 @@ def examine_real_server(args: argparse.Namespace) -> list[Report]:
         blocks = [block for block in config.extensions.get("toa", ()) if isinstance(block, Toa)]
         toa = toa_readers([module for block in blocks for module in block.modules])
         read_kinds = kinds_of_program()
-        roles = [
-            Role(
-                virtual=service.key.endpoint, protocol=service.key.protocol, server=server, nodes=args.node,
-                local=list(service.local), toa=toa, expects_toa=bool(blocks),
-                sent_kind=sent_kind(blocks, service.key.endpoint), read_kinds=read_kinds,
-            )
-            for service in services_of(config, chosen)
-            if service.key.endpoint and service.key.protocol and (only is None or service.is_at(only))
-            for server in service.servers
-            if host.is_local(server.endpoint.address)
-        ]  # fmt: skip
+        roles = []
+        for service in services_of(config, chosen):
+            virtual = service.key.endpoint
+            protocol = service.key.protocol
+            if not virtual or not protocol or (only is not None and not service.is_at(only)):
+                continue
+            for server in service.servers:
+                if not host.is_local(server.endpoint.address):
+                    continue
+                role = Role(
+                    virtual=virtual, protocol=protocol, server=server, nodes=args.node,
+                    local=list(service.local), toa=toa, expects_toa=bool(blocks),
+                    sent_kind=sent_kind(blocks, virtual), read_kinds=read_kinds,
+                )  # fmt: skip
+                roles.append(role)
         if not roles:
             raise KeepaliveError(f"no real_server of {options.config_file} is on this host: use --method")
         return [examine(host, role) for role in roles]
@@ -473,11 +522,11 @@ def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
 def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> str:
     steps = (step for report in (*instances, *reports) for step in report.steps())
     skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
-    counts = (
-        pluralize(len(each), word)
-        for each, word in ((reports, "service"), (instances, "VRRP instance"))
-        if each
-    )
+    counts = []
+    if reports:
+        counts.append(pluralize(len(reports), "service"))
+    if instances:
+        counts.append(pluralize(len(instances), "VRRP instance"))
     text = f"no problem found in {' and '.join(counts)}"
     return f"{text}; not seen: {', '.join(skipped)}" if skipped else text
 
@@ -499,8 +548,9 @@ def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer)
         yield "the daemon also reports"
     for problem in others:
         yield from problem_lines("", problem, "", paint)
-    for gap in examination.gaps if reports else ():
-        yield f"not examined: {printable(gap)}"
+    if reports:
+        for gap in examination.gaps:
+            yield f"not examined: {printable(gap)}"
     if examination.files_differ:
         yield "this is the running configuration; the files differ from it: keepalive-ctl reload --preview"
 
@@ -511,19 +561,16 @@ def head(outcome: Outcome, step: str, paint: Colorizer) -> str:
 
 
 def problem_lines(step: str, problem: Problem, service: str, paint: Colorizer) -> Iterator[str]:
-    where = (
-        ""
-        if problem.where == service
-        else problem.where.replace(f" of {service}", "")
-        if service
-        else problem.where
-    )
-    yield head(Outcome(problem.severity.value), step, paint) + printable(
-        f"{where}: {problem.what}".removeprefix(": ")
-    )
+    where = problem.where
+    if where == service:
+        where = ""
+    elif service:
+        where = where.replace(f" of {service}", "")
+    description = f"{where}: {problem.what}".removeprefix(": ")
+    yield head(Outcome(problem.severity.value), step, paint) + printable(description)
     for title, text in (("evidence", problem.evidence), ("remedy", problem.remedy)):
         if text:
             yield f"{'':<28}{title}: {printable(text)}"
 
 
-COMMAND = Command("doctor", "find out why clients do not get through, and how to mend it", arguments, run)
+COMMAND = Command("doctor", "find out why clients do not get through, and how to fix it", arguments, run)

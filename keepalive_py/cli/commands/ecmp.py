@@ -28,13 +28,14 @@ def flow(text: str) -> Flow:
     """Parse `SOURCE:PORT,DESTINATION:PORT[,PROTOCOL]`, with IPv6 addresses in brackets."""
     try:
         source, destination, *protocol = text.split(",")
-        client, server = map(endpoint, (source, destination))
-        if client[0].version != server[0].version:
+        client_address, client_port = endpoint(source)
+        server_address, server_port = endpoint(destination)
+        if client_address.version != server_address.version:
             raise ValueError
         kind = Protocol[protocol[0].upper()] if protocol else Protocol.TCP
     except (ValueError, KeyError):
         raise argparse.ArgumentTypeError(f"`{text}` is not SOURCE:PORT,DESTINATION:PORT[,tcp|udp]") from None
-    return Flow(client[0], server[0], kind, client[1], server[1])
+    return Flow(client_address, server_address, kind, client_port, server_port)
 
 
 def endpoint(text: str) -> tuple[Address, int]:

@@ -1,4 +1,7 @@
-"""Commands of earlier releases whose successors take other arguments."""
+"""Commands of earlier releases whose successors take other arguments.
+
+They stay so that existing scripts keep working. Each translates its arguments and calls the present code.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +46,8 @@ def status_tree(args: argparse.Namespace) -> int:
         if args.json:
             print_json(client.get("/v1/snapshot"))
             return
-        paint, state = Colorizer(), client.get("/v1/status")
+        paint = Colorizer()
+        state = client.get("/v1/status")
         print("\n".join([*status.summary(state, paint), *status.overrides(client, state, paint)]))
         for service in client.get("/v1/services")["services"]:
             print("\n".join(tree_lines(service, paint)))
@@ -80,15 +84,18 @@ def drain_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def drain(args: argparse.Namespace) -> int:
-    names, (owner, client) = args.vips or [ALL], find_daemon(args)
+    names = args.vips or [ALL]
+    owner, client = find_daemon(args)
     if client is None:
         now = time.time()
         new = Drain(getpass.getuser(), args.reason, now, now + args.seconds if args.seconds else 0.0)
         return asyncio.run(change_saved(owner, args.state_directory, names, new))
     for name in names:
         client.post("/v1/overrides", action="drain", seconds=args.seconds, reason=args.reason, **target(name))
+    if not args.wait:
+        return 0
     deadline = time.monotonic() + args.wait
-    for name in names if args.wait else ():
+    for name in names:
         quietly = argparse.Namespace(server=None, json=True, **target(name))
         if overrides.wait_drained(client, quietly, max(0.0, deadline - time.monotonic())):
             return 1

@@ -131,8 +131,10 @@ def check_accept_arguments(args: argparse.Namespace) -> None:
         raise KeepaliveError("give both --stop-dpvs and --start-dpvs")
     if not 1 <= args.services <= MAX_SERVICES:
         raise KeepaliveError(f"--services takes 1 to {MAX_SERVICES}")
-    if args.keepalived and (unit := unit_of(os.getpid())):
-        raise KeepaliveError(f"a takeover would disable {unit}: run --keepalived from a login shell")
+    if args.keepalived:
+        unit = unit_of(os.getpid())
+        if unit:
+            raise KeepaliveError(f"a takeover would disable {unit}: run --keepalived from a login shell")
 
 
 def accept(args: argparse.Namespace) -> int:

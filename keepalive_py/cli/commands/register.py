@@ -103,7 +103,8 @@ def check_access(block: Cluster) -> None:
 
 async def register(block: Cluster, name: str, weight: int, seconds: int, *, removes: bool = False) -> None:
     """Keep the key until SIGTERM or SIGINT. Raises KeepaliveError if etcd does not answer at the start."""
-    stopped, gateway = asyncio.Event(), Gateway(block)
+    stopped = asyncio.Event()
+    gateway = Gateway(block)
     registrant = Registrant(EtcdClient(gateway, f"{PREFIX}{block.name}/"), block, name, weight, seconds)
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stopped.set)

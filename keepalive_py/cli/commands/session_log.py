@@ -1,4 +1,8 @@
-"""`keepalive-ctl sessions --follow`: a line for each connection that ends, or a summary by server."""
+"""`keepalive-ctl sessions --follow`: a line for each connection that ends, or a summary by server.
+
+`sessions.log.follower` reads the ended connections from the kernel. This file filters and prints them. The
+kernel does not know the names of services, so `ServiceNames` gets these from the daemon.
+"""
 
 from __future__ import annotations
 
@@ -31,18 +35,19 @@ STOP_TIME: Final = 5.0  # s for the reports that are queued at the end
 NAMES_TIMEOUT: Final = 0.5  # s for which the log waits for the daemon
 URGENT_TIMEOUT: Final = 3.0  # s, at the start and for new services, whose lines need the answer
 OVERVIEW_TIMEOUT: Final = 5.0  # s, once the daemon has answered
-# The pause between two questions for a reload is so many times the duration of the last, up to MAX_PAUSE.
+# The pause between two polls for a reload is this many times the duration of the last, up to MAX_PAUSE.
 PAUSE: Final = 100
 MAX_PAUSE: Final = 1.0  # s
 SHARED_TIME: Final = 5.0  # s for which an older daemon may repeat an overview from before a reload
-FAILURE_PAUSE: Final = 10  # times the duration of a question that has failed
+FAILURE_PAUSE: Final = 10  # times the duration of a request that has failed
 MAX_FAILURE_PAUSE: Final = 10.0  # s
 
 
 class ServiceNames:
-    """The names that the daemon has for its services. The log works without them.
+    """A cache of the daemon's names for its services, refreshed after reloads. The log works without them.
 
-    `selected` has the addresses of the name or group `selection`, and follows the reloads too."""
+    `selection` is the name or group that --service gives. `selected` has its addresses, and is refreshed too.
+    """
 
     def __init__(self, control: str, selection: str = "", selected: Iterable[ServiceRange] = ()) -> None:
         self.selected = tuple(selected)
@@ -55,7 +60,7 @@ class ServiceNames:
         self._read_again_at = math.inf
 
     def refresh(self, *, is_urgent: bool = True) -> None:
-        """Read the names again if the daemon runs another configuration. `is_urgent`: in any case."""
+        """Read the names again if the daemon runs another configuration, or in any case with `is_urgent`."""
         began = time.monotonic()
         if began < self._due and not is_urgent:
             return
@@ -75,7 +80,7 @@ class ServiceNames:
     def _read(self, client: Client) -> None:
         present = list(_named_ranges(client.get("/v1/overview")["overview"]))
         self._ranges = [(addresses, name) for addresses, name in present if name]
-        self._ranges.sort(key=lambda named: not named[0].port)  # one port goes before all ports
+        self._ranges.sort(key=lambda named: not named[0].port)  # a service of one port wins over port 0
         self._look_up.cache_clear()
         if self._selection:
             chosen = _named_ranges(client.get("/v1/overview", service=self._selection)["overview"])
@@ -135,7 +140,7 @@ class Printer:
             _write([f"Connections that ended in the {seconds:g} s before {end}", *as_table(rows), ""])
 
     def report_gap(self, batch: Batch) -> None:
-        """A gap stands in the log itself, so that whoever reads it later knows."""
+        """Write missed connections into the log itself, so that a later reader knows of the gap."""
         if not batch.missed and not batch.has_overflowed:
             return
         now = lines.show_time(time.time_ns())

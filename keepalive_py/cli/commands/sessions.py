@@ -159,13 +159,13 @@ def run(args: argparse.Namespace) -> int:
         return _follow(args)
     note_dpvs("its `ipvsadm -lnc`")
     show = _show_json if args.json else _show_text
-    for turn in itertools.count() if args.watch else range(1):
-        if turn:
-            time.sleep(max(args.watch, MIN_WATCH_INTERVAL))
+    while True:
         with without_gc():
             show(args, read(args))
             sys.stdout.flush()
-    return 0
+        if not args.watch:
+            return 0
+        time.sleep(max(args.watch, MIN_WATCH_INTERVAL))
 
 
 def read(args: argparse.Namespace) -> Iterator[Session]:
@@ -210,7 +210,10 @@ def filter_of(args: argparse.Namespace) -> Filter:
 
 
 def _with_former_names(session: Session) -> str:
-    """Repeat fields in the text: to decode and encode a million sessions would take seconds."""
+    """Return a session as JSON, with each renamed field also under its former name.
+
+    This edits the text, because decoding and encoding a million sessions would take seconds.
+    """
     text = as_json(session)
     for former, present in aliases.SESSION.names.items():
         value = text.partition(f'"{present}": ')[2].partition(",")[0]

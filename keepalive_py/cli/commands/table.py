@@ -117,7 +117,8 @@ def counters_of(known: ServiceCounters | None, destination: Destination) -> Coun
 
 
 def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, object]:
-    service, known = entry.service, counters.get(entry.service.key)
+    service = entry.service
+    known = counters.get(entry.service.key)
     kinds = () if is_counted(known) else ("active", "inactive", "persistent")
     unknown = {f"{kind}_connections": None for kind in kinds}
     return {

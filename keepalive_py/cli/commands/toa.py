@@ -43,7 +43,9 @@ from keepalive_py.kernel.namespaces import run_in_new
 from keepalive_py.system.state_directory import StateDirectory
 
 DEFAULT: Final = ToaModule(name="toa")
-EXIT_OK, EXIT_FAILED, EXIT_UNTESTED = 0, 1, 2
+EXIT_OK = 0
+EXIT_FAILED = 1
+EXIT_UNTESTED = 2
 
 
 # Arguments.
@@ -128,8 +130,11 @@ def modules_of(args: argparse.Namespace) -> list[ToaModule]:
     """Return the named modules, else those of the `toa` block, else a module `toa` with default settings."""
     configured = {module.name: module for module in _configured(args)}
     names = [name.replace("-", "_") for name in args.modules]
-    chosen = [configured.get(name) or ToaModule(name=name) for name in names] or [*configured.values()]
-    return [_with_arguments(args, module) for module in chosen or [DEFAULT]]
+    if names:
+        chosen = [configured.get(name) or ToaModule(name=name) for name in names]
+    else:
+        chosen = list(configured.values()) or [DEFAULT]
+    return [_with_arguments(args, module) for module in chosen]
 
 
 def _configured(args: argparse.Namespace) -> tuple[ToaModule, ...]:
@@ -176,7 +181,8 @@ def status(args: argparse.Namespace) -> int:
 
 
 def load(args: argparse.Namespace) -> int:
-    loader, failed = Loader(loaded_by_us(args)), False
+    loader = Loader(loaded_by_us(args))
+    failed = False
     for module in modules_of(args):
         try:
             fresh = loader.load(module, reload=args.reload)
@@ -189,7 +195,8 @@ def load(args: argparse.Namespace) -> int:
 
 
 def unload(args: argparse.Namespace) -> int:
-    loader, failed = Loader(loaded_by_us(args)), False
+    loader = Loader(loaded_by_us(args))
+    failed = False
     for module in modules_of(args):
         try:
             loader.unload(module)

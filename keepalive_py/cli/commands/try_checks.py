@@ -31,7 +31,8 @@ from keepalive_py.pools.members import Member, fill_pools
 from keepalive_py.probing import Engine
 from keepalive_py.python_checks.workers import Workers
 
-EXIT_FAILED, EXIT_UNKNOWN = 1, 2
+EXIT_FAILED = 1
+EXIT_UNKNOWN = 2
 MAX_PER_ADDRESS = 4  # checks at a time; a burst could overflow the listen queue of a healthy server
 NEEDS_DAEMON = Unknown(Reason.LOCAL_ERROR, "only the daemon follows files and BFD sessions")
 
@@ -78,18 +79,17 @@ def credentials_of(ready: LoadedConfig) -> ScriptCredentials | None:
 
 
 def select(config: Config, server: str | None, service: str | None) -> Config:
-    """Return the configuration with these real servers only. A `dns_pool` has one if it could list it."""
+    """Return the configuration with only the selected real servers.
+
+    A `dns_pool` gets the named server as its member if the pool could list that address.
+    """
     config = fill_pools(config, lambda vs, pool: possible_members(pool, server) if server else [])
-    services = (
-        replace(
-            vs,
-            real_servers=tuple(
-                as_caller(rs) for rs in vs.real_servers if not server or is_server(vs, rs.endpoint, server)
-            ),
-        )
-        for vs in config.virtual_servers
-        if not service or is_service(vs, service, config)
-    )
+    services = []
+    for vs in config.virtual_servers:
+        if service and not is_service(vs, service, config):
+            continue
+        selected = [rs for rs in vs.real_servers if not server or is_server(vs, rs.endpoint, server)]
+        services.append(replace(vs, real_servers=tuple(map(as_caller, selected))))
     return replace(config, virtual_servers=tuple(services))
 
 
@@ -103,7 +103,9 @@ def possible_members(pool: DnsPool, server: str) -> list[Member]:
 
 
 def as_caller(rs: RealServer) -> RealServer:
-    """Only root can change the user, so any other caller runs the functions itself."""
+    """Return the server with its functions set to run as the caller, unless that is root: only root can
+    change the user.
+    """
     if os.geteuid() == 0:
         return rs
     caller = RunsAs(os.geteuid(), os.getegid())
@@ -138,9 +140,9 @@ async def try_checks(config: Config, credentials: ScriptCredentials | None) -> l
 
 
 async def try_check(engine: Engine, vs: VirtualServer, rs: RealServer, check: CheckConfig) -> Row:
-    verdict, seconds = (
-        (NEEDS_DAEMON, 0.0) if REGISTRY[check.KIND].probe is None else await run_once(engine, check)
-    )
+    if REGISTRY[check.KIND].probe is None:
+        return row_of(vs, rs, check, NEEDS_DAEMON)
+    verdict, seconds = await run_once(engine, check)
     return row_of(vs, rs, check, verdict, seconds)
 
 
@@ -170,7 +172,8 @@ async def run_once(engine: Engine, check: CheckConfig) -> tuple[Verdict, float]:
             engine.remove(subscription)
         return 0.0
 
-    subscription, total = engine.add(check, report, first_in=0.0), 0.0
+    subscription = engine.add(check, report, first_in=0.0)
+    total = 0.0
     while True:
         verdict, seconds = await results.get()
         total += seconds
@@ -179,10 +182,12 @@ async def run_once(engine: Engine, check: CheckConfig) -> tuple[Verdict, float]:
 
 
 def print_rows(rows: list[Row]) -> None:
-    heading = ""
+    last_heading = ""
     for row in rows:
-        if heading != (heading := f"{row['server']} of {row['service']}"):
+        heading = f"{row['server']} of {row['service']}"
+        if heading != last_heading:
             print(heading)
+        last_heading = heading
         weight = "" if row["weight"] is None else f"weight {row['weight']}"
         why = ": ".join(filter(None, (row["reason"], row["detail"])))
         parts = (f"{row['result']} in {format_milliseconds(row['duration_seconds'])}", why, weight)

@@ -1,4 +1,8 @@
-"""The text of a block with another head, which names the copy wherever it named the original."""
+"""Copy a server's or service's block for `--like`.
+
+The copy gets a new head (the line before `{`), and the new address and port wherever the original named its
+own. If a line may name the original in a way that cannot be rewritten safely, the edit is refused.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +35,11 @@ def copy_of(
     that are `overridden`, so they may name the original."""
     layout.require_whole(block)
     for inner in block.descendants():
-        is_open = inner not in overridden and inner not in values
-        if is_open and _is_unclear(block, inner, renaming):
+        is_copied = inner not in overridden and inner not in values
+        if is_copied and _is_unclear(block, inner, renaming):
             raise _unclear(layout, block, inner)
-        if inner in values or (is_open and renaming.applied(inner.line.raw) != inner.line.raw):
+        is_renamed = is_copied and renaming.applied(inner.line.raw) != inner.line.raw
+        if inner in values or is_renamed:
             _require_in_text(layout, block, inner)
     return f"{block.keyword} {head}{renaming.applied(_body(layout, block, values))}"
 
@@ -59,7 +64,9 @@ def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
 
 
 def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
-    steps, entry = [], inner
+    """Return the error for an unclear line, with the path by which `--set` can give its value."""
+    steps = []
+    entry = inner
     while entry is not block and entry.parent is not None:
         same_keyword = entry.parent.named(entry.keyword)
         number = f" {same_keyword.index(entry) + 1}" if entry.is_block and len(same_keyword) > 1 else ""
@@ -76,6 +83,7 @@ def _unclear(layout: Layout, block: Entry, inner: Entry) -> EditError:
 
 
 def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
+    """Raise EditError unless a line that must change is written in the block's own text."""
     source = layout.source_of(inner.line) if inner.file == block.file else "is in an included file"
     if source:
         raise EditError(

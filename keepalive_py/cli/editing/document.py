@@ -1,6 +1,9 @@
-"""The text of one file, and changes of it that follow its layout. Pure.
+"""The text of one configuration file, and insertions and removals that keep its style.
 
-A removal takes exactly what an insertion at that place adds, so the two restore the bytes.
+Nothing is changed here: each method returns a `Splice`, and `spliced` applies these. A logical line is a
+setting or a brace as the parser sees it, and a physical line may hold several of them.
+
+A removal takes exactly what an insertion at that position adds, so the two together restore the bytes.
 """
 
 from __future__ import annotations
@@ -45,7 +48,8 @@ def nested(head: str, lines: Iterable[NewLine]) -> list[NewLine]:
 
 def spliced(text: str, splices: Iterable[Splice]) -> str:
     """Apply splices. Of two that overlap, the second removes only what the first has left."""
-    parts, position = [], 0
+    parts = []
+    position = 0
     for splice in sorted(dict.fromkeys(splices), key=lambda splice: splice.start):
         parts += [text[position : splice.start], splice.text]
         position = max(position, splice.end)
@@ -53,7 +57,7 @@ def spliced(text: str, splices: Iterable[Splice]) -> str:
 
 
 class Document:
-    """Positions are indexes of `text`."""
+    """A file's text, with its indentation and line ends. Positions are indexes of `text`."""
 
     def __init__(self, file: str, text: str) -> None:
         self.file = file
@@ -108,7 +112,7 @@ class Document:
         return Splice(self.file, position, position, text)
 
     def _insert_within_line(self, position: int, indent: str, lines: Sequence[NewLine]) -> Splice:
-        """Only a brace or a line end separates two settings."""
+        """Insert in the middle of a physical line. Two settings need a brace or a line end between them."""
         newline = self._newline_near(position)
         body = self._joined(lines, indent, newline)
         prefix = " " if self.text[position - 1] in "{}" else newline + indent
@@ -140,8 +144,10 @@ class Document:
 
     def remove(self, entry: Entry) -> Splice:
         """Remove an entry. If it has its lines to itself, remove them, with a comment at the end."""
-        start, end = self.start_of(entry.line), self.end_of(entry.last_line)
-        before, rest = self.before(start), self.idle_rest(end)
+        start = self.start_of(entry.line)
+        end = self.end_of(entry.last_line)
+        before = self.before(start)
+        rest = self.idle_rest(end)
         line_start = start - len(before)
         if before.strip(BLANKS):
             return Splice(self.file, line_start + len(before.rstrip(BLANKS)), end)
@@ -152,7 +158,10 @@ class Document:
         return Splice(self.file, line_start, end + len(rest))
 
     def _remove_start_of_line(self, entry: Entry, start: int, end: int) -> Splice:
-        """A `}` that has followed this setting follows the one before it."""
+        """Remove an entry that starts a physical line on which more code follows.
+
+        If that code is a `}`, it moves up to the end of the previous setting.
+        """
         assert entry.parent is not None
         siblings = entry.parent.children
         index = siblings.index(entry)

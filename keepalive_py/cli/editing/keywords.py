@@ -1,4 +1,12 @@
-"""Set and unset keywords. A path such as `HTTP_GET/url/path` names one in an inner block."""
+"""The operations `config set` and `config unset`.
+
+A path such as `HTTP_GET/url/path` names a keyword in an inner block. Its parts are called steps. A step for a
+block may add the block's name or number: `vrrp_instance web`, `url 2`.
+
+An operation follows the path through the blocks that exist (`_descend`), and then returns splices that change
+the line, remove it, or insert it with the missing blocks around it. Keywords that keepalived does not know
+(extensions) go into the side file, so that keepalived can still read the main file.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +45,10 @@ def set_keyword(node: Node, path: str, value: Value, service: str | None, server
 
 def unset_keyword(node: Node, path: str, service: str | None, server: str | None) -> None:
     layout = node.layout
-    node.apply([each for scope in _scopes(layout, service, server) for each in _unset(layout, scope, path)])
+    splices = []
+    for scope in _scopes(layout, service, server):
+        splices += _unset(layout, scope, path)
+    node.apply(splices)
 
 
 def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> list[Splice]:
@@ -58,7 +69,9 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
         if depth == len(steps) - 1:
             main, side = _entries(layout, inner, keywords[-1], steps[-1])
             for entry in (*main, *side):
-                overridden.update([entry], entry.descendants() if is_off(keywords[-1], value) else ())
+                overridden.add(entry)
+                if is_off(keywords[-1], value):
+                    overridden.update(entry.descendants())
     return overridden
 
 
@@ -102,21 +115,23 @@ def _declarations(grammar: Grammar, steps: Sequence[str]) -> list[Keyword]:
 
 
 def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
-    """An alias or a deprecated name sets the same value."""
+    """Tell whether an entry sets this keyword, also under an alias or a deprecated name."""
     declared = grammar.find(entry.keyword)
     return declared is not None and keyword.name in (declared.name, declared.deprecated)
 
 
 def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple[list[Entry], list[Entry]]:
-    """Return what a step names in the main file and in the side file."""
-    rest = step.split()[1:]
+    """Return the entries that a step selects in the main file, and those in the side file."""
+    selector = step.split()[1:]  # the words of the block's name, or its number
     has_name = getattr(keyword.kind, "head", None) is not None
 
     def matching(blocks: list[Entry]) -> list[Entry]:
-        found = [
-            each for block in blocks for each in block.children if _is_keyword(scope.grammar, each, keyword)
-        ]
-        return [each for each in found if each.line.texts[1 : len(rest) + 1] == rest] if has_name else found
+        entries = []
+        for block in blocks:
+            entries += [child for child in block.children if _is_keyword(scope.grammar, child, keyword)]
+        if not has_name:
+            return entries
+        return [entry for entry in entries if entry.line.texts[1 : len(selector) + 1] == selector]
 
     for entry in matching(scope.shared):
         if keyword.name != "protocol":
@@ -124,17 +139,21 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple
             raise EditError(
                 f"{where}: this block also extends another service: select both, or edit it by hand"
             )
-    main, side = matching(scope.main), matching(scope.side)
-    for entry in (*main, *side) if scope.parent is None else ():
-        layout.require_braces(entry, scope.grammar)
-    if rest and not has_name:
-        number = int(rest[0]) if rest[0].isdecimal() else 0
-        chosen = [*main, *side][number - 1 : number]
-        return [each for each in main if each in chosen], [each for each in side if each in chosen]
+    main = matching(scope.main)
+    side = matching(scope.side)
+    if scope.parent is None:
+        for entry in (*main, *side):
+            layout.require_braces(entry, scope.grammar)
+    if selector and not has_name:
+        number = int(selector[0]) if selector[0].isdecimal() else 0
+        chosen = [*main, *side][number - 1 : number]  # empty if there is no such block
+        main = [entry for entry in main if entry in chosen]
+        side = [entry for entry in side if entry in chosen]
     return main, side
 
 
 def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> Scope | None:
+    """Return the block that a step selects, or None. Raises EditError if it selects several."""
     assert isinstance(keyword.kind, Block)
     main, side = _entries(layout, scope, keyword, step)
     entries = [*main, *side]
@@ -160,7 +179,7 @@ def _descend(
 
 
 def _require_plain_block(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> None:
-    """A missing block with a name or number is rather misspelt than meant to be created."""
+    """Refuse to create a missing block that has a name or number: that is more likely a typo."""
     if len(step.split()) > 1 or getattr(keyword.kind, "head", None) is not None:
         raise UnknownTarget(
             f"{layout.position(scope.first.line.span)}: there is no `{step}` in {scope.grammar.title}"
@@ -212,9 +231,9 @@ def _change(
     """Give the first entry the value, and remove the others."""
     effective = entries[-1:] if keyword.name == "lb_kind" else entries  # FNAT in the side file overrides it
     is_single = len(entries) == 1 or not keyword.repeated
-    if isinstance(keyword.kind, Block) or (
-        is_single and all(_has_value(keyword, each, line) for each in effective)
-    ):
+    if isinstance(keyword.kind, Block):
+        return []
+    if is_single and all(_has_value(keyword, entry, line) for entry in effective):
         return []
     first, *others = entries
     layout.require_line(first.line)
@@ -233,8 +252,12 @@ def _has_value(keyword: Keyword, entry: Entry, line: LogicalLine) -> bool:
 def _with_value(
     layout: Layout, grammar: Grammar, entry: Entry, keyword: Keyword, line: LogicalLine
 ) -> Splice:
-    """Keep the name of the keyword unless it is deprecated, the blanks after it, and a comment."""
-    document, old = layout.document(entry.file), entry.line.words
+    """Return the splice that replaces a line's value.
+
+    It keeps the name of the keyword unless that is deprecated, the blanks after it, and a comment.
+    """
+    document = layout.document(entry.file)
+    old = entry.line.words
     end = document.end_of(entry.line)
     value = line.raw.removeprefix(keyword.name)
     start = document.start_of(entry.line)
@@ -252,6 +275,7 @@ def _with_value(
 
 
 def _require_known_value(layout: Layout, near: Entry, keyword: Keyword, line: LogicalLine) -> None:
+    """Refuse to write FULLNAT, which keepalived does not know, into the main file."""
     if keyword.into == "forwarding" and line.text(1) in FULLNAT and not layout.extensions_in_main:
         raise _needs_extensions(layout, near, line.raw)
 
@@ -266,7 +290,10 @@ def _needs_extensions(layout: Layout, near: Entry, text: str) -> EditError:
 def _insert(
     layout: Layout, scope: Scope, keyword: Keyword, lines: Sequence[NewLine], is_extension: bool
 ) -> Splice:
-    """A main file that keepalived can read stays so: our own keywords go into the side file."""
+    """Return the splice that inserts new lines into a block, or into its part in the side file.
+
+    Extensions go into the side file, so that keepalived can still read the main file.
+    """
     if is_extension and scope.main and not layout.extensions_in_main:
         if scope.parent is not None and not scope.side_head:
             raise _needs_extensions(layout, scope.first, keyword.name)

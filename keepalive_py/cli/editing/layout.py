@@ -1,4 +1,8 @@
-"""The outlines of the files as one node reads them, and the rules for which of their lines may be changed."""
+"""One node's view of the files as trees of lines, and the rules for which lines may be changed.
+
+A line can be edited only if it is written literally in one place. Lines that come from a template, a
+variable, `~SEQ`, an `@ID` condition or a file that is included twice are refused with a remedy.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +31,12 @@ DEFINITION: Final = re.compile(r"^[ \t]*(?:@\S+[ \t]+)?(\$\w+)=", re.MULTILINE)
 
 
 class Layout:
-    """`main` and `side` are the top levels of the two files. With `extensions_in_main`, keywords that
-    keepalived does not know may stand in the main file. `config` is for the members of groups."""
+    """The outlines of a node's files, with methods that return splices.
+
+    `main` and `side` are the top levels of the main file and the side file. With `extensions_in_main`,
+    keywords that keepalived does not know may be written to the main file. `config` supplies the members of
+    groups.
+    """
 
     def __init__(self, files: NodeFiles, config: Config, *, extensions_in_main: bool) -> None:
         self.config = config
@@ -59,13 +67,14 @@ class Layout:
     # Which lines may be changed.
 
     def source_of(self, line: LogicalLine) -> str:
-        """Return why a line is not simply what its file has there, with the remedy; "" if it is."""
+        """Return why a line cannot be edited, with the remedy. Return "" if it can."""
         span = line.span
         if self._files.is_rendered(span.file):
             return "comes from this template: edit it or its values"
         document = self.document(span.file)
         start = document.start_of(line)
-        before, written = document.before(start), document.text[start : document.end_of(line)]
+        before = document.before(start)
+        written = document.text[start : document.end_of(line)]
         if sequence := SEQUENCE.search(before):
             return f"comes from `{sequence[1]}`: edit that line by hand"
         if variable := REFERENCE.search(before if written == line.raw else before + written):

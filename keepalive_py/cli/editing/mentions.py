@@ -1,4 +1,8 @@
-"""Where a text, such as a command, names an address or a port. Pure."""
+"""Find and replace an address and a port in a text, such as a check's command, for `copies`.
+
+A mention is an occurrence of the old address. It is clear if it is a word of its own, and only then it is
+replaced. For others, such as in `web-10-0-0-1`, `leaves_address` is true, and the caller refuses the copy.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ PORT_SUFFIX: Final = re.compile(r"(\]?:)(\d+)")
 
 
 class Mention(NamedTuple):
-    """`is_clear`: it is a word of its own, and not a part of a name."""
+    """An occurrence of an address. `is_clear`: it is a word of its own, and not a part of a name."""
 
     start: int
     end: int
@@ -27,8 +31,11 @@ class Mention(NamedTuple):
 
 
 class Renaming(NamedTuple):
-    """How a copy differs from its original. `address` replaces the old `addresses`; without it they have no
-    counterpart. A port is 0 if there is none."""
+    """The change of address and port between an original block and its copy.
+
+    `address` replaces the old `addresses`. If it is None, they have no counterpart. A port is 0 if there is
+    none.
+    """
 
     addresses: Container[Address]
     address: Address | None
@@ -59,11 +66,13 @@ class Renaming(NamedTuple):
         return self.changes_port and re.search(number, self._rest(text)) is not None
 
     def _rest(self, text: str) -> str:
+        """Return the text without the parts that `applied` would replace."""
         for start, end, _ in reversed(list(self._replacements(text))):
             text = f"{text[:start]} {text[end:]}"
         return text
 
     def _replacements(self, text: str) -> Iterator[tuple[int, int, str]]:
+        """Yield (start, end, new text) for each clear mention, with its port if that is the old one."""
         if self.address is None:
             return
         for start, end, is_clear in sorted(self._mentions(text)):
@@ -84,18 +93,26 @@ class Renaming(NamedTuple):
 
     def _mentions(self, text: str) -> Iterator[Mention]:
         for match in IPV4.finditer(text):
-            if self._is_old(match[1].replace(match[2], ".")):
-                yield Mention(*match.span(1), match[2] == "." and _is_word(text, *match.span(1)))
+            written, separator = match.groups()
+            start, end = match.span(1)
+            if self._is_old(written.replace(separator, ".")):
+                yield Mention(start, end, separator == "." and _is_word(text, start, end))
         for match in IPV6.finditer(text):
-            run, is_word = match[0], _is_word(text, *match.span())
-            if self._is_old(run):
-                yield Mention(*match.span(), is_word)
-                continue
-            # Letters and colons beside an address look like a part of it.
-            starts = range(1 if is_word and _address(run) is not None else len(run))
-            cores = (run, run.removesuffix(":"), run.removesuffix(f":{self.old_port}"))
-            if any(self._is_old(core[start:]) for core in cores for start in starts):
-                yield Mention(*match.span(), is_clear=False)
+            start, end = match.span()
+            is_word = _is_word(text, start, end)
+            if self._is_old(match[0]):
+                yield Mention(start, end, is_word)
+            elif self._contains_old(match[0], is_word=is_word):
+                yield Mention(start, end, is_clear=False)
+
+    def _contains_old(self, run: str, *, is_word: bool) -> bool:
+        """Search a match of IPV6 for the old address: letters and colons beside it are matched too."""
+        is_other_address = is_word and _address(run) is not None
+        starts = range(1 if is_other_address else len(run))
+        for core in (run, run.removesuffix(":"), run.removesuffix(f":{self.old_port}")):
+            if any(self._is_old(core[start:]) for start in starts):
+                return True
+        return False
 
     def _is_old(self, text: str) -> bool:
         address = _address(text)

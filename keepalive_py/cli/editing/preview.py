@@ -14,18 +14,27 @@ CONTEXT: Final = 3  # lines
 
 
 def unified_diff(old: Mapping[str, str], new: Mapping[str, str]) -> str:
-    """Both have all texts by name, because one file can define a secret that another uses."""
-    shown_old, shown_new = redact(old), redact(new)
+    """Return the diff of texts by file name.
+
+    `old` and `new` must have all files, because one file can define a secret that another uses.
+    """
+    shown_old = redact(old)
+    shown_new = redact(new)
     parts = []
     for name, text in new.items():
         before = old.get(name, "")
         if text == before:
             continue
         parts += [f"--- {name if name in old else '/dev/null'}\n", f"+++ {name}\n"]
-        compared = _lines(before), _lines(text)
-        shown = _lines(shown_old.get(name, "")), _lines(shown_new[name])
-        has_same_lines = [*map(len, compared)] == [*map(len, shown)]  # a secret of several lines becomes one
-        parts += _hunks(*(compared if has_same_lines else shown), *shown)
+        old_lines = _lines(before)
+        new_lines = _lines(text)
+        redacted_old = _lines(shown_old.get(name, ""))
+        redacted_new = _lines(shown_new[name])
+        # Redaction turns a secret of several lines into one. Then only the redacted texts can be compared.
+        if len(old_lines) != len(redacted_old) or len(new_lines) != len(redacted_new):
+            old_lines = redacted_old
+            new_lines = redacted_new
+        parts += _hunks(old_lines, new_lines, redacted_old, redacted_new)
     return "".join(parts)
 
 
@@ -39,14 +48,20 @@ def _lines(text: str) -> list[str]:
 def _hunks(
     old: Sequence[str], new: Sequence[str], shown_old: Sequence[str], shown_new: Sequence[str]
 ) -> Iterator[str]:
-    """Leave the equal ends out of the comparison, which takes minutes for many similar lines."""
+    """Compare `old` with `new`, and yield the hunks with the lines of `shown_old` and `shown_new`.
+
+    The equal lines at both ends are left out of the comparison, which takes minutes for many similar lines.
+    """
     head = _common_length(old, new)
     tail = _common_length(old[head:][::-1], new[head:][::-1])
-    head, tail = max(0, head - CONTEXT), max(0, tail - CONTEXT)
+    head = max(0, head - CONTEXT)
+    tail = max(0, tail - CONTEXT)
     matcher = difflib.SequenceMatcher(None, old[head : len(old) - tail], new[head : len(new) - tail])
     for group in matcher.get_grouped_opcodes(CONTEXT):
-        old_range = _range(head + group[0][1], head + group[-1][2])
-        new_range = _range(head + group[0][3], head + group[-1][4])
+        _, first_old, _, first_new, _ = group[0]
+        _, _, last_old, _, last_new = group[-1]
+        old_range = _range(head + first_old, head + last_old)
+        new_range = _range(head + first_new, head + last_new)
         yield f"@@ -{old_range} +{new_range} @@\n"
         for tag, old_start, old_end, new_start, new_end in group:
             mark = " " if tag == "equal" else "-"

@@ -1,4 +1,9 @@
-"""Find services, servers and inner blocks in a layout."""
+"""Find services, servers and inner blocks in a layout, by the names that an operator gives.
+
+One block can have parts in two files: the main file, which keepalived can read, and the side file, which adds
+keepalive-py's own keywords to blocks with the same head (the line before `{`). A `Scope` holds all parts of
+one block.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +47,12 @@ def inner_grammar(outer: Grammar, name: str) -> Grammar:
 
 @dataclass(slots=True)
 class Scope:
-    """A block, with its entries in the main file and in the side file. `shared` are those of the side file
-    that also extend a service which is not edited. `side_head` opens the block in the side file, and
-    `side_lines` identify it there; without a head, the side file cannot add to it."""
+    """One block, with its entries in the main file (`main`) and in the side file (`side`).
+
+    `shared` are the entries of the side file that also extend a service which is not being edited.
+    `side_head` is the line that opens the block in the side file, and `side_lines` identify it there. Without
+    a head, the side file cannot add to the block.
+    """
 
     grammar: Grammar
     parent: Scope | None
@@ -65,16 +73,11 @@ class Scope:
         """Remove an entry of the side file, and the blocks that were only there to hold it."""
         block = entry.parent
         assert block is not None
-        others = [each for each in block.children if each is not entry and each.keyword != "protocol"]
-        if (
-            self.parent is None
-            or not self.side_head
-            or not self.main
-            or others
-            or _has_comment(layout, block)
-        ):
-            return layout.remove(entry)
-        return self.parent.remove_from_side(layout, block)
+        others = [child for child in block.children if child is not entry and child.keyword != "protocol"]
+        only_extends_main = bool(self.side_head and self.main)
+        if self.parent is not None and only_extends_main and not others and not _has_comment(layout, block):
+            return self.parent.remove_from_side(layout, block)
+        return layout.remove(entry)
 
     def add_to_side(self, layout: Layout, lines: Sequence[NewLine]) -> Splice:
         if self.side:
@@ -104,7 +107,10 @@ def top_scope(layout: Layout) -> Scope:
 
 @dataclass(slots=True)
 class ServiceBlock:
-    """`vs` has only what names the service. `protocol` is None if no line sets it."""
+    """A virtual server in the files.
+
+    `vs` has only the fields that name the service. `protocol` is None if no line sets it.
+    """
 
     vs: VirtualServer
     head: Service
@@ -118,6 +124,8 @@ class ServiceBlock:
 
 @dataclass(slots=True)
 class ServerBlock:
+    """A real server in the files."""
+
     service: ServiceBlock
     endpoint: Endpoint
     scope: Scope
@@ -137,6 +145,7 @@ def _protocol(entry: Entry) -> Protocol | None:
 
 
 def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
+    """Yield each `virtual_server` block with its parsed head, unless that is invalid."""
     for entry in top.named("virtual_server"):
         head = _value(ServiceHead(), entry)
         if isinstance(head, Service):
@@ -145,7 +154,8 @@ def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
 
 def all_services(layout: Layout) -> list[ServiceBlock]:
     """Return the services of both files. The side file extends those with the same head, as in `build`."""
-    top, grammar = top_scope(layout), inner_grammar(top_grammar(), "virtual_server")
+    top = top_scope(layout)
+    grammar = inner_grammar(top_grammar(), "virtual_server")
     blocks = [
         (head, _protocol(entry), Scope(grammar, top, [entry], [])) for entry, head in _headed(layout.main)
     ]
@@ -171,7 +181,9 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
 
 
 def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group_index: int) -> ServiceBlock:
-    names = [each.line.text(1) for entry in (*scope.main, *scope.side) for each in entry.named("name")]
+    names = []
+    for entry in (*scope.main, *scope.side):
+        names += [child.line.text(1) for child in entry.named("name")]
     vs = VirtualServer(
         endpoint=head.endpoint,
         fwmark=head.fwmark,
@@ -200,9 +212,15 @@ def _family(scope: Scope) -> Family:
 def choose(
     layout: Layout, services: Sequence[ServiceBlock], chosen: list[ServiceBlock]
 ) -> list[ServiceBlock]:
-    """Prepare some of the services for an edit, and return them."""
+    """Prepare the `chosen` services for an edit, and return them.
+
+    This checks their braces, and moves side entries that also extend another service to `shared`.
+    """
     ids = set(map(id, chosen))
-    of_others = {entry for each in services if id(each) not in ids for entry in each.scope.side}
+    of_others: set[Entry] = set()
+    for service in services:
+        if id(service) not in ids:
+            of_others.update(service.scope.side)
     for service in chosen:
         scope = service.scope
         for entry in (*scope.main, *scope.side):
@@ -252,6 +270,7 @@ def servers_in(
 ) -> Iterator[tuple[Entry, Endpoint]]:
     """Yield the real servers of these blocks that `name` selects. The default port is the service's."""
     address = parse_name(name).address
+    # Parse only the lines that can have the address. An IPv6 address has several spellings.
     spelling = str(address) if address is not None and address.version == 4 else ":"
     for block in entries:
         for entry in block.named(*SERVER_KEYWORDS):
@@ -265,7 +284,10 @@ def servers_in(
 
 
 def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock, name: str) -> bool:
-    """DR and TUN cannot change the port, so the API shows such a server with that of its service."""
+    """Tell whether `name` selects a DR or TUN server by the port of its service.
+
+    These methods cannot change the port, so the API shows such a server with that port.
+    """
     own = service.head.endpoint
     if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
         return False

@@ -1,4 +1,8 @@
-"""Add and remove real servers."""
+"""The operations `config add-server` and `config remove-server`.
+
+A new server is an empty block, or with `like` a copy of another server's block. Its settings are applied
+afterwards, as by `config set`. Adding a server that exists with the same settings changes nothing.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +33,8 @@ from keepalive_py.net import Endpoint
 
 __all__ = ["add_server", "remove_server"]
 
-Addition = tuple[ServiceBlock, Endpoint, ServerBlock | None]  # with the server that it copies
+# The service, the new server's endpoint, and the server to copy, if any.
+Addition = tuple[ServiceBlock, Endpoint, ServerBlock | None]
 
 
 def add_server(node: Node, server: str, service: str | None, like: str | None, settings: Settings) -> None:
@@ -54,17 +59,24 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
         else:
             splices.append(_empty(layout, block, endpoint))
     node.apply(splices)
+    if not added:
+        return
     keys = {key for key, _ in added}
-    for path, value in settings.items() if added else ():
-        layout = node.layout
+    for path, value in settings.items():
+        layout = node.layout  # each change of the text needs a new layout
         services = all_services(layout)
-        chosen = choose(layout, services, [each for each in services if each.key in keys])
-        new = [each for each in find_servers(chosen, server) if (each.service.key, each.endpoint) in added]
-        node.apply(set_in(layout, [each.scope for each in new], path, value))
+        chosen = choose(layout, services, [block for block in services if block.key in keys])
+        scopes = [
+            new.scope for new in find_servers(chosen, server) if (new.service.key, new.endpoint) in added
+        ]
+        node.apply(set_in(layout, scopes, path, value))
 
 
 def _present(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
-    """A `real_server` of the side file that extends none of the main file is no server."""
+    """Return the service's server with this endpoint, or None.
+
+    A `real_server` of the side file that extends none of the main file does not count.
+    """
     for server in find_servers([service], str(endpoint)):
         if server.scope.main or not service.scope.main or server.scope.first.keyword != "real_server":
             return server
@@ -78,16 +90,21 @@ def _endpoint(server: str, default_port: int) -> Endpoint:
 
 
 def _plain(layout: Layout, server: str, service: str) -> Addition:
+    """Return the addition of an empty server to the one service that `service` selects."""
     blocks = select_services(layout, service)
     if len({block.key for block in blocks}) > 1:
         names = ", ".join(vs_name(block.vs) for block in blocks)
         raise EditError(f"`{service}` selects several services: name one of {names}, or a server to copy")
     virtual = blocks[0].head.endpoint
     endpoint = _endpoint(server, 0 if virtual is None else virtual.port)
-    return next((block for block in blocks if _present(block, endpoint)), blocks[-1]), endpoint, None
+    for block in blocks:
+        if _present(block, endpoint):
+            return block, endpoint, None
+    return blocks[-1], endpoint, None
 
 
 def _like(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
+    """Return an addition for each service in which `like` selects a server to copy."""
     originals = find_servers(select_services(layout, service, server=like), like)
     if not originals:  # a repeated deployment has removed it already
         present = find_servers(select_services(layout, service, server=server), server)
@@ -95,7 +112,7 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
             within = "" if service is None else f" in `{service}`"
             raise UnknownTarget(f"{layout.main.file} has no real server {like}{within} to copy")
         return [(block.service, block.endpoint, None) for block in present]
-    # The copy of a repeated request can have the address of its original.
+    # If the request is repeated, `like` may also select the copy, which can have the same address.
     originals = [block for block in originals if block.endpoint != _endpoint(server, 0)] or originals
     if parse_name(server).port and len({block.endpoint.port for block in originals}) > 1:
         raise EditError(f"{like} has several ports: name one of them, or give the new server without a port")
@@ -103,7 +120,7 @@ def _like(layout: Layout, server: str, service: str | None, like: str) -> list[A
 
 
 def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
-    """Put it after the last server, also if that is in an included file."""
+    """Insert an empty server after the last one, also if that is in an included file."""
     block = service.scope.first
     lines = nested(f"real_server {ServerHead().write(endpoint)}", [])
     last = block.named("real_server")[-1:]
@@ -116,10 +133,14 @@ def _copies(
     layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings
 ) -> Iterator[Splice]:
     """Copy the server in the main file and in the side file, unless that has the new one already."""
-    scope, service = original.scope, original.service
+    scope = original.scope
+    service = original.service
     in_side = any(servers_in((*service.scope.side, *service.scope.shared), service, str(endpoint)))
     overridden = overridden_by(layout, scope, settings)
-    for entry in [*scope.main[:1], *(() if in_side else (*scope.side, *scope.shared))]:
+    entries = scope.main[:1]
+    if not in_side:
+        entries += [*scope.side, *scope.shared]
+    for entry in entries:
         lines = [NewLine(_copy(layout, entry, original.endpoint, endpoint, overridden))]
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
@@ -128,14 +149,15 @@ def _copies(
 
 
 def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden: set[Entry]) -> str:
-    """Wherever the original names its own address or port, the copy must name the new one. Its checks would
-    otherwise go on asking the original."""
-    ports = {
-        inner: str(new.port)
-        for inner in entry.descendants()
-        if inner.keyword == "connect_port" and inner.line.text(1) == str(old.port) != str(new.port)
-        if not _asks_another_host(inner, old)
-    }
+    """Return the text of a server's copy, with the new address and port wherever the original has its own.
+
+    Otherwise the copy's checks would still go to the original.
+    """
+    ports = {}
+    for inner in entry.descendants():
+        has_old_port = inner.keyword == "connect_port" and inner.line.text(1) == str(old.port)
+        if has_old_port and old.port != new.port and not _asks_another_host(inner, old):
+            ports[inner] = str(new.port)
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
     renaming = Renaming({old.address}, new.address, old.port, new.port)
@@ -163,11 +185,12 @@ def remove_server(node: Node, server: str, service: str | None) -> None:
 
 
 def _unused(layout: Layout, removed: ServerBlock, all_removed: Sequence[ServerBlock]) -> list[Entry]:
-    """Return its entries in a shared block of the side file, if no other service of that block has it."""
+    """Return a removed server's entries in a shared side block, unless another service needs them."""
     if not removed.scope.shared:
         return []
-    edited = {each.service.key for each in all_removed}
-    others = [
-        each for each in all_services(layout) if each.head == removed.service.head and each.key not in edited
-    ]
-    return [] if any(_present(each, removed.endpoint) for each in others) else removed.scope.shared
+    edited = {server.service.key for server in all_removed}
+    for service in all_services(layout):
+        shares_block = service.head == removed.service.head and service.key not in edited
+        if shares_block and _present(service, removed.endpoint):
+            return []
+    return removed.scope.shared

@@ -1,4 +1,9 @@
-"""Add and remove virtual servers."""
+"""The operations `config add-service` and `config remove-service`.
+
+A new service is a minimal block, or with `like` a copy of another service's block. Its settings and servers
+are applied afterwards. The head of a block is what follows `virtual_server`: an address and port, a firewall
+mark, or a group.
+"""
 
 from __future__ import annotations
 
@@ -34,10 +39,8 @@ __all__ = ["add_service", "remove_service"]
 
 FWMARK: Final = re.compile(r"(?:FWM|fwmark) ([1-9][0-9]{0,9})")
 GROUP: Final = re.compile(r"group ([\w.:+-]+)(?: (?:TCP|UDP|SCTP))?")
-REQUIRED_LINES: Final = (
-    NewLine("lb_algo wlc"),
-    NewLine("lb_kind NAT"),
-)  # the defaults, which `-t` wants to see
+# These are the defaults, but `-t` requires the lines.
+REQUIRED_LINES: Final = (NewLine("lb_algo wlc"), NewLine("lb_kind NAT"))
 
 
 def add_service(
@@ -61,11 +64,10 @@ def add_service(
         return
     if head.group is None:
         require_no_member(layout, service if protocol is None else f"{protocol.name} {head.endpoint}")
-    node.apply(
-        list(_copies(layout, original, head, protocol, settings))
-        if original
-        else [_empty(layout, head, protocol)]
-    )
+    if original:
+        node.apply(list(_copies(layout, original, head, protocol, settings)))
+    else:
+        node.apply([_empty(layout, head, protocol)])
     for path, value in settings.items():
         layout = node.layout
         node.apply(set_in(layout, [block.scope for block in _find(layout, head, protocol)], path, value))
@@ -101,7 +103,7 @@ def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[Serv
 
 
 def _original(layout: Layout, head: Service, protocol: Protocol | None, like: str) -> ServiceBlock | None:
-    """Return the service to copy. None: it is gone, and the copy exists."""
+    """Return the service to copy, or None if it no longer exists but the copy does."""
     try:
         selected = select_services(layout, like)
     except UnknownTarget:
@@ -119,18 +121,22 @@ def _original(layout: Layout, head: Service, protocol: Protocol | None, like: st
 
 
 def _empty(layout: Layout, head: Service, protocol: Protocol | None) -> Splice:
-    """At the end of the main file, all blocks that it can refer to stand above it."""
-    lines = [*REQUIRED_LINES, *([] if protocol is None else [NewLine(f"protocol {protocol.name}")])]
+    """Append a minimal service to the main file, so that all blocks that it can refer to are above it."""
+    lines = list(REQUIRED_LINES)
+    if protocol is not None:
+        lines.append(NewLine(f"protocol {protocol.name}"))
     return layout.insert_last(layout.main, nested(f"virtual_server {ServiceHead().write(head)}", lines))
 
 
 def _copies(
     layout: Layout, original: ServiceBlock, head: Service, protocol: Protocol | None, settings: Settings
 ) -> Iterator[Splice]:
+    """Yield a copy of each part of the original, in the main file and in the side file."""
     scope = original.scope
     if (head.fwmark is None) != (original.head.fwmark is None):
         raise EditError("only a service with a firewall mark can be like one that has a firewall mark")
-    renaming, overridden = _renaming(layout, original.head, head), overridden_by(layout, scope, settings)
+    renaming = _renaming(layout, original.head, head)
+    overridden = overridden_by(layout, scope, settings)
     has_other_protocol = protocol not in (None, original.vs.protocol)
     for entry in (*scope.main, *scope.side, *scope.shared):
         lines = entry.named("protocol")
@@ -158,11 +164,13 @@ class _AddressesOf:
 
 
 def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
-    """A command such as `quorum_down` would otherwise act on the original. A mark is treated as a port."""
+    """Return how the copy's lines must change, so that a command such as `quorum_down` acts on the copy.
+
+    A firewall mark is treated as a port.
+    """
     if old.endpoint is not None:
-        address, port = (
-            (new.endpoint.address, new.endpoint.port) if new.endpoint else (None, old.endpoint.port)
-        )
+        address = new.endpoint.address if new.endpoint else None
+        port = new.endpoint.port if new.endpoint else old.endpoint.port
         return Renaming({old.endpoint.address}, address, old.endpoint.port, port)
     group = layout.config.groups.get(old.group or "")
     if group is not None and old != new:
@@ -184,7 +192,8 @@ def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> N
 
 
 def _server_name(entry: Entry) -> str:
-    address, port = entry.line.text(1), entry.line.text(2)
+    address = entry.line.text(1)
+    port = entry.line.text(2)
     return f"[{address}]:{port}" if port else str(address)
 
 
@@ -203,4 +212,7 @@ def remove_service(node: Node, service: str) -> None:
         if _is_misspelt(layout, service):
             raise
         return
-    node.apply([layout.remove(entry) for block in blocks for entry in (*block.scope.main, *block.scope.side)])
+    splices = []
+    for block in blocks:
+        splices += [layout.remove(entry) for entry in (*block.scope.main, *block.scope.side)]
+    node.apply(splices)

@@ -1,4 +1,9 @@
-"""Apply operations in memory, validate their result with the parser, and save it."""
+"""An editing session: apply operations in memory, validate the result with the parser, and save it.
+
+With `@ID` conditions, each node of a cluster reads the same files differently. So a `Session` has a `Node`
+for each, and runs every operation on all of them. They share one `Storage`, which holds the edited texts. An
+edit is refused if it would change anything else for one of the nodes.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +32,7 @@ from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["Node", "Session"]
 
-EMPTY_FILE: Final = b"# This file is empty on purpose.\n"  # a reload takes a blank one for an accident
+EMPTY_FILE: Final = b"# This file is empty on purpose.\n"  # a reload treats a blank file as an accident
 
 
 class Node:
@@ -40,7 +45,7 @@ class Node:
         has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.before.diagnostics)
         self._extensions_in_main = extensions_in_main or has_extensions
         self._layout: Layout | None = None
-        self._layout_of: dict[str, Content] = {}
+        self._layout_of: dict[str, Content] = {}  # the contents from which `_layout` was built
 
     @property
     def named_ids(self) -> frozenset[str]:
@@ -51,7 +56,8 @@ class Node:
         return path in map(self.files.identity, (*self.before.files, self.files.side))
 
     def load(self) -> build.Loaded:
-        files, options = self.files, self._options
+        files = self.files
+        options = self._options
         loaded = build.load(files.main, files, files.read_options, REGISTRY, options.extra_file)
         if options.checkout is not None:
             loaded = require_includes(loaded, CheckoutFiles(options.checkout))
@@ -59,7 +65,10 @@ class Node:
 
     @property
     def layout(self) -> Layout:
-        """After a missing brace, the parser takes even the later blocks for a part of the open one."""
+        """The layout of the present texts. Raises EditError if the parser does not see the blocks as written.
+
+        After a missing brace, for example, it reads all later blocks as a part of the open one.
+        """
         for diagnostic in self.before.diagnostics:
             if diagnostic.code in ("missing-brace", "unfinished-block"):
                 text = render_text(diagnostic, SourceLines(self.files))
@@ -110,8 +119,10 @@ class Session:
             raise ConfigError(self._render(errors_of(unusable)))
 
     def apply(self, operation: Callable[[Node], None]) -> bool:
-        """Run an operation for each node, and return whether it has changed a text. After an exception all is
-        as before. Its target may be missing on some nodes."""
+        """Run an operation for each node, and return whether it has changed a text.
+
+        The operation's target may be missing on some nodes. After an exception, all texts are as before.
+        """
         before = dict(self._storage.edited)
         try:
             results = self._apply_separately(operation)
@@ -119,7 +130,7 @@ class Session:
             combined = {path: text for result in results.values() for path, text in result.items()}
             if all(result.items() <= combined.items() for result in results.values()):
                 self._storage.edited = {**before, **combined}
-            else:  # they have chosen different places in one file
+            else:  # the nodes change one file in different ways, so apply their changes one after another
                 for name in results:
                     operation(self._nodes[name])
                 for name, result in results.items():
@@ -130,9 +141,14 @@ class Session:
         return self._storage.edited != before
 
     def _apply_separately(self, operation: Callable[[Node], None]) -> dict[str, dict[str, bytes]]:
-        """Return the texts that each node with the target would change. Each starts from the same files, or
-        it would find the work done, and miss what only its own lines forbid."""
-        storage, results, missing = self._storage, {}, []
+        """Return, by node, the texts that the operation would change. Nodes without its target are left out.
+
+        Each node starts from the same files. Otherwise it would find the work done, and miss a refusal that
+        only its own lines cause.
+        """
+        storage = self._storage
+        results = {}
+        missing = []
         before = storage.edited
         for name, node in self._nodes.items():
             storage.edited = dict(before)
@@ -169,7 +185,8 @@ class Session:
 
     def _require_own_effect(self, name: str, own_texts: dict[str, bytes]) -> None:
         """Refuse if the changes for the other nodes give this node more than it would get alone."""
-        node, all_texts = self._nodes[name], self._storage.edited
+        node = self._nodes[name]
+        all_texts = self._storage.edited
         self._storage.edited = own_texts
         wanted = node.load().config
         self._storage.edited = all_texts
@@ -213,13 +230,15 @@ class Session:
 
     def _contents(self) -> dict[str, bytes]:
         """Return the files to write, in an order in which the side file never extends what is not there."""
-        side, original = self._files.identity(self._files.side), self._storage.original
+        side = self._files.identity(self._files.side)
+        original = self._storage.original
         contents = {
             path: text if text.strip() else EMPTY_FILE for path, text in self._storage.changed().items()
         }
         if side not in contents:
             return contents
-        new, old = contents.pop(side), original[side]
+        new = contents.pop(side)
+        old = original[side]
         has_shrunk = isinstance(old, bytes) and len(new) < len(old)
         return {side: new, **contents} if has_shrunk else {**contents, side: new}
 
@@ -227,24 +246,28 @@ class Session:
         changed = self._storage.changed()
         if not changed:
             return {name: node.before for name, node in self._nodes.items()}
-        if self._validated is None or self._validated[0] != changed:
-            results = {name: node.load() for name, node in self._nodes.items()}
-            found = {name: _new_mistakes(self._nodes[name].before, after) for name, after in results.items()}
-            if mistakes := list(merged(found)):
-                raise EditError(
-                    f"the result would be invalid, so no file has changed:\n{self._render(mistakes)}"
-                )
-            self._validated = changed, results
-        return self._validated[1]
+        if self._validated is not None:
+            validated_texts, results = self._validated
+            if validated_texts == changed:
+                return results
+        results = {name: node.load() for name, node in self._nodes.items()}
+        by_node = {name: _new_errors(self._nodes[name].before, after) for name, after in results.items()}
+        errors = list(merged(by_node))
+        if errors:
+            raise EditError(f"the result would be invalid, so no file has changed:\n{self._render(errors)}")
+        self._validated = changed, results
+        return results
 
     def _render(self, diagnostics: Sequence[Diagnostic]) -> str:
         lines = SourceLines(self._files)
         return "\n".join(render_text(diagnostic, lines) for diagnostic in diagnostics)
 
 
-def _new_mistakes(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
-    """Yield the losses for which a reload would be refused, and new kinds of errors of `keepalived -t`. A
-    copy may have the harmless errors of its original."""
+def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
+    """Yield the newly ignored settings, for which a reload is refused, and new errors of `keepalived -t`.
+
+    A copy may have the harmless errors of its original.
+    """
     if after.config is None:
         yield from errors_of({"": after})
         return

@@ -1,4 +1,4 @@
-"""The files of an edit: as they were read, as they will be, and their replacement."""
+"""The files of an editing session: their original and edited contents, and their atomic replacement."""
 
 from __future__ import annotations
 
@@ -30,8 +30,11 @@ Content = bytes | SourceProblem
 
 
 class Storage:
-    """`original` has each file as it was first read, and `edited` its new content. Both are by real path, so
-    a link stays a link. `names` has the path by which the configuration names each."""
+    """The contents of all files that a session has read.
+
+    `original` has each file as it was first read, and `edited` its new content. Both are keyed by real path,
+    so a symbolic link stays a link. `names` has the path by which the configuration names each file.
+    """
 
     def __init__(self) -> None:
         self.original: dict[str, Content] = {}
@@ -47,11 +50,13 @@ class Storage:
 
     def changed(self) -> dict[str, bytes]:
         """Return the new contents. A new side file that has lost its settings again is not created."""
-        unchanged = {path: (self.original[path],) for path in self.edited}
-        for path in self.edited:
-            if self.original[path] is SourceProblem.MISSING:
-                unchanged[path] = (NEW_SIDE_FILE.encode(),)
-        return {path: content for path, content in self.edited.items() if content not in unchanged[path]}
+        changed = {}
+        for path, content in self.edited.items():
+            original = self.original[path]
+            unchanged = NEW_SIDE_FILE.encode() if original is SourceProblem.MISSING else original
+            if content != unchanged:
+                changed[path] = content
+        return changed
 
     def save(self, contents: Mapping[str, bytes], main: str) -> None:
         """Replace the files in this order, or none. A new file gets the owner and mode of `main`."""

@@ -36,9 +36,11 @@ REFERENCE: Final = re.compile(r"\$\{|\$([A-Za-z_]\w*)(?=[ \t,)]|\Z)", re.ASCII)
 def _kind_of(keyword: Keyword) -> Kind:
     """Return the kind of value, without the wrappers for secrets and severities."""
     kind = keyword.kind
-    while isinstance(inner := getattr(kind, "kind", None), Kind):
+    while True:
+        inner = getattr(kind, "kind", None)
+        if not isinstance(inner, Kind):
+            return kind
         kind = inner
-    return kind
 
 
 def is_off(keyword: Keyword, value: Value) -> bool:
@@ -51,7 +53,9 @@ def is_off(keyword: Keyword, value: Value) -> bool:
 
 def _words(keyword: Keyword, value: Value) -> list[str]:
     if isinstance(value, bool):
-        return [] if value and not isinstance(_kind_of(keyword), Switch) else [Switch().write(value)]
+        if value and not isinstance(_kind_of(keyword), Switch):
+            return []  # the keyword alone means "on"
+        return [Switch().write(value)]
     words = [value] if isinstance(value, Word) else value
     if not isinstance(words, list | tuple) or not all(isinstance(word, Word) for word in words):
         raise TypeError(
@@ -104,11 +108,11 @@ def _quoted_command(command: str) -> str:
 
 def _read_back(text: str, defined: Collection[str]) -> LogicalLine | None:
     """Return the one line that the preprocessor makes of a text, if it leaves the text as it is."""
-    if any(
-        name is None or name in defined for name in (diagnostic[1] for diagnostic in REFERENCE.finditer(text))
-    ):
-        return None
-    if re.search("[\ud800-\udc7f\udd00-\udfff]", text):  # they stand for no byte
+    for reference in REFERENCE.finditer(text):
+        name = reference[1]  # None for `${`
+        if name is None or name in defined:
+            return None
+    if re.search("[\ud800-\udc7f\udd00-\udfff]", text):  # these surrogates cannot be encoded as a byte
         return None
     reader = LineReader("value", Documents({"value": text}), ReadOptions())
     lines = list(reader)

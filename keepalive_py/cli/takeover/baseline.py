@@ -1,4 +1,4 @@
-"""What keepalived has reached. Our daemon must reach the same, or the host gets it back."""
+"""Record keepalived's state before a takeover: our daemon must reach the same state, or it is restored."""
 
 from __future__ import annotations
 

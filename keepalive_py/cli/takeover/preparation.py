@@ -73,7 +73,7 @@ class Preparation:
             self._prepare(extra)
         except (command_line.UsageError, ValueError) as error:
             raise KeepaliveError(f"the options for {new.name}: {error}") from None
-        # None on the way back to keepalived.
+        # None for a return to keepalived.
         self.baseline = Baseline(old, self.config) if new is KEEPALIVE_PY else None
 
     def _prepare(self, extra: Sequence[str]) -> None:

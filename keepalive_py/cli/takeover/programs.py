@@ -180,7 +180,8 @@ def find_running(program: Program) -> Running:
         words = list(filter(None, words))
     elif program.name == OURS:  # the first words are for the interpreter
         names = [os.path.basename(word) for word in words]
-        words = words[next(names.index(name) for name in (OURS, "keepalive_py") if name in names) + 1 :]
+        program_index = next(names.index(name) for name in (OURS, "keepalive_py") if name in names)
+        words = words[program_index + 1 :]
     directory = os.readlink(f"/proc/{pid}/cwd")  # may exist only in the mount namespace of a unit
     return Running(program, pid, words, directory if os.path.isdir(directory) else "/", own_unit_of(pid))
 
@@ -212,7 +213,9 @@ def is_part_of(program: Program, process: Path) -> bool:
 
 def parent_of(pid: int) -> int:
     """Raises OSError."""
-    return int(Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()[1])
+    stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
+    _state, parent, *_ = stat.rpartition(")")[2].split()  # the fields after the name, see proc(5)
+    return int(parent)
 
 
 def unit_of(pid: int) -> str:

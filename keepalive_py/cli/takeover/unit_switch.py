@@ -56,7 +56,7 @@ class UnitSwitch:
     def __init__(self, old: str, new: str, files: Mapping[Path, str]) -> None:
         self.old = old
         self.new = new
-        # The drop-ins to write for our unit. The way back has none.
+        # The drop-ins to write for our unit. A return to keepalived has none.
         self.files = files
         self.is_enabled = _is_in_state(old, "enabled")
         # Running units that stop together with the old one.
@@ -124,7 +124,7 @@ class UnitSwitch:
                 _remove(file)
 
     def _create_alias(self) -> None:
-        """Give our unit the name of keepalived's. Files of that name are put aside for the way back.
+        """Give our unit the name of keepalived's. Files of that name are put aside for a later return.
 
         In a reload, systemd can give a running unit the saved state of its new alias. So the alias first
         names a placeholder, which takes that state."""

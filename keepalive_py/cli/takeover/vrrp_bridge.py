@@ -189,7 +189,10 @@ class VrrpBridge:
         """Call `on_advert` for the first advertisement of each key, and return those without one."""
         missing = set(keys)
         deadline = time.monotonic() + seconds
-        while missing and self._socket is not None and (left := deadline - time.monotonic()) > 0:
+        while missing and self._socket is not None:
+            left = deadline - time.monotonic()
+            if left <= 0:
+                break
             self._socket.settimeout(left)
             with contextlib.suppress(TimeoutError, WireError):
                 frame, (interface, _protocol, direction, *_rest) = self._socket.recvfrom(MAX_FRAME)
@@ -227,4 +230,5 @@ def read_frame(frame: bytes) -> tuple[int, vrrp.Advert]:
     """Return IP version and advertisement. Raises WireError."""
     if int.from_bytes(frame[12:14], "big") == ETH_P_IPV6:
         return 6, vrrp.decode(frame[ETHERNET_LENGTH + IPV6_LENGTH :], 6)
-    return 4, vrrp.decode(frame[ETHERNET_LENGTH + 4 * (frame[ETHERNET_LENGTH] & 0x0F) :], 4)
+    header_length = 4 * (frame[ETHERNET_LENGTH] & 0x0F)  # IHL counts words of 32 bits
+    return 4, vrrp.decode(frame[ETHERNET_LENGTH + header_length :], 4)

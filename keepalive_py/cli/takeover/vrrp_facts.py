@@ -85,7 +85,8 @@ def _is_complete(dump: str, written_at: float) -> bool:
 def _written_at(file: str, owner: int) -> float:
     """Return 0 for a file that is missing, or that another user has put into /tmp."""
     with contextlib.suppress(OSError):
-        if (status := os.lstat(file)).st_uid == owner:
+        status = os.lstat(file)
+        if status.st_uid == owner:
             return status.st_mtime
     return 0
 

@@ -54,9 +54,10 @@ ATTRIBUTES: dict[str, tuple[str, Callable[[str], RouteAttributes]]] = {
 
 
 def attribute(parse: Callable[[str], RouteAttributes], text: str) -> tuple[Address | None, RouteAttributes]:
+    """Parse VALUE[@ADDRESS]. Without an address, the attribute applies to all routes."""
     value, at, address = text.partition("@")
     try:
-        return ip_address(address) if at else None, parse(value)
+        return (ip_address(address) if at else None), parse(value)
     except ValueError as error:
         raise argparse.ArgumentTypeError(f"`{text}` is invalid: {error}") from None
 
@@ -127,7 +128,8 @@ def run(args: argparse.Namespace) -> int:
     attributes: dict[Address | None, RouteAttributes] = {}
     for address, value in args.attributes:
         attributes[address] = attributes.get(address, RouteAttributes()).merged(value)
-    prefixes, local = tuple(args.prefix), tuple(args.local_route)
+    prefixes = tuple(args.prefix)
+    local = tuple(args.local_route)
     source = RouteSource(
         args.interface,
         args.drain_interface,
@@ -146,7 +148,8 @@ def run(args: argparse.Namespace) -> int:
 
 async def run_until_closed(feed: RouteFeed) -> None:
     """Run the feed; as a child, until the routing daemon closes its input."""
-    changed, closed = asyncio.Event(), asyncio.Event()
+    changed = asyncio.Event()
+    closed = asyncio.Event()
     listener = Listener()
 
     def on_kernel_change() -> None:
@@ -154,7 +157,8 @@ async def run_until_closed(feed: RouteFeed) -> None:
         changed.set()
 
     def on_input() -> None:
-        if not (data := os.read(0, 1 << 16)):
+        data = os.read(0, 1 << 16)
+        if not data:
             closed.set()
         elif feed.on_input(data):
             changed.set()

@@ -76,7 +76,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def has_two_switches(block: BgpAnnouncer) -> bool:
-    """A switch may have one peer for each address family."""
+    """Tell whether the peers are more than one switch, which may have one peer for each address family."""
     versions = [peer.address.version for peer in block.peers]
     return len(versions) > len(set(versions))
 

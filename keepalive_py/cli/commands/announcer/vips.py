@@ -22,7 +22,8 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import stored_files
 from keepalive_py.system.subprocesses import run_blocking
 
-SYSTEMCTL_TIMEOUT, POLL_INTERVAL = 30.0, 0.2  # s
+SYSTEMCTL_TIMEOUT = 30.0  # s
+POLL_INTERVAL = 0.2  # s
 
 
 def directory_argument(parser: argparse.ArgumentParser) -> None:
@@ -54,13 +55,13 @@ def withdraw_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def is_restarted(unit: str) -> bool:
-    """Return whether the unit runs again. Without an answer of systemd, it does not."""
+    """Wait while systemd starts the unit, and return whether it runs. False if systemd does not answer."""
     with contextlib.suppress(OSError, subprocess.SubprocessError):
-        while (
-            state := run_blocking(["systemctl", "is-active", unit], SYSTEMCTL_TIMEOUT).stdout
-        ) == "activating\n":
+        while True:
+            state = run_blocking(["systemctl", "is-active", unit], SYSTEMCTL_TIMEOUT).stdout
+            if state != "activating\n":
+                return state == "active\n"
             time.sleep(POLL_INTERVAL)
-        return state == "active\n"
     return False
 
 
@@ -133,12 +134,12 @@ def uplink_details(link: dict[str, Any]) -> Iterator[str]:
     yield link["detail"]
     members = link.get("members", {})
     without_carrier = sum(not carrier for carrier in members.values())
-    yield (
-        f"{link['kind']} of {', '.join(members)} ({without_carrier} without carrier)"
-        if members
-        else link["kind"]
-    )
-    yield f"neighbour {link['neighbour']}" if link.get("neighbour") else ""
+    if members:
+        yield f"{link['kind']} of {', '.join(members)} ({without_carrier} without carrier)"
+    else:
+        yield link["kind"]
+    if link.get("neighbour"):
+        yield f"neighbour {link['neighbour']}"
     for name, session in link.get("sessions", {}).items():
         yield f"BGP to {name} {session['state']}" + (f" (BFD {session['bfd']})" if session["bfd"] else "")
 

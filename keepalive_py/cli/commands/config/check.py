@@ -154,16 +154,18 @@ def compare_arguments(parser: argparse.ArgumentParser) -> None:
 
 def compare(arguments: argparse.Namespace) -> int:
     """Return the exit status of diff(1): 0 if they are equivalent, 1 if they differ, 2 if one is invalid."""
-    old, new = options_of(arguments, arguments.old), options_of(arguments, arguments.new)
+    old = options_of(arguments, arguments.old)
+    new = options_of(arguments, arguments.new)
     pairs = pair_nodes(
         select_nodes(old, read),
         select_nodes(new, read),
         lambda node: read(replace(old, config_id=node)),
         lambda node: read(replace(new, config_id=node)),
     )
-    for side in (0, 1):
-        found = merged({name: pair[side].diagnostics for name, pair in pairs.items()})
-        print_diagnostics([each for each in found if each.severity is not Severity.NOTE], sys.stderr)
+    for side in (0, 1):  # the old file, then the new one
+        diagnostics = merged({name: pair[side].diagnostics for name, pair in pairs.items()})
+        shown = [diagnostic for diagnostic in diagnostics if diagnostic.severity is not Severity.NOTE]
+        print_diagnostics(shown, sys.stderr)
     configs = {}
     for name, (before, after) in pairs.items():
         if before.config is None or after.config is None:
@@ -174,10 +176,11 @@ def compare(arguments: argparse.Namespace) -> int:
     if changes:
         return 1
     # They may be equal only because the addition is invalid.
-    return 2 if any(lost(after) - lost(before) for before, after in pairs.values()) else 0
+    has_new_errors = any(error_texts(after) - error_texts(before) for before, after in pairs.values())
+    return 2 if has_new_errors else 0
 
 
-def lost(loaded: Loaded) -> set[str]:
+def error_texts(loaded: Loaded) -> set[str]:
     return {error.summary for error in errors_of({"": loaded})}
 
 

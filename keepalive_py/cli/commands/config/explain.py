@@ -69,14 +69,14 @@ def explain(args: argparse.Namespace) -> int:
 
 
 def unknown(title: str, name: str, known: list[str], shown: list[str]) -> int:
+    """Report an unknown name with the nearest of `known`, or else with the list `shown`. Return 1."""
     close = nearest(name, known)
-    hint = (
-        f"did you mean `{close}`?"
-        if close
-        else f"there are {', '.join(shown)}"
-        if shown
-        else "there are none"
-    )
+    if close:
+        hint = f"did you mean `{close}`?"
+    elif shown:
+        hint = f"there are {', '.join(shown)}"
+    else:
+        hint = "there are none"
     print(f"keepalive-ctl: there is no {title} `{name}`: {hint}", file=sys.stderr)
     return 1
 
@@ -165,18 +165,19 @@ def keyword(args: argparse.Namespace) -> int:
         print(f"{names} in {title}\n    {meaning}")
         here = status if declaration.no_effect_reason else ""
         facts = {"value": value, "unit": unit, "default": default, "since": since, "here": here}
-        print(
-            "".join(f"    {name:<8} {text}\n" for name, text in facts.items() if text not in ("", "–")),
-            end="",
-        )
+        for name, text in facts.items():
+            if text not in ("", "–"):
+                print(f"    {name:<8} {text}")
     return 0
 
 
 def find_blocks(grammar: Grammar, name: str) -> Iterator[tuple[str, Keyword]]:
     """Return the titles of the blocks that have this keyword, and its declaration in each."""
-    if (declaration := grammar.find(name)) is not None:
+    declaration = grammar.find(name)
+    if declaration is not None:
         yield grammar.title, declaration
-    for inner in {id(block): block for block in grammar.blocks.values()}.values():
+    distinct_blocks = {id(block): block for block in grammar.blocks.values()}
+    for inner in distinct_blocks.values():
         yield from find_blocks(inner, name)
 
 

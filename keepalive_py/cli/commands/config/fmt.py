@@ -37,11 +37,18 @@ def run(args: argparse.Namespace) -> int:
     """Return 1 if --check found a file in another layout, 2 if a file cannot be read."""
     if args.flat:
         return max(print_flat(args, file) for file in args.files)
-    handle = report_change if args.check else replace if args.write else print_text
+    handle: Callable[[str, str, str], int]
+    if args.check:
+        handle = report_change
+    elif args.write:
+        handle = replace
+    else:
+        handle = print_text
     return max(format_file(file, handle) for file in args.files)
 
 
 def format_file(file: str, handle: Callable[[str, str, str], int]) -> int:
+    """Call `handle` with a file's name, its text and its formatted text. Return the exit status."""
     try:
         text = read_input(file)
         return handle(file, text, format_text(text))

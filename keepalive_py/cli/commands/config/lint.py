@@ -121,11 +121,14 @@ def from_table(table: Table) -> list[Found]:
 
 
 def _found(entry: ServiceEntry) -> Found:
-    service, key = entry.service, entry.service.key
+    service = entry.service
+    key = entry.service.key
+    if key.endpoint is None:
+        head = f"fwmark {key.fwmark}"
+    else:
+        head = f"{key.endpoint.address} {key.endpoint.port}"
     imported = Found(
-        head=f"fwmark {key.fwmark}"
-        if key.endpoint is None
-        else f"{key.endpoint.address} {key.endpoint.port}",
+        head=head,
         protocol=key.protocol.name if key.protocol else None,
         scheduler=service.scheduler,
         flags=tuple(word for flag, word in FLAGS.items() if flag in service.flags),
@@ -140,10 +143,12 @@ def _found(entry: ServiceEntry) -> Found:
 
 
 def _netmask(service: Service) -> str | None:
-    whole = 128 if service.key.family is Family.INET6 else 0xFFFFFFFF
-    if service.netmask == whole or not service.persistence_timeout:
+    """Return the persistence granularity as it is written, or None if it is the default or has no effect."""
+    is_ipv6 = service.key.family is Family.INET6
+    single_host = 128 if is_ipv6 else 0xFFFFFFFF  # a prefix length, or a mask
+    if service.netmask == single_host or not service.persistence_timeout:
         return None
-    return str(service.netmask if whole == 128 else IPv4Address(service.netmask))
+    return str(service.netmask if is_ipv6 else IPv4Address(service.netmask))
 
 
 def _real(destination: Destination) -> Real:
@@ -153,7 +158,8 @@ def _real(destination: Destination) -> Real:
         if destination.tunnel.type is TunnelType.GUE:
             words += ["port", str(destination.tunnel.port)]
         words.append(TUNNEL_CHECKSUMS[destination.tunnel.checksum])
-    address, port = str(destination.endpoint.address), destination.endpoint.port
+    address = str(destination.endpoint.address)
+    port = destination.endpoint.port
     return Real(
         address, port, " ".join(words), destination.weight, destination.u_threshold, destination.l_threshold
     )

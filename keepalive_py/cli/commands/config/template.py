@@ -42,7 +42,8 @@ def run(args: argparse.Namespace) -> int:
         return 0
     if args.template is None:
         raise KeepaliveError("-t TEMPLATE is missing; --list shows the available ones")
-    template, values = find_template(args.template), args.values and find_template(args.values)
+    template = find_template(args.template)
+    values = args.values and find_template(args.values)
     result = render_limited(template, values, args.node)
     if result.error is not None:
         print_diagnostics([*result.warnings, result.error], sys.stderr)
@@ -51,7 +52,7 @@ def run(args: argparse.Namespace) -> int:
     if any(diagnostic.severity is Severity.ERROR for diagnostic in diagnostics):
         print_diagnostics(diagnostics, sys.stderr)
         return 1
-    if not args.check:  # which reports them itself
+    if not args.check:  # with --check, `check` prints them
         print_diagnostics(result.warnings, sys.stderr)
     write_document(result.text)
     if not args.check:

@@ -1,4 +1,4 @@
-"""`keepalive-ctl config validate`: the verdict of a reload on a file that is not installed yet."""
+"""`keepalive-ctl config validate`: tell whether a reload would accept a file that is not installed yet."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def run(args: argparse.Namespace) -> int:
     text = encode_text(read_input(args.file))
     candidate = Candidate(os.path.abspath(args.target) if args.target else "", text)
     if args.no_daemon or not is_listening(args.control):
-        preview = judge_alone(candidate, args)
+        preview = preview_without_daemon(candidate, args)
     else:
         with candidate.offered(args.control) as token:
             preview = Client(args.control).get("/v1/config/preview", candidate=token)
@@ -61,7 +61,9 @@ def run(args: argparse.Namespace) -> int:
 
 
 def is_listening(path: str) -> bool:
-    """A daemon that is busy, or closed to this user, counts too: its verdict may be another."""
+    """Tell whether a daemon has the socket. One that is busy, or denies this user access, counts too, because
+    its answer may differ from an evaluation without it.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         try:
             probe.connect(path)
@@ -70,8 +72,11 @@ def is_listening(path: str) -> bool:
     return True
 
 
-def judge_alone(candidate: Candidate, args: argparse.Namespace) -> Json:
-    """Take the installed files for the running configuration. Without any, each loss is new."""
+def preview_without_daemon(candidate: Candidate, args: argparse.Namespace) -> Json:
+    """Evaluate the reload here, with the installed files as the running configuration.
+
+    If there are none, each setting that the new file would lose counts as a new loss.
+    """
     installed = DEFAULT_CONFIG if os.path.exists(DEFAULT_CONFIG) else ""
     candidate_path = candidate.path or os.path.abspath(args.file)
     options = options_of(args, args.use_file or installed or candidate_path)

@@ -1,5 +1,9 @@
-"""`keepalive-ctl config status`, `history`, `show` and `rollback`: the running configuration and the saved
-ones."""
+"""`keepalive-ctl config status`, `history`, `show` and `rollback`.
+
+The daemon saves each configuration that it has applied as a numbered generation. These commands show the
+running one, list and print the saved ones, and return to one of them. `reload` and `config validate` share
+the functions that print a refusal or a preview.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +29,8 @@ if TYPE_CHECKING:
 
 Json = dict[str, Any]
 
-EXIT_REFUSED, EXIT_PENDING = 1, 3
+EXIT_REFUSED = 1
+EXIT_PENDING = 3
 POLL_INTERVAL = 0.5  # seconds
 
 
@@ -72,7 +77,10 @@ def status_lines(config: Json) -> Iterator[str]:
         yield f"           differs from the files: {config['instead_of_files']}"
     if config.get("state") == "on_trial":
         yield "           it is on trial, and other reloads wait"
-    yield from refusal_lines(config) if config["refused"] else hold_lines(config)
+    if config["refused"]:
+        yield from refusal_lines(config)
+    else:
+        yield from hold_lines(config)
     if not config.get("finished", True):
         yield "the reload is still in progress"
 
@@ -92,6 +100,7 @@ def refusal_lines(config: Json) -> Iterator[str]:
 
 
 def hold_lines(config: Json) -> Iterator[str]:
+    """Describe the files that are on hold, which a restart would not apply."""
     causes = {}
     for hold in config.get("holds", ()):
         causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
@@ -107,7 +116,7 @@ def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:
 
 
 def print_warnings(reply: Json) -> None:
-    """Leave out the one that a refusal quotes."""
+    """Print the warnings of a reload, except those that its refusal quotes or the operator has waived."""
     for line in reply.get("warnings", ()):
         if line not in (reply["refused"] or "") and line not in reply.get("waived", ()):
             print(f"warning: {line}")
@@ -128,7 +137,9 @@ def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | No
             print(f"the reload would {effect}", file=refusals)
         if preview.get("remedy"):
             print(f"hint: {preview['remedy']}", file=refusals)
-    return EXIT_REFUSED if preview["refused"] else EXIT_PENDING if preview["pending_confirmation"] else 0
+    if preview["refused"]:
+        return EXIT_REFUSED
+    return EXIT_PENDING if preview["pending_confirmation"] else 0
 
 
 def timestamp(seconds: float) -> str:
@@ -149,8 +160,9 @@ def history(client: Client, args: argparse.Namespace) -> int:
         generations = [generation.as_json() for generation in open_generations(args.state_directory).all()]
     if args.json:
         print_json(aliases.CONFIGURATION.with_former(generations))
-    for generation in () if args.json else generations:
-        print(history_line(generation))
+    else:
+        for generation in generations:
+            print(history_line(generation))
     return 0
 
 
@@ -202,7 +214,8 @@ def texts_of(client: Client, args: argparse.Namespace) -> Json | None:
         reply: Json = client.get(f"/v1/config/history/{args.generation}")
         return reply
     generations = open_generations(args.state_directory)
-    generation, capture = generations.find(args.generation), generations.texts(args.generation)
+    generation = generations.find(args.generation)
+    capture = generations.texts(args.generation)
     if generation is None or capture is None:
         return None
     return {**asdict(generation), **capture.as_json()}

@@ -87,9 +87,11 @@ def pool_lines(server: Row) -> Iterator[str]:
     yield f"{pool} (configured {server['configured_weight']})"
     if server.get("source", "file") != "file":
         yield f"source: {server['source']}"
-    if reason := idle_reason(server):
+    reason = idle_reason(server)
+    if reason:
         yield reason
-    if clients := server.get("clients"):
+    clients = server.get("clients")
+    if clients:
         if clients["ejection"]:
             yield f"it returns when it answers, from {timestamp(clients['ejection']['trial_at'])} on"
         yield f"handshakes of clients: {clients['begun']} begun, {clients['completed']} completed"
@@ -103,8 +105,10 @@ def pool_lines(server: Row) -> Iterator[str]:
         until = f" until {timestamp(override['expires_at'])}" if override["expires_at"] else ""
         reason = override["reason"] or "no reason given"
         yield f"override: {override_action(override)} by {override['by']}{until}, {reason}"
-    if (counters := server["counters"]) and counters["active_connections"] is not None:
-        active, inactive = counters["active_connections"], counters["inactive_connections"]
+    counters = server["counters"]
+    if counters and counters["active_connections"] is not None:
+        active = counters["active_connections"]
+        inactive = counters["inactive_connections"]
         yield f"{active} active, {inactive} inactive connections"
 
 

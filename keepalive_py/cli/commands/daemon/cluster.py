@@ -57,11 +57,9 @@ def run(client: Client, args: argparse.Namespace) -> int:
         elif not reply:
             print("no cluster: there is no `cluster` block in the configuration")
         else:
-            print(
-                "\n".join(
-                    (*table(HEADS, map(cells, rows(reply)), Colorizer()), *map(wrapped, remarks(reply)))
-                )
-            )
+            lines = list(table(HEADS, map(cells, rows(reply)), Colorizer()))
+            lines += map(wrapped, remarks(reply))
+            print("\n".join(lines))
 
     repeat(show, args.watch)
     if not reply or reply["error"]:
@@ -124,7 +122,7 @@ def cells(row: Row) -> Sequence[Cell]:
 
 
 def addresses_cell(addresses: Sequence[str]) -> Cell:
-    """A script that searches the output gets all of them."""
+    """Shorten the list only on a terminal, so that a script that searches the output gets all addresses."""
     if len(addresses) > MAX_ADDRESSES and sys.stdout.isatty():
         return f"{addresses[0]} and {len(addresses) - 1} more"
     return ", ".join(addresses) or "-"
@@ -178,9 +176,8 @@ def remarks(reply: Row) -> Iterator[str]:
     """Yield what needs attention."""
     if reply["error"]:
         age = format_duration(time.time() - reply["followed_at"]) if reply["followed_at"] else ""
-        yield f"etcd is not reachable: {reply['error']}; " + (
-            f"the last known state is {age} old" if age else "no state is known"
-        )
+        known_state = f"the last known state is {age} old" if age else "no state is known"
+        yield f"etcd is not reachable: {reply['error']}; {known_state}"
     outage = reply["maintenance"]
     if outage:
         since = format_duration(time.time() - outage["created_at"])
@@ -196,24 +193,30 @@ def version_remarks(reply: Row) -> Iterator[str]:
     newest = reply.get("newest_version")
     if not newest:
         return
-    state = "is complete" if newest["is_complete"] else "is being rolled out"
-    state = f"failed on {newest['failure']}" if newest["failure"] else state
-    running = {name: node.get("version_running") for name, node in reply["nodes"].items()}
-    others = [
-        f"{name} runs {f'version {number}' if number else 'none'}"
-        for name, number in running.items()
-        if number not in (None, newest["number"])
-    ]
+    if newest["failure"]:
+        state = f"failed on {newest['failure']}"
+    elif newest["is_complete"]:
+        state = "is complete"
+    else:
+        state = "is being rolled out"
+    others = []
+    for name, node in reply["nodes"].items():
+        number = node.get("version_running")
+        if number not in (None, newest["number"]):
+            others.append(f"{name} runs version {number}" if number else f"{name} runs none")
     yield "; ".join((f"version {newest['number']} of the shared file {state}", *others))
 
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
+    # "" means that the node may stop, and None that the reply does not say.
     blocker = client.get("/v1/cluster").get("stop_obstacle")
-    status = client.get("/v1/status") if blocker is None else {}
-    blocker = status.get("stop_obstacle", blocker)  # an older daemon lacks it
-    if blocker is None and (replication := status.get("session_replication")):
-        blocker = "" if replication["can_stop"] else "no other node has copies of all its connections"
+    if blocker is None:
+        status = client.get("/v1/status")
+        blocker = status.get("stop_obstacle")  # an older daemon lacks it
+        replication = status.get("session_replication")
+        if blocker is None and replication and not replication["can_stop"]:
+            blocker = "no other node has copies of all its connections"
     if blocker:
         print(f"keepalive-ctl: this node should not stop now: {blocker}", file=sys.stderr)
     return EXIT_MUST_STAY if blocker else 0

@@ -1,4 +1,8 @@
-"""`keepalive-ctl cluster config`: the configuration file that the nodes of a cluster share."""
+"""`keepalive-ctl cluster config`: the configuration file that the nodes of a cluster share.
+
+`put` publishes a numbered version of the file in etcd. The daemons then roll it out, by default one node at a
+time, and these commands only poll the progress. A rollback is a new version with an earlier text.
+"""
 
 from __future__ import annotations
 
@@ -60,7 +64,9 @@ def put_arguments(parser: argparse.ArgumentParser) -> None:
 def put(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if the version failed on a node."""
     preview = fetch_preview(client, args.version)
-    is_shown = not (args.yes or args.json) and ask_before_removals(client, args.version, preview)
+    was_shown = False
+    if not args.yes and not args.json:
+        was_shown = ask_before_removals(client, args.version, preview)
     version = client.post(
         "/v1/cluster/versions",
         version=args.version,
@@ -74,8 +80,9 @@ def put(client: Client, args: argparse.Namespace) -> int:
         print_json(version)
     else:
         print(f"version {version['number']} is published")
-        for line in () if is_shown else preview_lines(preview):
-            print(line)
+        if not was_shown:
+            for line in preview_lines(preview):
+                print(line)
     return follow(client, version, args)
 
 
@@ -101,6 +108,7 @@ def undo(client: Client, args: argparse.Namespace) -> int:
 
 
 def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
+    """Wait for the rollout of a version, unless --no-wait is given. Return the exit status."""
     sys.stdout.flush()
     try:
         if missing := client.get("/v1/cluster").get("missing_nodes"):
@@ -115,13 +123,17 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
 
 
 def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
-    """Print the nodes as they take the version. Return 0 when all that are present run it."""
+    """Print the nodes as they apply the version. Return 0 when all nodes that are present run it, else 1.
+
+    There is no time limit while the rollout makes its normal progress. In any other state, for example
+    without etcd, the wait ends after MAX_UNKNOWN_TIME.
+    """
     printed: set[str] = set()
     deadline = time.monotonic() + MAX_UNKNOWN_TIME
     while True:
         status = client.get("/v1/cluster")
         newest = status.get("newest_version") or version
-        if is_way_back(version) and is_way_back(newest) and newest["digest"] == version["digest"]:
+        if is_rollback(version) and is_rollback(newest) and newest["digest"] == version["digest"]:
             version = newest  # another operator may have asked for the same undo
         if identity_of(newest) != identity_of(version):
             return explain_successor(client, version, newest, quiet=quiet)
@@ -131,17 +143,21 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
             if node.get("version_running") is not None
         }
         taken = {name for name, node in nodes.items() if runs(node, version)}
-        for name in sorted(taken - printed) if not quiet else ():
-            print(f"{name} runs it", flush=True)
-            for remark in nodes[name].get("version_remarks", ()):
-                print(f"  {remark}", flush=True)
+        if not quiet:
+            for name in sorted(taken - printed):
+                print(f"{name} runs it", flush=True)
+                for note in nodes[name].get("version_remarks", ()):
+                    print(f"  {note}", flush=True)
         printed |= taken
-        is_followed = is_going_back(newest) and time.monotonic() <= deadline
-        if newest["failure"] and is_way_back(newest):
+        awaits_rollback = is_going_back(newest) and time.monotonic() <= deadline
+        if newest["failure"] and is_rollback(newest):
             print_failure("a node cannot go back, and the others do", newest["failure"])
-            print("  hint: mend that there and repeat, or use `config rollback` there", file=sys.stderr)
+            print(
+                "  hint: fix the cause on that node and repeat, or use `config rollback` there",
+                file=sys.stderr,
+            )
             return 1
-        if newest["failure"] and not is_followed:
+        if newest["failure"] and not awaits_rollback:
             print_failure("stopped, the other nodes stay as they are", newest["failure"])
             if has_text(status.get("config_file", ""), version):
                 print(
@@ -170,7 +186,7 @@ def has_text(path: str, version: Json) -> bool:
         return False
 
 
-def is_way_back(version: Json) -> bool:
+def is_rollback(version: Json) -> bool:
     return Version(version["number"], good=version.get("good", 0)).is_way_back
 
 
@@ -181,12 +197,12 @@ def is_going_back(version: Json) -> bool:
 
 
 def identity_of(version: Json) -> tuple[int, float]:
-    """A restored etcd can give a number twice."""
+    """Return the number with the time of creation, because a restored etcd can assign a number twice."""
     return version["number"], version["created_at"]
 
 
 def runs(node: Json, version: Json) -> bool:
-    """Nodes of earlier releases tell only the number."""
+    """Tell whether a node runs a version. Nodes of earlier releases report only the number."""
     created_at = node.get("version_created_at") or version["created_at"]
     return (node["version_running"], created_at) == identity_of(version)
 
@@ -233,7 +249,8 @@ def get(client: Client, args: argparse.Namespace) -> int:
 
 def diff(client: Client, args: argparse.Namespace) -> int:
     """Compare the file of this node with a version. Return 1 if they differ."""
-    status, number = client.get("/v1/cluster"), args.version
+    status = client.get("/v1/cluster")
+    number = args.version
     newest = status.get("newest_version")
     if number is None and newest is not None and newest["failure"]:
         number = newest.get("good") or newest["previous"] or None  # the one that the nodes run

@@ -1,4 +1,8 @@
-"""Describe the state of a virtual server, a real server or a check in words, with a colour."""
+"""Turn rows of the daemon's API into short texts for `status`, `services`, `servers` and `why`.
+
+A function that returns a pair returns (colour, text). The daemon may be of an older release, so newer fields
+are read with `get`.
+"""
 
 from __future__ import annotations
 
@@ -35,23 +39,24 @@ def service_state(service: Row) -> tuple[str, str]:
     if service["suspended"]:
         return "grey", "suspended"
     if uses_backups(service):
-        return "yellow", "backup servers in use" + ("" if service["quorum_up"] else ", no quorum")
+        text = "backup servers in use" if service["quorum_up"] else "backup servers in use, no quorum"
+        return "yellow", text
     sorry = service.get("sorry_server")
+    uses_sorry_server = bool(sorry and sorry["in_use"])
     if not service["quorum_up"]:
-        return "red", "no quorum" + (", sorry server in use" if sorry and sorry["in_use"] else "")
-    servers, kept = service["real_servers"], service["guards"]["kept_despite_failure"]
-    leaving = sum(server.get("state") == "leaving" for server in servers)
-    servers = [server for server in servers if server.get("state") != "leaving"]
-    alive, total = sum(server["alive"] for server in servers), len(servers)
+        return "red", "no quorum, sorry server in use" if uses_sorry_server else "no quorum"
+    kept = service["guards"]["kept_despite_failure"]
+    leaving = sum(server.get("state") == "leaving" for server in service["real_servers"])
+    servers = [server for server in service["real_servers"] if server.get("state") != "leaving"]
+    alive = sum(server["alive"] for server in servers)
+    total = len(servers)
     overrides = Counter(
         OVERRIDE_STATES[server["override"]["action"]] for server in servers if server["override"]
     )
-    more = f", {kept} kept although down" if kept else ""
     ejected = sum(server.get("state") == "ejected" for server in servers)
-    more += f", {ejected} ejected" if ejected else ""
-    more += f", {leaving} leaving" if leaving else ""
-    more += "".join(f", {count} {state}" for state, count in overrides.items())
-    if sorry and sorry["in_use"]:
+    counts = {"kept although down": kept, "ejected": ejected, "leaving": leaving, **overrides}
+    more = "".join(f", {count} {state}" for state, count in counts.items() if count)
+    if uses_sorry_server:
         return "red", f"sorry server in use, {alive} of {total} servers up{more}"
     if servers and not any(server["effective_weight"] for server in servers):
         return "red", f"no server gets connections, {alive} of {total} servers up{more}"
@@ -68,7 +73,7 @@ def server_state(server: Row) -> tuple[str, str]:
     if state == "up" and server["override"] is not None:
         return "yellow", OVERRIDE_STATES[server["override"]["action"]]
     if state == "up" and server.get("departure"):
-        return "yellow", "standing in"
+        return "yellow", "retained"
     if state == "up" and server["slow_start_percent"] < 100:
         return "yellow", "starting"
     if state in ("drained", "disabled") and not server["alive"]:
@@ -77,7 +82,7 @@ def server_state(server: Row) -> tuple[str, str]:
 
 
 def state_of(server: Row) -> str:
-    """Return the state that the daemon has decided. One before 0.4 gives only its causes."""
+    """Return the server's state. A daemon before 0.4 sends only its causes, of which the first decides."""
     causes = {
         "kept": server["kept_despite_failure"], "down": not server["alive"],
         "suppressed": server["suppressed"], "waiting": server["pool_weight"] is None, "up": True,
@@ -168,11 +173,9 @@ def override_target(override: Row) -> str:
 
 
 def override_action(override: Row) -> str:
-    return (
-        f"weight {override['weight']}"
-        if override["action"] == "weight"
-        else (OVERRIDE_STATES[override["action"]])
-    )
+    if override["action"] == "weight":
+        return f"weight {override['weight']}"
+    return OVERRIDE_STATES[override["action"]]
 
 
 def seconds_left(override: Row) -> float | None:

@@ -45,7 +45,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(client: Client, args: argparse.Namespace) -> int:
-    paint, last_id = Colorizer(), ""
+    paint = Colorizer()
+    last_id = ""
     latest = client.get("/v1/events", follow="false", kind=args.kind, limit=args.limit)["events"]
     for event in latest:
         last_id = event["id"]
@@ -84,7 +85,8 @@ def follow(client: Client, args: argparse.Namespace, last_id: str, paint: Colori
 
 def messages(lines: Iterable[str]) -> Iterator[tuple[str, Row]]:
     """Parse the server-sent events of a stream. Return each with its id."""
-    event_id, data = "", ""
+    event_id = ""
+    data = ""
     for line in lines:
         name, _, text = line.rstrip("\r\n").partition(": ")
         if name == "id":
@@ -93,7 +95,8 @@ def messages(lines: Iterable[str]) -> Iterator[tuple[str, Row]]:
             data = text
         elif not line.strip() and data:
             yield event_id, json.loads(data)
-            event_id, data = "", ""
+            event_id = ""
+            data = ""
 
 
 def show(event: Row, as_json: bool, paint: Colorizer) -> None:

@@ -95,10 +95,17 @@ def listing(
             if args.json:
                 print_json(reply)
             elif reply[resource]:
-                shown = (*names, *RATES), rate_cells
-                columns, convert = shown if getattr(args, "rates", False) else (heads, cells)
-                if convert is server_cells and any(map(is_from_a_pool, reply[resource])):
-                    columns, convert = SOURCE_HEADS, source_cells
+                columns: Sequence[str]
+                convert: Callable[[Row], Sequence[Cell]]
+                if getattr(args, "rates", False):
+                    columns = (*names, *RATES)
+                    convert = rate_cells
+                elif cells is server_cells and any(map(is_from_a_pool, reply[resource])):
+                    columns = SOURCE_HEADS
+                    convert = source_cells
+                else:
+                    columns = heads
+                    convert = cells
                 lines = table(*with_names(columns, convert, reply[resource]), Colorizer())
                 print("\n".join(lines))
             else:
@@ -123,9 +130,10 @@ def with_names(
 
 
 def nothing_found(resource: str, query: Mapping[str, str | None]) -> str:
-    names = [value for name in ("server", "service") if (value := query[name])]
+    names = list(filter(None, (query["server"], query["service"])))
+    selection = f" of {' and '.join(names)}" if names else ""
     state = f" in state {query['state']}" if query["state"] else ""
-    return f"no {resource}" + (f" of {' and '.join(names)}" if names else "") + state
+    return f"no {resource}{selection}{state}"
 
 
 def service_cells(row: Row) -> Sequence[Cell]:

@@ -1,4 +1,8 @@
-"""`keepalive-ctl drain`, `undrain`, `disable`, `enable`, `weight` and `overrides`."""
+"""`keepalive-ctl drain`, `undrain`, `disable`, `enable`, `weight` and `overrides`.
+
+An override is an operator's change that the daemon applies on top of the configuration. Its target is a real
+server, a virtual address or the whole node. The commands use the API's resource /v1/overrides.
+"""
 
 from __future__ import annotations
 
@@ -143,7 +147,8 @@ def list_arguments(parser: argparse.ArgumentParser) -> None:
 
 def target_of(args: argparse.Namespace) -> dict[str, object]:
     """Return the parameters of the API for the target. Raises KeepaliveError unless there is exactly one."""
-    vip, node = getattr(args, "vip", None), getattr(args, "node", False)
+    vip = getattr(args, "vip", None)
+    node = getattr(args, "node", False)
     if sum(map(bool, (args.server, vip, node))) != 1:
         raise KeepaliveError("give exactly one of SERVER, --vip ADDRESS and --node")
     return {
@@ -168,7 +173,7 @@ def create(action: str) -> Run:
             "force": args.force or None,
             "on_behalf_of": os.environ.get("SUDO_USER"),
         }
-        reply = post_in_turn(client, body, getattr(args, "lock_timeout", 0.0))
+        reply = post_with_retries(client, body, getattr(args, "lock_timeout", 0.0))
         if args.json:
             print_json(reply)
         else:
@@ -179,9 +184,10 @@ def create(action: str) -> Run:
     return asking(run)
 
 
-def post_in_turn(client: Client, body: Row, timeout: float) -> Row:
+def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
     """Create an override. Repeat that for `timeout` seconds while the other nodes cannot spare this one."""
-    deadline, printed = time.monotonic() + timeout, ""
+    deadline = time.monotonic() + timeout
+    printed = ""
     while True:
         try:
             return dict(client.post("/v1/overrides", **body))
@@ -198,8 +204,11 @@ def post_in_turn(client: Client, body: Row, timeout: float) -> Row:
 
 def result_lines(reply: Row) -> Iterator[str]:
     for override in (*reply.get("overrides", ()), *reply.get("addresses", ())):
-        everywhere = " in all its virtual servers" if override.get("service") == "" else ""
-        everywhere += " on all nodes" if override.get("cluster") else ""
+        everywhere = ""
+        if override.get("service") == "":
+            everywhere += " in all its virtual servers"
+        if override.get("cluster"):
+            everywhere += " on all nodes"
         left = seconds_left(override)
         ending = "until it is removed" if left is None else f"for {format_duration(left)}"
         yield f"{override_target(override)}{everywhere}: {override_action(override)}, {ending}"
@@ -221,6 +230,7 @@ def replaced_lines(reply: Row) -> Iterator[str]:
 
 
 def prevailing_lines(reply: Row) -> Iterator[str]:
+    """Name the other overrides that still apply after the change."""
     others = (*reply.get("prevailing", ()), *reply.get("kept", ()))
     for text in dict.fromkeys(map(summary, others)):
         yield f"but this still holds: {text}"
@@ -231,19 +241,19 @@ def summary(override: Row) -> str:
 
 
 def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[str]:
-    """Say that the change holds only here, unless the operator has asked for just that. `given` are the
-    arguments of the command."""
-    if not (features := reply.get("peers_not_reached")) or given["local"] or given.get("node"):
+    """Warn that the change applies only to this node, and print the command for the other nodes.
+
+    There is no warning if the operator has asked for a local change. `given` has the command's arguments.
+    """
+    features = reply.get("peers_not_reached")
+    if not features or given["local"] or given.get("node"):
         return
     if not given["server"]:
         yield "this holds on this node alone, so its peers may serve the address"
         return
-    words = [
-        "keepalive-ctl",
-        command,
-        given["server"],
-        *([str(given["weight"])] if command == "weight" else []),
-    ]
+    words = ["keepalive-ctl", command, given["server"]]
+    if command == "weight":
+        words.append(str(given["weight"]))
     for option, name in (
         ("--service", "service"),
         ("--for", "seconds"),
@@ -252,7 +262,8 @@ def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[
     ):
         if value := given.get(name):
             words += [option, value if isinstance(value, str) else f"{value:.0f}s"]
-    words += ["--force"] if given.get("force") else []
+    if given.get("force"):
+        words.append("--force")
     yield f"this holds on this node alone: without etcd it does not reach its peers ({', '.join(features)})"
     yield f"run on each of the other nodes: {shlex.join(words)}"
 
@@ -262,7 +273,8 @@ def wait_drained(
 ) -> int:
     """Print what remains whenever it changes. Return 0 when nothing does, 1 after the timeout. `created`
     are the drains of servers."""
-    deadline, printed = time.monotonic() + timeout, ""
+    deadline = time.monotonic() + timeout
+    printed = ""
     while True:
         listing = client.get("/v1/overrides")
         if args.server:
@@ -296,8 +308,10 @@ def remaining_connections(listing: Row, created: Sequence[Row]) -> tuple[int | N
         if remaining is None:
             return None, f"connections left: unknown ({row['obstacle']})"
         count += remaining
+    if not count:
+        return 0, "no connections left"
     where = " on this node" if any(drain.get("cluster") for drain in created) else ""
-    return count, f"{pluralize(count, 'connection')} left{where}" if count else "no connections left"
+    return count, f"{pluralize(count, 'connection')} left{where}"
 
 
 def remaining_addresses(listing: Row, drained_vip: str | None) -> tuple[int, str]:

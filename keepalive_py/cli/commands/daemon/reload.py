@@ -1,4 +1,8 @@
-"""`keepalive-ctl reload`: reload the configuration, wait for the result and report it."""
+"""`keepalive-ctl reload`: reload the configuration, wait for the result and report it.
+
+With --trial, the daemon watches the node after the reload, and rolls back if clients suffer. After a rollback
+the files are on hold, and --keep-rollback refuses to apply them.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +27,7 @@ from keepalive_py.cli.commands.config.versions import (
 
 DEFAULT_TRIAL_TIME: Final = 10.0  # seconds, as `settle_time` of a cluster
 MAX_TRIAL_TIME: Final = 3600.0
-NO_VERDICT: Final[dict[str, Any]] = {
+NO_TRIAL_RESULT: Final[dict[str, Any]] = {
     "state": "failed",
     "failure": "the daemon has restarted during the trial",
 }
@@ -94,7 +98,7 @@ def run(client: Client, args: argparse.Namespace) -> int:
         keep_rollback=keep_rollback or None,
     )
     config = wait_finished(client, reply)
-    trial = config.get("trial") or NO_VERDICT
+    trial = config.get("trial") or NO_TRIAL_RESULT
     if args.trial is not None and trial["state"] == "passed":  # any refusal is that of a later request
         config |= {"refused": None, "pending_confirmation": None}
     status = exit_status(config)

@@ -26,6 +26,7 @@ from keepalive_py.problem import Problem, Severity
 
 GOOD_MODULE_STATES = ("works", "loaded")
 MAX_LINES = 20  # for each kind of problem
+OVERVIEW_WEIGHT = 2  # /v1/overview has a list for each server, with the weight at this index
 
 Row = dict[str, Any]
 
@@ -50,15 +51,20 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 
 def summary(status: Row, paint: Colorizer) -> Iterator[str]:
-    services, servers = status["services"], status["servers"]
-    uptime, kept = format_duration(status["uptime_seconds"]), servers["kept_despite_failure"]
+    services = status["services"]
+    servers = status["servers"]
+    uptime = format_duration(status["uptime_seconds"])
     yield f"keepalive-py {status['version']} on {status['host']}, pid {status['pid']}, up {uptime}"
-    yield f"services   {ratio(services['with_quorum'], services['total'], paint)} have their quorum" + (
-        f", {services['suspended']} suspended" if services["suspended"] else ""
-    )
-    yield f"servers    {ratio(servers['alive'], servers['total'], paint)} alive" + (
-        paint("red", f", {kept} kept although down") if kept else ""
-    ) + (paint("yellow", f", {servers['suppressed']} damped") if servers["suppressed"] else "")  # fmt: skip
+    line = f"services   {ratio(services['with_quorum'], services['total'], paint)} have their quorum"
+    if services["suspended"]:
+        line += f", {services['suspended']} suspended"
+    yield line
+    line = f"servers    {ratio(servers['alive'], servers['total'], paint)} alive"
+    if servers["kept_despite_failure"]:
+        line += paint("red", f", {servers['kept_despite_failure']} kept although down")
+    if servers["suppressed"]:
+        line += paint("yellow", f", {servers['suppressed']} damped")
+    yield line
     yield f"table      {', '.join(table_state(status['table'], paint))}"
     if capacity := status.get("capacity"):
         yield f"capacity   {tightest_resource(capacity['resources'][0])}"
@@ -110,16 +116,15 @@ def configuration_lines(config: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def ratio(good: int, total: int, paint: Colorizer) -> str:
-    return paint(
-        "yellow"
-        if isinstance(good, Missing)
-        else "green"
-        if good == total
-        else "red"
-        if not good
-        else "yellow",
-        f"{good} of {total}",
-    )
+    if isinstance(good, Missing):  # a daemon of another release has not sent the number
+        colour = "yellow"
+    elif good == total:
+        colour = "green"
+    elif not good:
+        colour = "red"
+    else:
+        colour = "yellow"
+    return paint(colour, f"{good} of {total}")
 
 
 def table_state(table: Row, paint: Colorizer) -> Iterator[str]:
@@ -194,14 +199,16 @@ def problems(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
     """List the problems, then virtual servers that do not serve, then real servers that are not up."""
     for row in status["problems"]:
         yield from problem_lines(Problem.from_json(row), paint)
-    services, servers = status["services"], status["servers"]
+    services = status["services"]
+    servers = status["servers"]
     if (
         services["with_quorum"] < services["total"]
         or services["emptied_by_override"]
         or services.get("with_backups")
     ):
         rows = client.get("/v1/overview")["overview"]
-        yield from truncate([line for row in rows if (line := service_problem(row, paint))], "services")
+        lines = [service_problem(row, paint) for row in rows]
+        yield from truncate([line for line in lines if line], "services")
     if servers["suppressed"]:
         rows = [row for row in client.get("/v1/servers", state="up")["servers"] if row["suppressed"]]
         yield from truncate([server_problem(row, paint) for row in rows], "servers")
@@ -229,7 +236,7 @@ def service_problem(row: Row, paint: Colorizer) -> str:
         if row.get("tier") == "primary" and row["served"]:
             effect = "the remaining servers get the connections"
         return paint("red", "no quorum  ") + f"{service_address(row)}: {effect}"
-    if row["servers"] and not any(server[2] for server in row["servers"]):
+    if row["servers"] and not any(server[OVERVIEW_WEIGHT] for server in row["servers"]):
         effect = "the sorry server is in use" if sorry and sorry["in_use"] else "no server gets connections"
         return paint("red", "empty      ") + f"{service_address(row)}: {effect}"
     return ""

@@ -41,9 +41,12 @@ def preview_lines(preview: Json) -> Iterator[str]:
 def ask_before_removals(client: Client, number: int | None, preview: Json) -> bool:
     """On a terminal, show the preview and ask if a service with clients goes. Return whether it was shown.
     Raises KeepaliveError unless the answer is yes."""
-    is_terminal = all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout))
+    if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout)):
+        return False
     agreed: set[str] = set()
-    while is_terminal and (number or not preview["refused"]) and _with_clients(preview) - agreed:
+    while _with_clients(preview) - agreed:
+        if not number and preview["refused"]:
+            break
         print("\n".join(preview_lines(preview)))
         print("Remove these services from all nodes? [y/N] ", end="", flush=True)
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
@@ -54,5 +57,5 @@ def ask_before_removals(client: Client, number: int | None, preview: Json) -> bo
 
 
 def _with_clients(preview: Json) -> set[str]:
-    """An unknown count is taken for clients."""
+    """Return the removed services that have connections, or an unknown number of them."""
     return {row["service"] for row in preview.get("removed_services", ()) if row["connections"] != 0}

@@ -38,7 +38,8 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 
 def cells(row: Row) -> Sequence[Cell]:
-    timer, priority = row.get("next_timer_seconds"), row.get("effective_priority", "-")
+    timer = row.get("next_timer_seconds")
+    priority = row.get("effective_priority", "-")
     master = row.get("master") or "-"
     if row["state"] == "MASTER":
         master = "this node"
