@@ -5,7 +5,7 @@
 | `daemon`, `faults`, `expectations` | a running daemon, what a test does to it, and assertions about it |
 | `pair`, `switch` | several daemons, and the network between them |
 | `in_process`, `vrrp_process` | the daemon's runtime and its VRRP process, without processes of their own |
-| `host`, `programs`, `stand_ins`, `confinement` | the simulated host, and the paths and listeners on it |
+| `host`, `programs`, `stubs`, `confinement` | the simulated host, and the paths and listeners on it |
 | `sandbox` | what the daemon may touch, and the refusal of the rest |
 | `machine`, `network`, `kernel`, `interfaces` | links, addresses and routes in memory |
 | `servers`, `dialogues`, `application`, `asgi` | servers with switchable behaviour, and their protocols |
@@ -13,7 +13,7 @@
 | `described`, `proxy_header` | real servers as the test describes them |
 | `checkout`, `reading` | the test's files that replace /etc/keepalived, and how they are loaded |
 | `spellings`, `names`, `criteria` | the names and events that a test can ask for |
-| `doubts` | warnings about expectations that could not have failed |
+| `kit_warnings` | warnings about expectations that could not have failed |
 | `functions` | the functions of PYTHON_CHECK, without a worker |
 | `dns` | the answers for `dns_pool` |
 | `verdicts` | checks with results that the test sets |
@@ -49,10 +49,10 @@ from keepalive_py.testing.daemon import Daemon, run_daemon
 from keepalive_py.testing.described import DescribedServer
 from keepalive_py.testing.dialogues import Answer
 from keepalive_py.testing.dns import Srv
-from keepalive_py.testing.doubts import KitWarning
 from keepalive_py.testing.events import Mark, RecordedEvent
 from keepalive_py.testing.former_names import add_former_names
 from keepalive_py.testing.functions import run_function
+from keepalive_py.testing.kit_warnings import KitWarning
 from keepalive_py.testing.network import MemoryNetwork
 from keepalive_py.testing.pair import Pair, run_pair
 from keepalive_py.testing.records import Mail, WebhookCall

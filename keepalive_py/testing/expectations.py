@@ -5,7 +5,7 @@ Each method has the same steps:
 1. Translate the test's names into the daemon's spelling (`spellings`, `names`, `criteria`).
 2. Poll the daemon until the expectation is met, or the time is over.
 3. If it is not met, raise AssertionError with the difference and the relevant events.
-4. If it is met but could not have failed, for example because no check has run, issue a warning (`doubts`).
+4. If it is met but could not have failed, for example because no check has run, warn (`kit_warnings`).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import Final, TypeVar
 
 from keepalive_py.health.service_state import ServerState
 from keepalive_py.health.verdict import Reason
-from keepalive_py.testing import doubts
+from keepalive_py.testing import kit_warnings
 from keepalive_py.testing.criteria import FIELDS, Criteria, instance_name
 from keepalive_py.testing.events import (
     Mark,
@@ -102,7 +102,7 @@ class Expectations:
             self._fail(
                 f"the table is not as expected (- expected, + present):\n{text}", self._of_services(differing)
             )
-        doubts.warn("expect_table shows little", self._table_warnings(None))
+        kit_warnings.warn("expect_table shows little", self._table_warnings(None))
 
     async def expect_service(
         self, service: str, servers: Mapping[str, int], *, within: float = TIMEOUT
@@ -124,7 +124,7 @@ class Expectations:
                 f"{service} is not as expected (- expected, + present):\n{text}{others}",
                 self._of_services(wanted),
             )
-        doubts.warn("expect_service shows little", self._table_warnings(canonical(service)))
+        kit_warnings.warn("expect_service shows little", self._table_warnings(canonical(service)))
 
     def _in_table_spelling(self, table: Weights, expected: Weights) -> Weights:
         """Return `expected` with its services and servers named as in the table. Raises UnknownName."""
@@ -156,8 +156,8 @@ class Expectations:
             return
         servers = self._servers(service, None)
         alive = [server for server in servers if server.alive]
-        yield from doubts.about_checks(alive, are_real=True)
-        yield from doubts.about_clients(servers, backends)
+        yield from kit_warnings.about_checks(alive, are_real=True)
+        yield from kit_warnings.about_clients(servers, backends)
 
     async def expect_event(
         self,
@@ -228,7 +228,7 @@ class Expectations:
                 f"there is no event with {criteria} only because of `alpha`: {'; '.join(never_up)}",
                 self._of_subject(criteria),
             )
-        doubts.warn(
+        kit_warnings.warn(
             f"expect_no_event({kind!r}) shows little", (*never_up, *self._no_event_warnings(criteria))
         )
 
@@ -240,17 +240,19 @@ class Expectations:
             if service is None or (service_name(service.vs), str(server.rs.endpoint)) in were_up:
                 continue
             has_live_server = any(member.alive for member in service.servers)
-            is_empty = criteria.kind in doubts.SERVICE_FAILURES and not has_live_server
-            if criteria.kind in doubts.SERVER_FAILURES or is_empty:
-                yield from doubts.failing_checks(server, criteria.check, criteria.reason)
+            is_empty = criteria.kind in kit_warnings.SERVICE_FAILURES and not has_live_server
+            if criteria.kind in kit_warnings.SERVER_FAILURES or is_empty:
+                yield from kit_warnings.failing_checks(server, criteria.check, criteria.reason)
 
     def _no_event_warnings(self, criteria: Criteria) -> Iterator[str]:
         """Yield the reasons why no event with these criteria could have happened."""
         servers = self._servers(criteria.service, criteria.server)
         backends = self.environment.backends
-        yield from doubts.about_kind(criteria.kind, servers, criteria.check, are_real=backends is not None)
-        if backends is not None and criteria.kind in doubts.CHECKED_KINDS:
-            yield from doubts.about_clients(servers, backends)
+        yield from kit_warnings.about_kind(
+            criteria.kind, servers, criteria.check, are_real=backends is not None
+        )
+        if backends is not None and criteria.kind in kit_warnings.CHECKED_KINDS:
+            yield from kit_warnings.about_clients(servers, backends)
         if "instance" in FIELDS[criteria.kind] and not self.environment.names.instances:
             yield "the configuration has no vrrp_instance"
         if criteria.kind.startswith(("vip_", "uplink")) and not self.environment.names.prefixes:
@@ -268,7 +270,7 @@ class Expectations:
             text = "\n".join([f"expected to be announced: {sorted(expected)}", *lines])
             self._fail(text, self._of_addresses(wrong))
         if not names.prefixes and not states:
-            doubts.warn("expect_announced shows little", ["the configuration has no bgp_announcer"])
+            kit_warnings.warn("expect_announced shows little", ["the configuration has no bgp_announcer"])
 
     async def expect_state(self, instance: str, state: str, *, within: float = TIMEOUT) -> None:
         """Expect a VRRP instance to be MASTER, BACKUP or FAULT."""

@@ -9,8 +9,8 @@ from keepalive_py.health.verdict import Reason
 from keepalive_py.net import Endpoint
 from keepalive_py.system.atomic_write import write_atomic
 from keepalive_py.testing.dns import Srv
-from keepalive_py.testing.doubts import warn
 from keepalive_py.testing.host import InProcessEnvironment, SimulatedHost
+from keepalive_py.testing.kit_warnings import warn
 from keepalive_py.testing.programs import require_name
 from keepalive_py.testing.sandbox import inside
 from keepalive_py.testing.spellings import canonical, choose, service_name, unknown

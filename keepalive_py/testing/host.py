@@ -70,7 +70,7 @@ from keepalive_py.testing.reading import loaded, vetted
 from keepalive_py.testing.records import Mail, Records
 from keepalive_py.testing.redirection import Redirection
 from keepalive_py.testing.sandbox import Sandbox
-from keepalive_py.testing.stand_ins import ConfinedGateway, RecordedFifo, SimulatedBfd, SimulatedModules
+from keepalive_py.testing.stubs import ConfinedGateway, RecordedFifo, SimulatedBfd, SimulatedModules
 from keepalive_py.testing.switch import RawSocket, Switch
 from keepalive_py.testing.verdicts import ScriptedProbes, Verdicts
 from keepalive_py.testing.vrrp_process import SimulatedVrrpProcess

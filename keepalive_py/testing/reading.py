@@ -30,7 +30,7 @@ from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.checkout import is_lost_include
 from keepalive_py.system import log
 from keepalive_py.testing.checkout import CONFIG_DIRECTORY, Checkout
-from keepalive_py.testing.doubts import warn
+from keepalive_py.testing.kit_warnings import warn
 
 __all__ = ["load_runnable", "loaded", "vetted"]
 
