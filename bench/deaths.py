@@ -149,7 +149,7 @@ def main() -> int:
     parser.add_argument(
         "--methods", nargs="+", choices=["NAT", "FNAT", "DR", "TUN", "ECMP"], default=["NAT", "FNAT"]
     )
-    parser.add_argument("--faults", nargs="+", choices=[*FAULTS, "rejects", "bars clients"], default=FAULTS)
+    parser.add_argument("--faults", nargs="+", choices=[*FAULTS, "rejects", "denies clients"], default=FAULTS)
     parser.add_argument("--rates", nargs="+", type=int, default=[1, 20, 1000])
     parser.add_argument("--seconds", type=float, default=20)
     parser.add_argument("--jobs", type=int, default=1, help="cases at a time")

@@ -1,4 +1,4 @@
-"""docs/applications.md with real daemons, HAProxy and PostgreSQL. A client judges."""
+"""docs/applications.md with real daemons, HAProxy and PostgreSQL. A real client is the oracle."""
 
 import contextlib
 import re

@@ -1,4 +1,4 @@
-"""A verdict depends on its server alone. `python -m lab.mixed_checks` also judges the time."""
+"""A verdict depends on its server alone. `python -m lab.mixed_checks` also checks the time."""
 
 import pytest
 from lab.mixed_checks import generate, play

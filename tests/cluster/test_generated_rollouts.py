@@ -1,12 +1,12 @@
-"""Real clients judge a few rollouts. docs/development.md has the command for many."""
+"""A few rollouts under real traffic. docs/development.md has the command for many."""
 
 import contextlib
 
 from lab.rollouts import crowded_node
 from lab.rollouts.changes import Change, ServerFailure, Service, SharedFile
-from lab.rollouts.law import roll_out
+from lab.rollouts.properties import roll_out
 from lab.rollouts.site import Site
-from lab.rollouts.slips import lost_digits
+from lab.rollouts.typos import lost_digits
 
 FILE = SharedFile()
 NEW_PORT = Service("192.0.2.10", 443, server_ports=(8443, 8443))
@@ -35,12 +35,12 @@ def test_a_crowd_hides_neither_a_quiet_service_nor_the_drops_of_a_limit(tmp_path
         "virtual_server 192.0.2.2 5432 {": "(db): has clients",
         "max_connections 10": "(api): its lower `max_connections` turns clients away",
     }
-    slips = list(lost_digits(crowded_node.FILE.splitlines()))
+    typos = list(lost_digits(crowded_node.FILE.splitlines()))
     with contextlib.closing(crowded_node.CrowdedNode(tmp_path)) as node:
         node.start(crowded_node.FILE)
         node.fill(15_000)
         with node.visited():
             for line, cause in causes.items():
-                node.write(1, next(slip.text for slip in slips if line in slip.lines))
+                node.write(1, next(typo.text for typo in typos if line in typo.lines))
                 result = node.ctl(1, "reload", "--trial", "60")
                 assert cause in " ".join(result.stderr.split()), result

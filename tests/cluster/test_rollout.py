@@ -230,10 +230,10 @@ async def test_an_interrupted_trial_is_undone_without_etcd_and_fails_again(start
     await until(lambda: node.membership.status()["nodes"])
     assert await node.ctl("cluster", "config", "put") == 0
     file = node.directory / "shared.conf"
-    with mock.patch.object(NodeTrial, "watch", side_effect=never) as judge:
+    with mock.patch.object(NodeTrial, "watch", side_effect=never) as watch:
         write(node, UNREACHABLE)
         assert await node.ctl("cluster", "config", "put", "--no-wait") == 0
-        await until(lambda: judge.called)
+        await until(lambda: watch.called)
         await nodes.stop()
     etcd.stop()
     node = await start("lvs1")

@@ -27,7 +27,7 @@ def scheduled(chain):
 
 
 @pytest.mark.parametrize("method", ["DR", "TUN"])
-def test_barred_clients_are_not_scheduled(chain, method):
+def test_denied_clients_are_not_scheduled(chain, method):
     clients = chain.add_clients(4, NUMBERS)
     chain.run(group("allow", clients[-1]), service(4, 80, ALLOW, method=method, to_port=80))
     settle(chain)
@@ -36,7 +36,7 @@ def test_barred_clients_are_not_scheduled(chain, method):
     assert eventually(lambda: scheduled(chain), within=20, what="a connection") == {clients[-1]}
 
 
-def test_sloppy_tcp_takes_over_no_connection_of_a_barred_client(chain):
+def test_sloppy_tcp_takes_over_no_connection_of_a_denied_client(chain):
     clients = chain.add_clients(4, [16, 17])
     chain.run(group("allow", clients[-1]), service(4, 80, ALLOW, method="DR", to_port=80))
     settle(chain)

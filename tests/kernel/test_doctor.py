@@ -21,7 +21,8 @@ STRICT += f"virtual_ipaddress {{\n{VIP[4]}\n}}\n}}\n"
 @dataclass
 class Mistake:
     """`node`, `servers` and `router` are commands that make it. `shown` is the problem in the status,
-    `cause` that of the doctor, `seen_on_server` that on a real server. `mends`: where its remedy can run."""
+    `cause` that of the doctor, `seen_on_server` that on a real server. `remedy_on` says where its remedy
+    can run."""
 
     method: str
     cause: str
@@ -35,12 +36,12 @@ class Mistake:
     port: int = 80
     own_address: bool = False
     seen_on_server: str = ""
-    mends: str = ""
+    remedy_on: str = ""
 
 
 MISTAKES = {
     "NAT without forwarding": Mistake(
-        "NAT", "forwarding_off", "forwarding_off", node="sysctl -w net.ipv4.ip_forward=0", mends="node"
+        "NAT", "forwarding_off", "forwarding_off", node="sysctl -w net.ipv4.ip_forward=0", remedy_on="node"
     ),
     "address not on the node": Mistake(
         "NAT", "address_missing", "address_missing", node=f"ip address del {VIP[4]}/32 dev lo"
@@ -59,14 +60,14 @@ MISTAKES = {
     ),
     "NAT with a client in the LAN": Mistake("NAT", "client_beside_server", "half_open", client="router"),
     "NAT behind a firewall that needs conntrack": Mistake(
-        "NAT", "firewall_drops", "firewall_drops", mends="node",
+        "NAT", "firewall_drops", "firewall_drops", remedy_on="node",
         node=CHAIN % ("forward", "drop", "add rule inet f c ct state established accept"),
     ),
     "FULLNAT with forward policy drop": Mistake(
         "FNAT", "firewall_drops", "firewall_drops", node=CHAIN % ("forward", "drop", ""), version=6
     ),
     "input rejects": Mistake(
-        "DR", "firewall_drops", "firewall_drops", mends="node",
+        "DR", "firewall_drops", "firewall_drops", remedy_on="node",
         node=CHAIN % ("input", "accept", "add rule inet f c tcp dport 80 reject"),
     ),
     "FULLNAT without return route": Mistake(
@@ -77,11 +78,11 @@ MISTAKES = {
     ),
     "DR without the address on the servers": Mistake(
         "DR", "server_lacks_address", "half_open", servers=f"ip address del {VIP[6]}/128 dev lo", version=6,
-        seen_on_server="server_lacks_address", mends="servers",
+        seen_on_server="server_lacks_address", remedy_on="servers",
     ),
     "DR servers answer ARP": Mistake(
         "DR", "server_answers_arp", servers="sysctl -w net.ipv4.conf.all.arp_ignore=0",
-        seen_on_server="server_answers_arp", mends="servers",
+        seen_on_server="server_answers_arp", remedy_on="servers",
     ),
     "DR servers listen on their own address": Mistake(
         "DR", "not_listening", "half_open", own_address=True, seen_on_server="not_listening"
@@ -98,7 +99,7 @@ MISTAKES = {
     ),
     "TUN with rp_filter": Mistake(
         "TUN", "tunnel_filtered", "half_open", servers="sysctl -w net.ipv4.conf.all.rp_filter=1",
-        seen_on_server="tunnel_filtered", mends="servers",
+        seen_on_server="tunnel_filtered", remedy_on="servers",
     ),
     "TUN without tunnel": Mistake(
         "TUN", "no_tunnel", servers="ip link set tunl0 down", seen_on_server="no_tunnel"
@@ -172,12 +173,12 @@ def test_a_mistake(build, name):
     assert cause["kind"] == mistake.cause, cause
     if mistake.seen_on_server:
         assert on_server(site, mistake.method, mistake.version)["cause"]["kind"] == mistake.seen_on_server
-    if mistake.mends:
-        for host in places[mistake.mends]:
+    if mistake.remedy_on:
+        for host in places[mistake.remedy_on]:
             host.output(["sh", "-ec", cause["remedy"].removeprefix("on the server: ")])
         for _ in site.servers:
             site.connect(version=mistake.version, wait=True)
-    if mistake.mends and mistake.shown != "firewall_drops":  # the next inspection may be seconds away
+    if mistake.remedy_on and mistake.shown != "firewall_drops":  # the next inspection may be seconds away
         eventually(lambda: not site.problems(), within=60, what=site.daemon.tail, every=0.2)
 
 

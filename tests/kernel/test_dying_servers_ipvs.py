@@ -57,10 +57,10 @@ def test_checks_find_what_would_fail_clients(make_pool, method, version, is_mast
         (lambda: listen_at(pool.address(host)), lambda: listen_at(VIP[version])),
         (lambda: host.ip("link set tunl0 down"), lambda: host.ip("link set tunl0 up")),
     ]
-    for number, (fail, mend) in enumerate(faults[: 2 + (method == "TUN")], 1):
+    for number, (fail, repair) in enumerate(faults[: 2 + (method == "TUN")], 1):
         fail()
         pool.wait_for_line(f"Removing service [{pool.address(host)}]", number)
-        mend()
+        repair()
         pool.wait_for_line("Adding service", 2 + number)
     assert "check_not_via_service" not in pool.problems()
     require_loadable(pool)

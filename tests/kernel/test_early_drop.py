@@ -5,7 +5,7 @@ import socket
 import tempfile
 
 from lab.shared_node.history import TABLE_SIZE
-from lab.shared_node.law import small_table
+from lab.shared_node.properties import small_table
 
 from keepalive_py.kernel.conntrack import read_failures, read_number
 from keepalive_py.lab.namespace import Namespace

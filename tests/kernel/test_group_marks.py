@@ -292,7 +292,7 @@ def test_a_stranger_in_our_table_is_no_reason_not_to_look_after_ipvs(
 # ------------------------------------------------------- the table does what it is told
 
 KEYS = [marked(1000), marked(1001), marked(1002, Family.INET6)]
-SETTINGS = FwmarkSettings("marks_law")
+SETTINGS = FwmarkSettings("marks_test")
 
 
 def apart(ranges: list[FwmarkRange]) -> tuple[FwmarkRange, ...]:

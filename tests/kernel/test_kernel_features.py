@@ -10,7 +10,7 @@ from lab import imitated_kernel
 from lab.chain import POOLS, VIP, Chain, ask, service
 from lab.daemons import QuickKeepalivePy
 from lab.dpvs_agent import DpvsAgent
-from lab.kernel_features import BARRED, DENY, FEATURES, HOSTS, is_expected, other, reload_to
+from lab.kernel_features import DENIED, DENY, FEATURES, HOSTS, is_expected, other, reload_to
 from strategies import loaded
 
 from keepalive_py.dataplane import capabilities
@@ -103,7 +103,7 @@ def test_at_a_start_a_list_closes_its_service_and_nothing_is_tried_again(host, t
 
 def test_a_filter_in_input_is_named_where_the_kernel_passes_it_by(tmp_path):
     with chain_on("patched", tmp_path) as chain:
-        chain.node.output(["iptables-legacy", "-A", "INPUT", "-s", BARRED, "-j", "DROP"])
+        chain.node.output(["iptables-legacy", "-A", "INPUT", "-s", DENIED, "-j", "DROP"])
         chain.run(service(method="NAT"))
         problem = eventually(
             lambda: chain.problems().get("filter_bypassed"), within=60, what=chain.daemon.tail

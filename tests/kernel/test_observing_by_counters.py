@@ -33,7 +33,7 @@ def test_a_server_with_older_connections_is_ejected_and_returns(pool):
 
 
 @pytest.mark.parametrize("method", ["NAT"])
-def test_a_server_that_bars_only_this_node_stays_until_its_clients_fail(pool):
+def test_a_server_that_denies_only_this_node_stays_until_its_clients_fail(pool):
     set_rules(pool.hosts[1], f"ip saddr 10.2.0.1 tcp dport {PORT} reject with tcp reset")
     with pool.traffic(10) as results:
         wait_for(results, 30)

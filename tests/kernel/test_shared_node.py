@@ -4,8 +4,8 @@
 import pytest
 from lab.shared_node import below_limits
 from lab.shared_node.history import generate
-from lab.shared_node.law import compare
 from lab.shared_node.limits import play_with_limits
+from lab.shared_node.properties import compare
 from releases.installation import Installation
 
 STRAY_DATAGRAMS, UNFINISHED_HANDSHAKES, UDP_FLOWS = map(generate, (13, 14, 16))
@@ -33,7 +33,7 @@ def test_a_limit_holds_the_noisy_service_and_the_quiet_ones_lose_nothing(tmp_pat
     assert result.is_good, str(result)
 
 
-def test_the_law_notices_a_release_that_ends_idle_connections(tmp_path):
+def test_the_comparison_notices_a_release_that_ends_idle_connections(tmp_path):
     program = Installation(tmp_path / "release", "349945e").bin / "keepalive-py"
     (comparison,) = compare([STRAY_DATAGRAMS], tmp_path, "nftables", program=str(program))
     assert {"database", "report"} <= set(comparison.worse_services)
@@ -44,7 +44,7 @@ def test_a_service_below_its_limits_loses_no_more_than_without_them(tmp_path):
         assert result.is_good, str(result)
 
 
-def test_the_law_notices_a_release_whose_limits_turn_good_clients_away(tmp_path):
+def test_the_comparison_notices_a_release_whose_limits_turn_good_clients_away(tmp_path):
     program = Installation(tmp_path / "release", "6e4e183").bin / "keepalive-py"
     (result,) = below_limits.compare([below_limits.generate(5)], tmp_path, "nftables", str(program))
     assert not result.is_good

@@ -84,7 +84,7 @@ def drawn(generator):
     return lines, members
 
 
-def test_lists_admit_and_bar_clients_of_both_families(chain):
+def test_lists_admit_and_deny_clients_of_both_families(chain):
     for version in (4, 6):
         chain.add_clients(version, NUMBERS)
     generator = random.Random(1)
@@ -132,21 +132,21 @@ def test_groups_marks_all_ports_and_the_syn_proxy(chain):
 def test_a_reload_cuts_off_a_client_and_the_doctor_names_the_list(chain):
     (other,) = chain.add_clients(4, [16])
     chain.run(group("deny", "10.9.0.1"), service(4, 80, DENY))
-    barred, kept = (chain.connect(source=(each, 0)) for each in (CLIENT[4], other))
-    assert all(map(ask, (barred, kept)))
+    denied, kept = (chain.connect(source=(each, 0)) for each in (CLIENT[4], other))
+    assert all(map(ask, (denied, kept)))
     settle(chain)
-    chain.run(group("deny", "10.9.0.0/24"), service(4, 80, DENY))  # bars nobody who is connected
+    chain.run(group("deny", "10.9.0.0/24"), service(4, 80, DENY))  # denies nobody who is connected
     settle(chain)
     chain.run(group("deny", "10.1.0.0/29"), service(4, 80, DENY))
-    barred.send(b"?")
+    denied.send(b"?")
     assert ask(kept)
-    assert not select.select([barred], [], [], SILENCE)[0]
+    assert not select.select([denied], [], [], SILENCE)[0]
     output = doctor(chain.node, "--control", str(chain.daemon.control), "--client", CLIENT[4], "--wait", "1")
     output = str(output)
     assert "deny_address_group bad has 10.1.0.0-10.1.0.7" in output, output
     assert "not translated" not in output, output
     assert checks_every_packet(chain)
-    assert not select.select([barred], [], [], 0)[0]
+    assert not select.select([denied], [], [], 0)[0]
 
 
 @contextlib.contextmanager
@@ -173,7 +173,7 @@ def trying(chain):
         thread.join()
 
 
-def test_a_barred_client_never_gets_a_connection(chain):
+def test_a_denied_client_never_gets_a_connection(chain):
     (other,) = chain.add_clients(4, [16])
     many = [f"10.{50 + n // 250}.{n % 250}.{'1' if n % 2 else '0/25'}" for n in range(5000)]
     denying = group("deny", CLIENT[4], *many), service(4, 80, DENY, method="NAT")

@@ -197,21 +197,21 @@ def test_a_flow_that_is_older_than_its_service_is_served(chain):
 
 def test_rules_that_only_ipvs_meets_are_named(chain):
     client, vip = (socket.inet_aton(each[4]) for each in (CLIENT, VIP))
-    barring = to_port(80) + rule.load(rule.SOURCE[Family.INET]) + rule.compare(client) + rule.DROP
+    denying = to_port(80) + rule.load(rule.SOURCE[Family.INET]) + rule.compare(client) + rule.DROP
     translating = to_port(162) + firewall.translate_to(vip, 81)
-    firewall.add_rules(chain.node, Hook("filter", INPUT, 0), barring, table="filter")
+    firewall.add_rules(chain.node, Hook("filter", INPUT, 0), denying, table="filter")
     firewall.add_rules(chain.node, Hook("nat", PREROUTING, -100), translating, table="ports")
     firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0), to_port(90) + firewall.set_mark(7))
-    # The ports of a mark are unknown, so any filter may bar its clients.
+    # The ports of a mark are unknown, so any filter may deny its clients.
     others = service(4, 81), service(4, 0, "bypass_input_filter", head="fwmark 7", method="NAT")
     chain.run(service(method="NAT"), *others)
     kinds = {"filter_bypassed", "translated_to_service", "mark_too_late"}
     if is_ipvs(chain):
         assert ask(chain.connect(port=90))
         assert ask(chain.connect(port=162))
-        barred = chain.open(chain.client, 4)
-        barred.settimeout(0.5)
-        assert barred.connect_ex((VIP[4], 80)) != 0
+        denied = chain.open(chain.client, 4)
+        denied.settimeout(0.5)
+        assert denied.connect_ex((VIP[4], 80)) != 0
         return
     equal(lambda: kinds & chain.problems().keys(), kinds, within=60, what="the problems")
     assert (

@@ -3,7 +3,7 @@
     PYTHONPATH=tests python -m lab.cluster_simulation --histories 10000
     PYTHONPATH=tests python -m lab.cluster_simulation --seed 17      # prints that history
 
-A history ends with all faults mended. The invariants:
+A history ends with all faults repaired. The invariants:
 
 - The failure of one etcd member removes no server, and no failure takes a healthy pool below its limit.
 - No acknowledged order is lost or undone.
@@ -70,7 +70,7 @@ class History:
         self.seen: dict[tuple[str, str], int] = {}  # the last acknowledged order that a node has applied
         self.versions: list[Command] = []
         self.completed = 0  # index of the last version that all nodes ran
-        self.excused: set[str] = set()  # nodes that may be out of service together with another
+        self.exempt: set[str] = set()  # nodes that may be out of service together with another
         self.busy: set[str] = set()  # subjects of running commands
         self.backups: list[Backup] = []
         self.tasks: list[asyncio.Task[None]] = []
@@ -87,7 +87,7 @@ class History:
         faults: list[Callable[[], None]] = [self.fail_member, self.compact]
         if self.kind != "member":
             faults += [self.cut_node, self.cut_servers, self.lose_replies, self.crash, self.crash, self.fill]
-            faults += [self.lose_quorum, self.mend, self.mend]
+            faults += [self.lose_quorum, self.repair, self.repair]
         if self.kind == "restore":
             faults += [self.back_up, self.restore, self.restore, self.power_cut]
         for _ in range(STEPS):
@@ -96,7 +96,7 @@ class History:
             step()
             await asyncio.sleep(self.chance.choice(PAUSES))
             self._note_completion()
-        self.mend()
+        self.repair()
         await asyncio.sleep(CALM_TIME)
         self._check_end()
 
@@ -168,7 +168,7 @@ class History:
     def restore(self) -> None:
         for host in self.hosts:
             if "lock" + host.name in self.busy or (host.drain and not self._is_known_to_all(host.drain)):
-                self.excused.add(host.name)
+                self.exempt.add(host.name)
         self.etcd.restore(self.chance.choice([*self.backups, None]), self.chance.choice((0, 0, 1000)))
 
     def _is_known_to_all(self, drain: Drain) -> bool:
@@ -181,7 +181,7 @@ class History:
             asyncio.get_running_loop().call_later(self.chance.uniform(0.1, 5), self._start_if_off, host)
         self.restore()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         for link in (*self.links.values(), *(host.link for host in self.hosts)):
             link.is_cut, link.loss = False, 0.0
         self.etcd.is_full = False
@@ -258,20 +258,20 @@ class History:
         async def work(membership: Membership) -> None:
             if host.drain is not None:
                 host.drain = None
-                self.excused.discard(host.name)
+                self.exempt.discard(host.name)
                 await membership.end_outage()
                 return
             now = round(time.time(), 3)
             if force:
-                self.excused |= {
+                self.exempt |= {
                     each.name for each in self.hosts if each.drain or "lock" + each.name in self.busy
                 }
             await membership.begin_outage(DRAINED, "root", "", 0, force=force)
             out = {each.name for each in self.hosts if each.drain is not None}
             host.drain = Drain("root", "", now)
-            if force or host.name in self.excused:
-                self.excused |= {host.name, *out}
-            self.world.check(out <= self.excused, f"maintenance: {host.name} is drained with {out}")
+            if force or host.name in self.exempt:
+                self.exempt |= {host.name, *out}
+            self.world.check(out <= self.exempt, f"maintenance: {host.name} is drained with {out}")
             self.world.note(f"{host.name} is drained, force {force}")
 
         self._command("lock" + host.name, host, work)

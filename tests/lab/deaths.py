@@ -22,7 +22,7 @@ OF_CLIENTS = f"ip saddr != 10.2.0.1 tcp dport {PORT} tcp flags syn"
 RULES = {
     "silent": "drop",
     "rejects": f"tcp dport {PORT} tcp flags syn reject",
-    "bars clients": f"{OF_CLIENTS} reject with tcp reset",
+    "denies clients": f"{OF_CLIENTS} reject with tcp reset",
     "ignores clients": f"{OF_CLIENTS} drop",
 }
 

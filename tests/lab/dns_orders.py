@@ -81,7 +81,7 @@ class Life:
         may_stay = not self.peers and not self.has_failed
         return (row["state"] != "leaving") == (self.is_listed or may_stay)
 
-    def check_laws(self):
+    def check_properties(self):
         assert all(server_of(connection) == self.address for connection in self.connections), self
         reached = set()
         for _ in range(CLIENTS):
@@ -137,5 +137,5 @@ def check_all_orders(farm, names, *, is_srv, seed):
         equal(unnoticed, [], within=60, what=f"step {step}")
         eventually(lambda: farm.daemon.status()["table"]["in_sync"], within=30, what="the table")
         for life in lives:
-            life.check_laws()
+            life.check_properties()
     return survivors

@@ -179,14 +179,14 @@ def run_change(chain: Chain, seed: int, noise: str) -> Trial:
     return Trial(text, served, result, (change.place,), is_certain=True)
 
 
-def judge(seed: int, noise: str, trial: Trial) -> Result:
+def evaluate(seed: int, noise: str, trial: Trial) -> Result:
     """The doctor must not exit with 0 while a client fails, nor be critical while all succeed. It must be
     critical for a fault that it can see, unless scanners make that doubtful."""
     state = trial.result["state"]
     cause = " ".join((trial.result["cause"] or {}).values()) or trial.result["summary"]
     cause = "; ".join((cause, *trial.result["gaps"]))
     clients_fail = not all(trial.served)
-    # A filter that bars the clients with IPVS is critical where the nftables dataplane serves them.
+    # A filter that denies the clients with IPVS is critical where the nftables dataplane serves them.
     is_bypassed = cause.startswith("filter_bypassed") and "hook input" in trial.text
     is_critical = state == "critical" and not is_bypassed
     if not clients_fail:
@@ -198,15 +198,15 @@ def judge(seed: int, noise: str, trial: Trial) -> Result:
     is_named = agrees and (not clients_fail or any(word in cause for word in trial.words))
     text = f"seed {seed}, {trial.text}{f'; noise: {noise}' if noise else ''}\n"
     text += f"    {sum(trial.served)} of {len(trial.served)} served; {state}: {cause}"
-    return Result(seed, clients_fail, agrees, is_named, text, is_excused=is_bypassed and state == "critical")
+    return Result(seed, clients_fail, agrees, is_named, text, is_exempt=is_bypassed and state == "critical")
 
 
 def run_case(chain: Chain, dataplane: str, seed: int) -> Result:
     random = Random(f"surroundings {seed}")
     noise = scanners.choose(random) if random.random() < NOISY_SHARE else scanners.QUIET
     if random.random() < SETUP_SHARE:
-        return judge(seed, noise, generated_setups.run_random(dataplane, noise, random))
-    return judge(seed, noise, run_change(chain, seed, noise))
+        return evaluate(seed, noise, generated_setups.run_random(dataplane, noise, random))
+    return evaluate(seed, noise, run_change(chain, seed, noise))
 
 
 def run_cases(dataplane: str, seeds: range) -> list[Result]:
@@ -240,8 +240,8 @@ def main() -> int:
     faults = [each for each in results if each.clients_fail]
     agreeing, named = sum(each.agrees for each in results), sum(each.is_named for each in faults)
     print(f"{agreeing} of {len(results)} verdicts agree; {named} of {len(faults)} faults are named")
-    excused = sum(each.is_excused for each in results)
-    print(f"{excused} are critical because the clients are served past a filter that bars them")
+    exempt = sum(each.is_exempt for each in results)
+    print(f"{exempt} are critical because the clients are served past a filter that denies them")
     return int(agreeing < len(results) or named < NAMED_SHARE * len(faults))
 
 

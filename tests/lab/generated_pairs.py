@@ -38,7 +38,7 @@ class Result(NamedTuple):
     agrees: bool
     is_named: bool
     text: str
-    is_excused: bool = False
+    is_exempt: bool = False
 
 
 @dataclass

@@ -8,8 +8,8 @@ from lab.chain import PORT, service
 HOSTS = ("ipvs", "without_nftables", "old_nftables", "patched", "nftables", "dpvs")
 WORKS, REFUSED, NAMED = "+", "R", "n"
 EITHER = "?"  # it works or is named: not each test kernel has it
-BARRED = "10.1.0.66"
-DENY = f"deny_address_group bad {{\n{BARRED}\n}}\n"
+DENIED = "10.1.0.66"
+DENY = f"deny_address_group bad {{\n{DENIED}\n}}\n"
 # Its certificate is invalid, which is another problem: no worker has to start.
 REPLICATION = (
     "session_replication {\nmember 10.2.0.2\nmember 10.2.0.9\ncertificate /etc/passwd\nkey /etc/passwd\n}\n"

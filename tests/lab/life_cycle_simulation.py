@@ -69,7 +69,7 @@ class History:
             await self._wait_for_agreement()
         commands = [self.reload, self.reload, self.try_edit, self.try_edit, self.put, self.put, self.put]
         commands += [self.confirm, self.accept, self.roll_back, self.undo, self.drop_edit, self.drop_edit]
-        events = [self.signal, self.signal, self.restart, self.restart, self.restart, self.fault, self.mend]
+        events = [self.signal, self.signal, self.restart, self.restart, self.restart, self.fault, self.repair]
         # Some histories lack a kind of step, or hardly any rollout would come to its end.
         commands = self.chance.sample(commands, self.chance.choice((4, 8, len(commands))))
         events = self.chance.sample(events, self.chance.choice((2, len(events))))
@@ -106,7 +106,7 @@ class History:
             case 3:
                 self.world.fails_trials = True
 
-    def mend(self, _host=None):
+    def repair(self, _host=None):
         for host in self.hosts:
             host.link.is_cut, host.link.loss = False, 0.0
         self.world.etcd.set_down(())
@@ -292,7 +292,7 @@ class History:
 
     async def _end(self):
         check, host = self.world.check, self.chance.choice(self.hosts)
-        self.mend()
+        self.repair()
         await self._wait_for_agreement()
         if self.world.violations:
             return

@@ -1,6 +1,7 @@
 """A restless neighbour for the generators: a service whose pool changes, flaps and is drained all the time.
 
-Every law that holds without it must hold beside it. One of its servers always works, so it keeps its quorum.
+Every property that holds without this service must also hold beside it. One of its servers always works, so
+the service keeps its quorum.
 """
 
 import asyncio

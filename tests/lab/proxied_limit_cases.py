@@ -13,17 +13,17 @@ from lab.limit_cases import PATIENCE, SILENCE, dropped, has_service_in, send_syn
 
 
 def test_the_syn_proxy_and_access_lists_come_before_the_limits(chain):
-    (barred,) = chain.add_clients(4, [16])
+    (denied,) = chain.add_clients(4, [16])
     limits = "max_connections 3", "max_connection_rate 1"
     chain.run(
         "global_defs {\nsyn_proxy_rate 0\n}\n",
-        group("deny", barred),
+        group("deny", denied),
         service(4, 80, "name proxied", "syn_proxy", *limits),
         service(4, 81, "name guarded", DENY, *limits),
     )
     send_syns(chain, 50, 80)
     for _ in range(50):
-        attempt(chain, barred, VIP[4], 81).close()
+        attempt(chain, denied, VIP[4], 81).close()
 
     held = [chain.connect(VIP[4], port) for port in (80, 81) for _ in range(3)]
     assert all(map(ask, held))

@@ -2,14 +2,14 @@
 
     PYTHONPATH=tests python -m lab.replication_simulation COUNT [FIRST-SEED]
 
-A history has clients whose ports recur, and one disturbance at a time. These laws must hold:
+A history has clients whose ports recur, and one disturbance at a time. These properties must hold:
 
 - A connection goes on.
 - A port can be used again MIN_REST after its connection has ended.
 - After FORGET_TIME no node has it as open.
 - Each node says that its connections are copied, and each is on another node.
 
-An `Excuse` waives one law for one connection. The seed fixes the whole history.
+An `Exemption` waives one property for one connection. The seed fixes the whole history.
 """
 
 import asyncio
@@ -51,7 +51,7 @@ REPORT_TIME = 0.25  # s until the members know of an end
 BLUR_TIME = 0.3  # s within which the order of events on two nodes is unknown
 
 
-class Excuse(enum.Enum):
+class Exemption(enum.Enum):
     """The limits of replication in the manual. The first expires at MAX_YOUTH, and the second with a packet
     after FORGET_TIME. The others expire when a lasting connection takes the port, or with the entry."""
 
@@ -160,8 +160,8 @@ class Connection:
     witness: str = ""  # the node that saw its end
     closed_at: float = 0.0  # when it did
     is_closing: bool = False
-    may_be_lost: Excuse | None = None
-    may_be_left: Excuse | None = None
+    may_be_lost: Exemption | None = None
+    may_be_left: Exemption | None = None
 
 
 class Node:
@@ -234,7 +234,7 @@ class World:
             if node.address != connection.home and now() < connection.began + BLUR_TIME:
                 stamp = node.kernel.lookup(ends).stamp - node.kernel.skew
                 if stamp < connection.began - BLUR_TIME:
-                    connection.may_be_left = Excuse.END_MISTAKEN
+                    connection.may_be_left = Exemption.END_MISTAKEN
         return translation
 
     # ------------------------------------------------------------ clients
@@ -251,7 +251,7 @@ class World:
                 if not connection.may_be_lost:
                     raise
                 self.counts[connection.may_be_lost.value] += 1
-                connection.may_be_left = Excuse.NO_END
+                connection.may_be_left = Exemption.NO_END
             connection.ended = now()
 
     async def converse(self, connection, ends, chance):
@@ -286,7 +286,7 @@ class World:
         could_fetch = self.can_fetch(node, connection)
         await asyncio.sleep(0.05)
         if not connection.witness and (is_young or not could_fetch or not self.can_fetch(node, connection)):
-            connection.may_be_left = Excuse.RESET_UNKNOWN
+            connection.may_be_left = Exemption.RESET_UNKNOWN
 
     def can_fetch(self, node, connection):
         if not node.replicator or node.address == self.cut_off:
@@ -326,7 +326,7 @@ class World:
             await asyncio.sleep(delay)
         if translation != connection.translation:
             if translation and is_young:  # it has met the last use of its port
-                connection.may_be_lost = Excuse.MOVED_YOUNG
+                connection.may_be_lost = Exemption.MOVED_YOUNG
             if translation and translation.startswith(ends):  # that server does not know the connection
                 self.forward(*extract_server_ends([translation + bytes(1)]), "RST")
             how = "sends it astray" if translation else "does not find it"
@@ -376,7 +376,7 @@ class World:
         self.fall_silent(node)
         for each in self.connections.values():
             if each.witness == node.address and each.closed_at > now() - REPORT_TIME:
-                each.may_be_left = Excuse.WITNESS_DIED
+                each.may_be_left = Exemption.WITNESS_DIED
         await node.stop()
         await self.pause()
         self.cut_off, node.kernel = "", Conntrack(-now())
@@ -386,7 +386,7 @@ class World:
     def fall_silent(self, node):
         for each in self.connections.values():
             if each.home == node.address and each.began > now() - MAX_YOUTH:
-                each.may_be_lost = Excuse.FAILED_YOUNG
+                each.may_be_lost = Exemption.FAILED_YOUNG
         self.cut_off = node.address
         self.move(node, clients=False, answers=False)
 
@@ -400,7 +400,7 @@ class World:
         await asyncio.sleep(1)
         self.move(node, clients=True)
 
-    # ------------------------------------------------------------ laws
+    # ------------------------------------------------------------ properties
 
     def holders(self, connection):
         return {
@@ -490,7 +490,7 @@ def simulate(seed, history=World.run):
 
 
 def describe(counts):
-    names = ("connections", "entries inspected", *(excuse.value for excuse in Excuse))
+    names = ("connections", "entries inspected", *(exemption.value for exemption in Exemption))
     return "\n".join(f"{counts[name]:9} {name}" for name in names)
 
 
@@ -508,5 +508,5 @@ if __name__ == "__main__":
         if not (done := each - first + 1) % 500 and done < count:
             print(f"{done} histories so far, {failures} with a violation", flush=True)
     print(describe(counts))
-    print(f"{failures} of {count} histories violate a law")
+    print(f"{failures} of {count} histories violate a property")
     sys.exit(bool(failures))

@@ -5,7 +5,7 @@
 Seed 0 has every feature. For a new table or kind of rule, add to FEATURES or OPTIONS the text that causes it.
 
 The ruleset is saved while the daemon runs, after a stop and after a kill. It is loaded (`tests/unpack-nft`)
-into an empty namespace and on the node, where a barred client then tries to connect.
+into an empty namespace and on the node, where a denied client then tries to connect.
 """
 
 import argparse
@@ -29,7 +29,7 @@ from lab.access_cases import ALLOW, DENY, attempt, group
 from lab.chain import CLIENT, PORT, SERVERS, VIP, VIP2, Chain, ask, both, service
 
 PROGRAMS = firewall.NFT_12, firewall.NFT_13
-BARRED = both("10.1.0.16")
+DENIED = both("10.1.0.16")
 SSH = 22
 FIREWALL = f"""table inet filter {{
     chain input {{ type filter hook input priority 0; tcp dport {SSH} reject with tcp reset; }}
@@ -38,7 +38,7 @@ FIREWALL = f"""table inet filter {{
 """
 LISTS = (
     group("allow", *CLIENT.values(), "10.9.0.0/16", "fd09::/64"),
-    group("deny", *BARRED.values(), "0.0.0.0/8", "10.8.0.3-9", "240.0.0.0/4", "fd08::/64"),
+    group("deny", *DENIED.values(), "0.0.0.0/8", "10.8.0.3-9", "240.0.0.0/4", "fd08::/64"),
 )
 LIMITS = "max_connections 50\nmax_connection_rate 1000"
 PERSISTENT = "persistence_timeout 300"
@@ -157,7 +157,7 @@ class Trial:
         self.text = text.replace("CERTIFICATE", str(certificate)).replace("KEY", str(key))
         self.services, self.dataplane = {}, dataplane
         chain.use(dataplane, "--dont-release-ipvs")
-        for version in BARRED:
+        for version in DENIED:
             chain.add_clients(version, [16])
         nft(chain.node, PROGRAMS[0], FIREWALL)
 
@@ -175,19 +175,19 @@ class Trial:
         return nft(self.chain.node, program, "list ruleset")
 
     def require_lists(self):
-        """Each service answers the admitted client, and not the barred one, which has asked before it."""
-        barred = [
-            attempt(self.chain, BARRED[v], VIP[v], port, protocol) for v, port, protocol in self.services
+        """Each service answers the admitted client, and not the denied one, which has asked before it."""
+        denied = [
+            attempt(self.chain, DENIED[v], VIP[v], port, protocol) for v, port, protocol in self.services
         ]
         for key in self.services:
             eventually(lambda key=key: self.is_served(*key), within=30, what=f"an answer of {key}")
-        streams = [each for each in barred if each.type == socket.SOCK_STREAM]
-        readable, writable, _ = select.select(barred, streams, [], 0)
+        streams = [each for each in denied if each.type == socket.SOCK_STREAM]
+        readable, writable, _ = select.select(denied, streams, [], 0)
         served = [
             each for each in {*readable, *writable} if not each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         ]
-        assert not served, f"a barred client is served: {served}"
-        for each in barred:
+        assert not served, f"a denied client is served: {served}"
+        for each in denied:
             each.close()
 
     def is_served(self, version, port, protocol):

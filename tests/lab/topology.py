@@ -85,7 +85,7 @@ class Topology:
             f"addr add fd02::{10 + number}/64 dev eth0 nodad",
         )
         if method == "NAT":
-            # Client and real server share the segment; the way back must stay the node's.
+            # Client and real server share the segment; the return path must stay the node's.
             host.sysctl("net.ipv6.conf.eth0.accept_redirects", 0)
             host.ip("route add default via 10.2.0.1", "route add default via fd02::1")
             return

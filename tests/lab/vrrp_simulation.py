@@ -130,7 +130,7 @@ class Node:
         self.values = {("script", name): 1 for name in SCRIPTS}
         self.is_drained = False
         self.speaker, self.loop = None, Loop(world.clock)
-        self.mend()
+        self.repair()
 
     def own(self, net):
         return AddressEntry(ip_address(bytes((10, net, 0, self.number + 1))), 24, self.cables[net])
@@ -306,7 +306,7 @@ class Node:
         if self.speaker and each.virtual_mac is None and (link := self.machine.link(each.interface)):
             self.machine.add_address(AddressEntry(virtual, 24, link.ifindex))
 
-    def mend(self):
+    def repair(self):
         machine = self.machine
         machine.unplugged.clear()
         machine.refused.clear()
@@ -358,7 +358,7 @@ EVENTS = (
     "start", "kill", "crash", "upgrade", "stop", "reload", "reload_all", "reload_at_takeover", "pause",
     "flip_script", "drain", "silence_main", "lose_packets", "unplug", "set_down", "flap", "delete_link",
     "rename", "change_mac", "delete_address", "delete_route", "refuse_address",
-    *["resume"] * 3, *["mend"] * 6,
+    *["resume"] * 3, *["repair"] * 6,
 )  # fmt: skip
 
 

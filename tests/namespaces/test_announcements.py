@@ -7,8 +7,8 @@ from dataclasses import replace
 
 import pytest
 from lab.announcements.histories import NETWORK_FAULTS, Step, World, generate
-from lab.announcements.law import play
 from lab.announcements.neighbour import neighbour_losses
+from lab.announcements.properties import play
 from lab.announcements.routers import UNCONDITIONAL
 from lab.announcements.site import TIMEOUT, Setup, Site, answers
 
@@ -154,7 +154,7 @@ def test_the_address_of_the_router_or_of_a_session_is_not_taken(start, router, i
     own.start()
     if is_asked:
         site.wait_next_hops(1)
-    else:  # the switch has no way back to this source, so the session keeps connecting
+    else:  # the switch has no return path to this source, so the session keeps connecting
         sockets = ["ss", "-Htn", "src", site.vip]
         eventually(lambda: daemon.namespace.output(sockets), within=TIMEOUT, what="a BGP socket")
     daemon.start_and_wait()

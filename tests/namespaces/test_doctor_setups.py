@@ -59,13 +59,13 @@ def test_a_prefix_on_lo_stays_the_cause_when_the_partner_looks_like_a_second_mas
 
 
 @pytest.mark.parametrize(
-    ("setup", "barred"),
+    ("setup", "denied"),
     [
         pytest.param(MISTAKES["the address on lo with /24"], ["partner"], id="its adverts arrive"),
         pytest.param(PREFIX_OF_ANOTHER_SUBNET, ["partner", "router"], id="the prefix lacks its address"),
     ],
 )
-def test_a_prefix_on_lo_does_not_hide_a_true_second_master(tmp_path, setup, barred):
+def test_a_prefix_on_lo_does_not_hide_a_true_second_master(tmp_path, setup, denied):
     drops = {
         "partner": rule("filter", "input", 0, "ip protocol 112 drop"),
         "router": rule("filter", "forward", 0, "ip protocol 112 drop").replace("table ip", "table bridge"),
@@ -76,7 +76,7 @@ def test_a_prefix_on_lo_does_not_hide_a_true_second_master(tmp_path, setup, barr
         return "vrrp_second_master" in pair.critical_problems()
 
     with running(tmp_path, setup) as pair:
-        for name in barred:
+        for name in denied:
             pair.hosts[name].output(["sh", "-ec", drops[name]])
         eventually(lambda: len(pair.masters()) == 2, within=TIMEOUT, what=pair.daemon.tail)
         eventually(is_known_to_the_daemon, within=TIMEOUT, what=pair.daemon.tail)

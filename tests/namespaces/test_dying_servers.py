@@ -28,7 +28,7 @@ def dataplane():
     return "nftables"
 
 
-@pytest.mark.parametrize("fault", ["bars clients", "ignores clients"])
+@pytest.mark.parametrize("fault", ["denies clients", "ignores clients"])
 def test_a_server_that_answers_only_the_node_is_ejected_and_tried_again(make_pool, fault):
     pool = make_pool()
     pool.run(pool.text("redispatch"))

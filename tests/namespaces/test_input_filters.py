@@ -1,5 +1,5 @@
-"""A service of the nftables dataplane is reported exactly if `input` bars a client that its lists admit. The
-oracle is a socket of the node, whose packets do pass `input`."""
+"""A service of the nftables dataplane is reported exactly if `input` denies a client that its lists admit.
+The oracle is a socket of the node, whose packets do pass `input`."""
 
 import contextlib
 import random

@@ -56,7 +56,7 @@ def test_it_becomes_master_and_upgrades_by_the_signal_of_any_sender(host, number
         assert daemon.end(signal.SIGTERM) == 0
 
 
-def test_a_real_server_without_ipv6_is_judged_by_ipv4():
+def test_a_real_server_without_ipv6_is_evaluated_by_ipv4():
     def without_ipv6(function):
         def run():
             Path("/proc/sys/net/ipv6/conf/lo/disable_ipv6").write_text("1")

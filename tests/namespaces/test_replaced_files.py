@@ -151,7 +151,7 @@ def refusals(daemon):
     return [line for line in daemon.lines() if line.startswith("Reload refused")]
 
 
-def test_the_same_version_installed_again_is_no_obstacle(chain, package):
+def test_the_same_version_installed_again_blocks_no_reload(chain, package):
     chain.daemon.config.write_text(VRRP)
     chain.daemon.start_and_wait()
     install(package)

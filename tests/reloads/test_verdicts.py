@@ -1,4 +1,4 @@
-"""The laws of a reload's verdict, and the playbook that relies on it."""
+"""The properties of a reload's verdict, and the playbook that relies on it."""
 
 import json
 import os
@@ -12,13 +12,13 @@ import pytest
 TESTS = Path(__file__).resolve().parents[1]
 
 
-def test_slips_are_reported_and_deliberate_edits_are_applied():
+def test_typos_are_reported_and_deliberate_edits_are_applied():
     if os.geteuid() != 0:
         pytest.skip("lacking: root")
-    command = [sys.executable, "-m", "lab.verdict_laws", "--every", "19"]
+    command = [sys.executable, "-m", "lab.verdict_properties", "--every", "19"]
     done = subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=900, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "slip: refused" in done.stdout
+    assert "typo: refused" in done.stdout
     assert "edit: applied" in done.stdout
 
 

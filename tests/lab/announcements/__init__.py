@@ -3,7 +3,7 @@
 The oracles are the routing tables of the switches and a real client. `routers` has the files of the nodes'
 routing daemons. `site` builds the machines behind one quiet switch, and `fabric` puts them into a network
 with two switches that send routes, whose files are in `fabric_files`. `histories` generates what happens
-there, and `law` judges it.
+there, and `properties` evaluates it.
 
 Two nodes run BIRD or FRR, with a rendered file or one of nine others. The seed chooses the AS numbers, the
 kind of sessions, a required community, a monitoring agent, replication and `check_via_service`. Pools die on
@@ -12,6 +12,6 @@ and rebooted. They lose uplinks, their default route or forwarding. After each s
 and the words of the commands must be right. At the end all faults are repaired. Then each address must
 return, `status` must have no problem, and none of the shipped alerts may fire.
 
-`--release` judges an earlier release. `--compare` repeats with the last release each history in which a
+`--release` tests an earlier release. `--compare` repeats with the last release each history in which a
 working port went unserved, and fails if that release serves it. The output counts all exemptions.
 """

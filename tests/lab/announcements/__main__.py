@@ -9,10 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 
 from keepalive_py.lab.waiting import LabError
 from lab.announcements.histories import generate
-from lab.announcements.law import LAST_RELEASE, Violation, compare, doubtful_part, play
+from lab.announcements.properties import LAST_RELEASE, Violation, compare, doubtful_part, play
 
 
-def judge(seed, args):
+def evaluate(seed, args):
     """Print the result of one history, and return its counts."""
     history = generate(seed)
     counts = Counter()
@@ -24,7 +24,7 @@ def judge(seed, args):
         if args.compare and doubtful.steps:
             released = play(doubtful, dataplane=args.dataplane, release=LAST_RELEASE)
             counts["histories played with the release too"] += 1
-            counts["histories in which the release breaks the law"] += bool(released.violations)
+            counts["histories in which the release violates a property"] += bool(released.violations)
             violations += compare(doubtful, ours, released, counts)
     except LabError as error:
         violations = [Violation("no end", str(error))]
@@ -42,11 +42,11 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="histories at a time")
     parser.add_argument("--dataplane", choices=("nftables", "ipvs"), default="nftables")
     parser.add_argument("--compare", action="store_true", help="try whether the last release serves more")
-    parser.add_argument("--release", metavar="COMMIT", help="judge this release in place of the checkout")
+    parser.add_argument("--release", metavar="COMMIT", help="test this release in place of the checkout")
     args = parser.parse_args()
     totals = Counter()
     with ThreadPoolExecutor(args.jobs) as pool:
-        for counts in pool.map(lambda seed: judge(seed, args), range(args.first, args.first + args.count)):
+        for counts in pool.map(lambda seed: evaluate(seed, args), range(args.first, args.first + args.count)):
             totals.update(counts)
     for name, count in sorted(totals.items()):
         print(f"{count:4} {name}")

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import compress
 
 from lab.announcements.histories import World
-from lab.announcements.law import wait_for_verdicts
+from lab.announcements.properties import wait_for_verdicts
 from lab.announcements.site import PORTS, answers
 
 FAILING, HEALTHY = PORTS

@@ -98,7 +98,7 @@ class Writer:
     def chance(self, share: float) -> bool:
         return self.random.random() < share
 
-    def slips(self) -> bool:
+    def makes_typo(self) -> bool:
         return self.chance(self.sloppiness)
 
     # ------------------------------------------------------------ lines and blocks
@@ -121,7 +121,7 @@ class Writer:
         return f"{name} {self.sloppy(value, is_touchy=is_touchy or name == 'connect_ip')}".strip()
 
     def sloppy(self, value: str, *, is_touchy: bool = False) -> str:
-        """Give each word the slips of its type, and the line those of any line."""
+        """Give each word the typos of its type, and the line those of any line."""
         if re.search(r"[{}\n]", value):
             return value
         words = re.findall(r'"[^"]*"|\S+', value)
@@ -153,14 +153,16 @@ class Writer:
             is_of_lvs = OF_LVS.search(name) and path in ("global_defs", "vrrp_instance")
             if is_known and self.chance(0.2 * self.has_lvs if is_of_lvs else share):
                 names.append(name)
-        names += [name for name in names if self.slips() and path and not re.search("(src|dst)_ip", name)]
+        names += [
+            name for name in names if self.makes_typo() and path and not re.search("(src|dst)_ip", name)
+        ]
         lines = [self.line(path, name) for name in names]
         if self.is_old:  # it keeps an address that is there twice
             for line in [line for line in lines if line.startswith("virtual_ipaddress ")][1:]:
                 lines.remove(line)
             # With an interval it drops the repeats of gratuitous packets, which 2.4.3 sends.
             lines = [line for line in lines if not re.match("garp_group|vrrp_g(arp|na)_interval", line)]
-        return lines + [line for line in OBSOLETE.get(path.rpartition("/")[2], ()) if self.slips()]
+        return lines + [line for line in OBSOLETE.get(path.rpartition("/")[2], ()) if self.makes_typo()]
 
     def block(self, head: str, lines: Iterable[str], inner: Iterable[str] = ()) -> str:
         """Lines come in any order, and mostly before the inner blocks."""
@@ -172,9 +174,9 @@ class Writer:
                 lines = [line for line in lines if not re.match(dropped, line)]
         self.random.shuffle(lines)
         lines += inner
-        if self.slips():
+        if self.makes_typo():
             self.random.shuffle(lines)
-        opening = self.choose(("\n{", "{")) if self.slips() else " {"
+        opening = self.choose(("\n{", "{")) if self.makes_typo() else " {"
         return f"{head}{opening}\n" + "".join(f"{line}\n" for line in lines) + "}"
 
     # ------------------------------------------------------------ VRRP
@@ -184,9 +186,9 @@ class Writer:
         for kind, name in (("script", script), ("file", "F"), ("interface", "eth2")):
             if self.chance(0.25):
                 weight = self.choose(("", f"weight {self.choose(WEIGHTS)}"))
-                if self.slips():
+                if self.makes_typo():
                     weight = self.choose(("weight=5", "weight", "weight 5;", "weight -9x"))
-                again = [f"{name} weight 3"] if self.slips() else []
+                again = [f"{name} weight 3"] if self.makes_typo() else []
                 blocks.append(self.block(f"track_{kind}", [], [f"{name} {weight}".strip(), *again]))
         return blocks
 
@@ -227,19 +229,19 @@ class Writer:
 
     def port(self, number: int) -> str:
         """Return a port or mark for the head of a block."""
-        return f"{number}{self.choose(TAILS)}" if self.slips() else str(number)
+        return f"{number}{self.choose(TAILS)}" if self.makes_typo() else str(number)
 
     def server(self, number: int) -> str:
         address = f"fd02::{self.number}:{number}" if self.is_ipv6 else f"127.1.{self.number}.{number}"
         checks = [self.check() for _ in range(self.choose((0, 1, 1, 1, 2)))]
         lines = self.some("virtual_server/real_server", 0.1)
-        address += self.choose(RANGES) if self.slips() else ""
+        address += self.choose(RANGES) if self.makes_typo() else ""
         return self.block(f"real_server {address} {self.port(self.choose((80, 80, 81)))}", lines, checks)
 
     def service(self, number: int) -> str:
         self.number, self.is_ipv6 = number, self.chance(0.2)
         address = f"fd01::{number}" if self.is_ipv6 else f"10.1.{number}.1"
-        written = address + (self.choose(RANGES) if self.slips() else "")
+        written = address + (self.choose(RANGES) if self.makes_typo() else "")
         head = self.choose(
             (f"{written} {self.port(80)}",) * 3 + (f"fwmark {self.port(number)}", f"group V{number}")
         )
@@ -278,7 +280,7 @@ class Writer:
             tracked.append(self.block(f"{head} F", ["file HOME/number", *lines]))
         defs = self.block("global_defs", ["vrrp_notify_fifo HOME/fifo", *self.defs])
         defs = defs.replace("{\n", "{\nscript_user root\n", 1)  # keepalived needs it above its users
-        blocks = [*users, *tracked] if self.slips() else [*tracked, *users]
+        blocks = [*users, *tracked] if self.makes_typo() else [*tracked, *users]
         text = "\n".join([defs, *blocks, *self.some("", 0.05)]) + "\n"
         return File(text, self.steps(text))
 

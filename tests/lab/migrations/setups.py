@@ -75,7 +75,7 @@ class Setup:
     def fail(self, node):
         self.site.router.ip(f"link set {node.port} down")
 
-    def mend(self, node):
+    def repair(self, node):
         self.site.router.ip(f"link set {node.port} up")
 
     def ask(self, source):
@@ -125,7 +125,7 @@ class Nginx(Application):
         self.wait_served(node.number)
         node.shell("echo broken >>/usr/local/nginx/nginx.conf; killall nginx")
 
-    def mend(self, node):
+    def repair(self, node):
         node.wait("[ $(systemctl is-active keepalived) = inactive ]")
         install_nginx(node, 80)
         node.shell("systemctl start keepalived")
@@ -151,7 +151,7 @@ class Kubeadm(Application):
     def fail(self, node):
         node.shell("systemctl stop haproxy")
 
-    def mend(self, node):
+    def repair(self, node):
         node.shell("systemctl start haproxy")
 
 
@@ -194,7 +194,7 @@ class Mysql(Application):
     def fail(self, node):
         node.shell("systemctl stop mariadb")
 
-    def mend(self, node):
+    def repair(self, node):
         node.wait("[ $(systemctl is-active keepalived) = inactive ]")
         node.shell("systemctl start mariadb; systemctl start keepalived")
 

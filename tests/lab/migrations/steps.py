@@ -49,7 +49,7 @@ def fail_over(setup):
     master = setup.wait_served()
     setup.fail(master)
     setup.wait_served(3 - master.number)
-    setup.mend(master)
+    setup.repair(master)
     setup.wait_served(setup.preferred)
 
 

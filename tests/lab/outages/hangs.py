@@ -1,4 +1,4 @@
-"""Make files hang under a running daemon, and judge what happens to the traffic meanwhile."""
+"""Make files hang under a running daemon, and check what happens to the traffic meanwhile."""
 
 import contextlib
 import json

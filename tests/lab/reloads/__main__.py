@@ -1,4 +1,4 @@
-"""Compare reloads with fresh starts. Needs root. The exit status is 1 if a law is violated."""
+"""Compare reloads with fresh starts. Needs root. The exit status is 1 if a property is violated."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import sys
 import time
 from pathlib import Path
 
-from lab.reloads import laws
+from lab.reloads import properties
 from lab.reloads.cases import CASES
 from lab.reloads.families import MEMBERS, family
 from lab.reloads.host_state import IPVS
@@ -37,7 +37,7 @@ def arguments() -> argparse.Namespace:
     return parser.parse_args()
 
 
-def trials_of(given: argparse.Namespace) -> list[laws.Trial]:
+def trials_of(given: argparse.Namespace) -> list[properties.Trial]:
     if given.command == "restarts":
         return restart_trials()
     if given.command == "pairs":
@@ -52,7 +52,7 @@ def trials_of(given: argparse.Namespace) -> list[laws.Trial]:
     return keyword_trials(chosen, given.way, alone=given.alone)
 
 
-def keep(trial: laws.Trial, directory: Path) -> None:
+def keep(trial: properties.Trial, directory: Path) -> None:
     directory = directory / re.sub(r"\W+", "_", trial.name)
     directory.mkdir(parents=True, exist_ok=True)
     for number, configuration in enumerate(trial.configurations):
@@ -73,7 +73,7 @@ def main() -> int:
         for trial in trials:
             trial.options = ("--dataplane", "ipvs" if given.ipvs else "nftables")
     steps = failed = 0
-    for trial, violations in laws.judge(trials, given.hosts):
+    for trial, violations in properties.evaluate(trials, given.hosts):
         count = sum(before is not None for before, _, _ in trial.steps())
         steps, failed = steps + count, failed + bool(violations)
         print(f"{trial.name}: {count} steps, {len(violations)} violations", flush=True)

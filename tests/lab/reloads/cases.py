@@ -33,7 +33,7 @@ WITHOUT_CASE = {
     "virtual_server/persistence_engine": "neither the nftables dataplane nor the test kernel has one",
     "virtual_server/dns_pool": "a reload drains servers that a start would not have; see tests/unit/pools",
     "virtual_server/drain_timeout": "no server leaves a pool here; see tests/unit/pools",
-    "global_defs/expected_problem": "it only changes the status, which no law reads; see tests/unit/vrrp",
+    "global_defs/expected_problem": "it only changes the status, which is not compared; see tests/unit/vrrp",
     **{
         f"vrrp_script/{kind}": "a reload treats it as a script; see tests/unit/vrrp/test_tracked_checks.py"
         for kind in REGISTRY
@@ -154,9 +154,9 @@ CLIENTS = "; ".join(
 
 # The defaults that virtual and real servers have for their checks.
 TIMES = {
-    "retry": V(3, 1, drill=FAIL, shows=r"departures of 10\.2\.0\.#$"),
-    "fall": V(4, 2, drill=FAIL, shows=r"departures of 10\.2\.0\.#$"),
-    "rise": V(3, 1, drill=FAIL, shows=r"departures of 10\.2\.0\.#$"),
+    "retry": V(3, 1, stimulus=FAIL, shows=r"departures of 10\.2\.0\.#$"),
+    "fall": V(4, 2, stimulus=FAIL, shows=r"departures of 10\.2\.0\.#$"),
+    "rise": V(3, 1, stimulus=FAIL, shows=r"departures of 10\.2\.0\.#$"),
 }
 add("virtual_server", "services", FAILING, VS, TIMES)
 add("virtual_server/real_server", "services", FAILING, f"{VS}|{RS}", TIMES)
@@ -179,8 +179,8 @@ add("virtual_server", "services", service(), VS, {
     "proxy_protocol": V("v1", "v2", context=FULLNAT, unseen=ONLY_DPVS),
     "quic": V(unseen=ONLY_DPVS),
     "expire_quiescent_conn": V(unseen=ONLY_DPVS),
-    "depool_threshold": V("100%", "50%", context=FAILING, drill=FAIL),
-    "slow_start": V(2, 0, context=FAILING, inner="weight 10", drill=FAIL),
+    "depool_threshold": V("100%", "50%", context=FAILING, stimulus=FAIL),
+    "slow_start": V(2, 0, context=FAILING, inner="weight 10", stimulus=FAIL),
     "damping_half_life": V(1, 2, unseen="it counts failures, which are live state"),
     "ip_family": V(
         "inet", "inet6", "inet", place="virtual_server fwmark 1#", shows=r"mark. 1#\b",
@@ -192,7 +192,7 @@ add("virtual_server", "services", service(), VS, {
     "persistence_timeout": V(30, 60),
     "persistence_granularity": V("255.255.255.0", "255.255.0.0", inner="persistence_timeout 30"),
     "delay_loop": V(0.25, 0.75, context=service(checked(pace="warmup 0"))),
-    "delay_before_retry": V(0.25, 1, context=FAILING, drill=FAIL),
+    "delay_before_retry": V(0.25, 1, context=FAILING, stimulus=FAIL),
     "connect_timeout": V(
         0.1, 0.9, context=service(checked(SILENT, HURRIED))
     ),
@@ -202,19 +202,19 @@ add("virtual_server", "services", service(), VS, {
     "omega": V(inner=f"quorum_down {NOTE[0]}", shows=AT_STOP + ".*N# "),
     "inhibit_on_failure": V(context=WITH_DEAD),
     "quorum": V(2, 1, context=WITH_DEAD, inner="sorry_server 10.2.1.# 80"),
-    "hysteresis": V(1, 0, context=FAILING, inner=f"weight 2; quorum 3; quorum_down {NOTE[0]}", drill=FAIL),
-    "quorum_up": V(*NOTE, context=ONLY_FAILING, drill=FAIL),
-    "quorum_down": V(*NOTE, context=ONLY_FAILING, drill=FAIL),
+    "hysteresis": V(1, 0, context=FAILING, inner=f"weight 2; quorum 3; quorum_down {NOTE[0]}", stimulus=FAIL),
+    "quorum_up": V(*NOTE, context=ONLY_FAILING, stimulus=FAIL),
+    "quorum_down": V(*NOTE, context=ONLY_FAILING, stimulus=FAIL),
     "name": V("shop", "blog", unseen="only the API shows it"),
     "snmp_name": V("one", "two", unseen="the master agent here reads no values"),
     "virtualhost": V("one", "two", context=PAGE),
-    "smtp_alert": V(context=ONLY_FAILING, also=MAIL, drill=FAIL, scene="shared 1"),
+    "smtp_alert": V(context=ONLY_FAILING, also=MAIL, stimulus=FAIL, scene="shared 1"),
     "allow_empty": V(unseen="without it an empty service is an error, which a reload refuses"),
     "real_server": whole("real_server 10.2.1.# 80 { }", "real_server 10.2.1.# 81 { }"),
     "backup_real_server": whole(BACKUP, BACKUP.replace(" 80", " 81")),
     "failover_threshold": V(50, 100, context=WITH_DEAD, inner=BACKUP),
-    "failover_up": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, drill=FAIL),
-    "failover_down": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, drill=FAIL),
+    "failover_up": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, stimulus=FAIL),
+    "failover_down": V(*NOTE, context=ONLY_FAILING, inner=BACKUP, stimulus=FAIL),
     "weight": V(2, 3),
     "sorry_server": V("10.2.0.# 80", "10.2.1.# 80", context=ONLY_DEAD),
     "sorry_server_inhibit": V(inner="sorry_server 10.2.1.# 80"),
@@ -229,15 +229,15 @@ add("virtual_server/real_server", "services", service(), f"{VS}|{RS}", {
     "weight": V(2, 0, context=TWO),
     "lvs_method": V("NAT", "FNAT", context=FULLNAT),
     "inhibit_on_failure": V(context=WITH_DEAD, place=f"{VS}|{DEAD}"),
-    "notify_up": V(*NOTE, context=FAILING, drill=FAIL),
-    "notify_down": V(*NOTE, context=FAILING, drill=FAIL),
+    "notify_up": V(*NOTE, context=FAILING, stimulus=FAIL),
+    "notify_down": V(*NOTE, context=FAILING, stimulus=FAIL),
     "alpha": V(context=service(checked()), unseen=FIRST_RESULT),
     "warmup": V(0, 0.5, context=service(checked()), unseen=FIRST_RESULT),
-    "smtp_alert": V(context=FAILING, also=MAIL, drill=FAIL, scene="shared 2"),
+    "smtp_alert": V(context=FAILING, also=MAIL, stimulus=FAIL, scene="shared 2"),
     "snmp_name": V("one", "two", unseen="the master agent here reads no values"),
     "virtualhost": V("one", "two", context=PAGE),
     "delay_loop": V(0.25, 0.75, context=service(checked())),
-    "delay_before_retry": V(1, 0.25, context=FAILING, drill=FAIL),
+    "delay_before_retry": V(1, 0.25, context=FAILING, stimulus=FAIL),
     "connect_timeout": V(
         0.1, 0.9, context=service(checked(SILENT, HURRIED)),
         place=f"{VS}|{SILENT}",
@@ -341,12 +341,12 @@ def add_check(kind: str) -> None:
         **{name: {**entry, **cheap} for name, entry in connection.items()},
         **REQUEST,
         "delay_loop": V(0.25, 0.75),
-        "delay_before_retry": V(1, 0.25, **quick, drill=FAIL),
+        "delay_before_retry": V(1, 0.25, **quick, stimulus=FAIL),
         "connect_timeout": V(0.1, 0.9, **silent),
         "warmup": V(0, 0.5, **cheap, unseen=FIRST_RESULT),
         "alpha": V(**cheap, unseen=FIRST_RESULT),
-        "log_all_failures": V(**quick, drill=FAIL),
-        "nb_get_retry": V(1, 3, 1, **quick, drill=FAIL),
+        "log_all_failures": V(**quick, stimulus=FAIL),
+        "nb_get_retry": V(1, 3, 1, **quick, stimulus=FAIL),
         "half_open": V(),
         "proxy_protocol": V("v1", "v2"),
         "http_protocol": V("1.1", "1.0C"),
@@ -446,19 +446,19 @@ SOON = "it needs a pause of the whole host"
 
 # Keywords of an instance that have a default in `global_defs`, with the scene of that.
 WITH_DEFAULTS = {
-    "garp_master_delay": (1, V(1, 0, context=instance(without="garp_master_delay"), drill=HIGHER)),
-    "garp_master_repeat": (2, V(2, 3, drill=HIGHER)),
+    "garp_master_delay": (1, V(1, 0, context=instance(without="garp_master_delay"), stimulus=HIGHER)),
+    "garp_master_repeat": (2, V(2, 3, stimulus=HIGHER)),
     "garp_master_refresh": (6, V(1, 600)),
     "garp_master_refresh_repeat": (1, V(2, 3, context=instance(REPEATED))),
-    "garp_lower_prio_delay": (2, V(1, 0, context=instance(without="garp_lower_prio_delay"), drill=LOWER)),
-    "garp_lower_prio_repeat": (1, V(2, 3, drill=LOWER)),
+    "garp_lower_prio_delay": (2, V(1, 0, context=instance(without="garp_lower_prio_delay"), stimulus=LOWER)),
+    "garp_lower_prio_repeat": (1, V(2, 3, stimulus=LOWER)),
     "garp_extra_if": (2, V("all 1", "all 600", context=EXTRA)),
-    "down_timer_adverts": (3, V(9, 3, drill=HIGHER)),
-    "lower_prio_no_advert": (2, V(drill="insist #")),
-    "higher_prio_send_advert": (1, V(drill="higher # 172.16.0.4")),
-    "owner_ignore_adverts": (2, V(context=OWNER, drill=HIGHER)),
-    "check_unicast_src": (1, V(context=UNICAST, drill="higher # 172.16.0.3")),
-    "notify_priority_changes": (3, V(context=WEIGHTED, also=FIFO, drill=UNPLUG)),
+    "down_timer_adverts": (3, V(9, 3, stimulus=HIGHER)),
+    "lower_prio_no_advert": (2, V(stimulus="insist #")),
+    "higher_prio_send_advert": (1, V(stimulus="higher # 172.16.0.4")),
+    "owner_ignore_adverts": (2, V(context=OWNER, stimulus=HIGHER)),
+    "check_unicast_src": (1, V(context=UNICAST, stimulus="higher # 172.16.0.3")),
+    "notify_priority_changes": (3, V(context=WEIGHTED, also=FIFO, stimulus=UNPLUG)),
 }
 add("vrrp_instance", "vrrp 1", PLAIN, VI, {name: entry for name, (_, entry) in WITH_DEFAULTS.items()})
 for each_name, (each_number, each_entry) in WITH_DEFAULTS.items():
@@ -478,12 +478,12 @@ STATES = {
     "track_service": [
         V("{ 10.1.0.#:80 weight 10 }", "{ 10.1.0.#:80 weight 20 }", also=service()),
     ],
-    "notify_master": V(*NOTE, drill=HIGHER),
-    "notify_backup": V(*NOTE, drill=HIGHER),
-    "notify_fault": V(*NOTE, drill=UNPLUG, also=ON_LINK),
+    "notify_master": V(*NOTE, stimulus=HIGHER),
+    "notify_backup": V(*NOTE, stimulus=HIGHER),
+    "notify_fault": V(*NOTE, stimulus=UNPLUG, also=ON_LINK),
     "notify_stop": V(*NOTE, shows=AT_STOP + ".*N# "),
-    "notify": V(*NOTE, drill=HIGHER),
-    "smtp_alert": V(also=MAIL, drill=HIGHER),
+    "notify": V(*NOTE, stimulus=HIGHER),
+    "smtp_alert": V(also=MAIL, stimulus=HIGHER),
 }  # fmt: skip
 add("vrrp_instance", "vrrp 1", PLAIN, VI, STATES)
 TRACKING = [
@@ -497,8 +497,8 @@ SYNC = "vrrp_sync_group N#g"
 GROUP = f"{PLAIN} {SYNC} {{ group {{ N# }} sync_group_tracking_weight }}"
 add("vrrp_sync_group", "vrrp 2", GROUP, SYNC, {
     **STATES,
-    "notify_priority_changes": V(also=FIFO + WEIGHTED, drill=UNPLUG),
-    "group": V(texts=("", "group { N#b }", "group { N#b }"), also=SECOND, drill=HIGHER),
+    "notify_priority_changes": V(also=FIFO + WEIGHTED, stimulus=UNPLUG),
+    "group": V(texts=("", "group { N#b }", "group { N#b }"), also=SECOND, stimulus=HIGHER),
     "sync_group_tracking_weight": V(
         also=TRACKED["script"] + instance("track_script { N#a weight 10 }"),
         loses="without it the script is ignored",
@@ -521,9 +521,9 @@ add("vrrp_instance", "vrrp 1", PLAIN, VI, {
     "virtual_ipaddress_excluded": V("{ 10.3.1.# }", "{ fd03::#/64; 10.3.1.# }"),
     "virtual_routes": V("{ 10.6.0.#/32 via 172.16.0.2 }", "{ 10.6.0.#/32 via 172.16.0.3 }"),
     "virtual_rules": V("{ from 10.6.0.# table 7 priority # }", "{ from 10.6.0.# table 8 priority # }"),
-    "nopreempt": V(drill="higher # 172.16.0.2 25"),
+    "nopreempt": V(stimulus="higher # 172.16.0.2 25"),
     "preempt": V(unseen="it is the default"),
-    "preempt_delay": V(9, 0, drill="higher # 172.16.0.2 25"),
+    "preempt_delay": V(9, 0, stimulus="higher # 172.16.0.2 25"),
     "unicast_peer": V("{ 172.16.0.2 }", "{ 172.16.0.2; 172.16.0.3 }"),
     "unicast_src_ip": [V("172.16.0.11", "172.16.0.1", inner=PEER)],
     "mcast_src_ip": V("172.16.0.11", "172.16.0.12"),
@@ -533,14 +533,14 @@ add("vrrp_instance", "vrrp 1", PLAIN, VI, {
     "old_unicast_checksum": V("", "never", context=UNICAST),
     "v3_checksum_as_v2": V(),
     "mcast_dst_ip": V("224.0.0.118", "224.0.0.119"),
-    "dont_track_primary": V(context=instance("interface eth4", without="interface"), drill=UNPLUG),
+    "dont_track_primary": V(context=instance("interface eth4", without="interface"), stimulus=UNPLUG),
     "strict_mode": V(),
     "promote_secondaries": V(context=instance("interface eth5", without="interface"), shows="eth5/promote"),
     "use_vmac": [V("", "N#v"), V("group 5", "group 6")],
     "use_vmac_addr": V(context=EXTRA, inner="use_vmac"),
     "vmac_xmit_base": V(inner="use_vmac"),
     "notify_deleted": V(*NOTE, unseen="no fresh start removes an instance"),
-    "notify_master_rx_lower_pri": V(*NOTE, drill=LOWER),
+    "notify_master_rx_lower_pri": V(*NOTE, stimulus=LOWER),
     "timer_expired_backup": V(50, 60, inner="nopreempt", unseen=SOON),
     "accept": V(unseen="it is the default"),
     "no_accept": V(),
@@ -559,7 +559,7 @@ add("vrrp_instance/auth_hmac", "vrrp 1", instance(f"auth_hmac {{ {KEYS} }}"), f"
     "active_key": V(1, 2, 1),
     "time_window": V(10, 20, unseen="the peer here does not sign"),
     "anti_replay": V("monotonic", "time", unseen="the peer here does not sign"),
-    "mode": V("permissive", "receive-only", drill=HIGHER),
+    "mode": V("permissive", "receive-only", stimulus=HIGHER),
 })  # fmt: skip
 
 SCRIPT = "vrrp_script N#"
@@ -570,8 +570,8 @@ add("vrrp_script", "vrrp 2", SCRIPTED, SCRIPT, {
     "script": V(f'"{ASK}"', f'"{ASK} one"', f'"{ASK} two"'),
     "interval": V(0.25, 1),
     "timeout": V(3, 0.1, context=SCRIPTED.replace(ASK, f"{ASK} x 0.6")),
-    "rise": V(3, 1, drill=FAIL),
-    "fall": V(3, 1, drill=FAIL),
+    "rise": V(3, 1, stimulus=FAIL),
+    "fall": V(3, 1, stimulus=FAIL),
     "init_fail": V(unseen=FIRST_RESULT),
     "weight": V(10, "20 reverse"),
     "user": V("nobody", "daemon"),
@@ -637,10 +637,10 @@ add("garp_group", "vrrp 2", "", "garp_group @#", {
     "interfaces": V(
         "{ hold4 }", "{ eth2 }", "{ hold4 }", **paced("eth2", "garp_interval 0.3"), scene="shared 4"
     ),
-}, drill=HIGHER)  # fmt: skip
+}, stimulus=HIGHER)  # fmt: skip
 STATIC = "static_ipaddress { 10.6.1.# dev eth0 track_group N#t }"
 add("track_group", "vrrp 2", PLAIN + SECOND + STATIC, "track_group N#t", {
-    "group": V("{ N# }", "{ N#b }", "{ N# }", drill="steal 10.6.1.# #"),
+    "group": V("{ N# }", "{ N#b }", "{ N# }", stimulus="steal 10.6.1.# #"),
 })  # fmt: skip
 RENAMED = [
     session(f"neighbor_ip 10.2.0.#; {BFD}")
@@ -657,7 +657,7 @@ add(
 )
 add("", "vrrp 2", BASE, "", {
     "vrrp_instance": whole(PLAIN, instance("priority 90", without="priority").replace("N#", "N#renamed")),
-    "vrrp_sync_group": whole(f"{SYNC} {{ group {{ N#; N#b }} }}", also=PLAIN + SECOND, drill=HIGHER),
+    "vrrp_sync_group": whole(f"{SYNC} {{ group {{ N#; N#b }} }}", also=PLAIN + SECOND, stimulus=HIGHER),
     **{
         block: whole(TRACKED[kind] + instance(f"track_{kind} {{ N#a weight 10 }}"), also=PLAIN)
         for block, kind in (
@@ -668,16 +668,18 @@ add("", "vrrp 2", BASE, "", {
     "static_ipaddress": V("{ 10.6.0.# dev eth0 }", "{ 10.6.0.# dev eth2 }"),
     "static_routes": V("{ 10.6.0.#/32 via 172.16.0.2 }", "{ 10.6.0.#/32 via 172.16.0.2 metric 5 }"),
     "static_rules": V("{ from 10.6.0.# table 7 priority # }", "{ from 10.6.0.# table 8 priority # }"),
-    "track_group": whole("track_group N#t { group { N# } }" + STATIC, also=PLAIN, drill="steal 10.6.1.# #"),
+    "track_group": whole(
+        "track_group N#t { group { N# } }" + STATIC, also=PLAIN, stimulus="steal 10.6.1.# #"
+    ),
     "garp_group": whole(
         "garp_group @# { interface eth6; garp_interval 0.3 }", context=paced("eth6", "")["context"],
-        drill=HIGHER,
+        stimulus=HIGHER,
         scene="shared 4",
     ),
     "interface_up_down_delays": V(
         "{ eth4 2.5 }", "{ eth4 0.1 }", context=instance("advert_int 1; track_interface { eth4 }",
             without="advert_int"),
-        drill=UNPLUG, scene="shared 4", **VERSION_2,
+        stimulus=UNPLUG, scene="shared 4", **VERSION_2,
     ),
 })  # fmt: skip
 
@@ -687,11 +689,11 @@ MAIN, CHILD = "^process main ", "^process vrrp "
 LATE = "it acts when the daemon is late"
 VALUES = "the master agent here reads no values"
 SNMP = {"shows": "^snmp subtrees", "context": PLAIN + service()}
-MAILING = {"context": FAILING, "also": MAIL, "drill": FAIL}
+MAILING = {"context": FAILING, "also": MAIL, "stimulus": FAIL}
 ASKING = service(f'{PACE}; {RS} {{ MISC_CHECK {{ misc_path "{ASK}"; misc_timeout 9 }} }}')
 COOKIES = {"context": FULLNAT, "inner": f"}} {VS} {{ syn_proxy", "shows": "^nft .*syn_proxy"}
-DUMP = {"drill": "dump", "shows": "^dump "}
-BUS = {"also": defs("enable_dbus"), "drill": "bus", "programs": ("dbus",), "shows": "^bus "}
+DUMP = {"stimulus": "dump", "shows": "^dump "}
+BUS = {"also": defs("enable_dbus"), "stimulus": "bus", "programs": ("dbus",), "shows": "^bus "}
 VMAC = instance("use_vmac")
 
 
@@ -703,11 +705,11 @@ def fifo_cases(name: str, scene: str) -> dict[str, Any]:
     return {
         name: V(
             texts=("", *(f"{name} /run/out/{name}{n}; {reader}" for n in (1, 2))), **events,
-            drill=f"{FAIL}, {HIGHER}",
+            stimulus=f"{FAIL}, {HIGHER}",
         ),
         f"{name}_script": V(
             *(f'"/run/lab/bin/reader {word}"' for word in ("zero", "one", "two")), context=PLAIN + FAILING,
-            inner=f"{name} /run/out/{name}", drill=f"{FAIL}, {HIGHER}", scene="shared 5",
+            inner=f"{name} /run/out/{name}", stimulus=f"{FAIL}, {HIGHER}", scene="shared 5",
         ),
     }  # fmt: skip
 
@@ -755,7 +757,7 @@ shared(2, {
     "nftables_unowned": V(context=service(), shows="^nft .*flush_guard"),
     "bypass_input_filter": V(unseen="it only acts on the status"),
     "syn_proxy_mss": V(1300, 1400, **COOKIES),
-    "log_unknown_vrids": V(drill="stranger #", shows="^logs strangers"),
+    "log_unknown_vrids": V(stimulus="stranger #", shows="^logs strangers"),
     **fifo_cases("vrrp_notify_fifo", "shared 2"),
 })  # fmt: skip
 shared(3, {
@@ -764,12 +766,12 @@ shared(3, {
     "vrrp_no_swap": V(shows=CHILD + "locked"),
     "json_dump_file": V("/run/out/1/json", "/run/out/2/json", **DUMP),
     "notification_email_from": V("one@example.org", "two@example.org", **MAILING, shows="^mail "),
-    "smtp_alert_vrrp": V(also=MAIL, drill=HIGHER),
+    "smtp_alert_vrrp": V(also=MAIL, stimulus=HIGHER),
     "script_user": V("root", "nobody", "daemon", context=ASKING, also=defs(
         'lvs_notify_fifo /run/out/own nobody; lvs_notify_fifo_script "/run/lab/bin/reader own"'
     )),
     "vrrp_mcast_group4": V("224.0.0.118", "224.0.0.119"),
-    "vrrp_min_garp": V(drill=HIGHER),
+    "vrrp_min_garp": V(stimulus=HIGHER),
     "disable_local_igmp": V(context=VMAC, shows="^nft ip keepalived"),
     "enable_snmp_rfcv2": V(**SNMP),
     "syn_proxy_wscale": V(5, 6, **COOKIES),
@@ -796,10 +798,10 @@ shared(4, {
 shared(5, {
     "lvs_process_name": V("zero", "one", "two", shows=MAIN + "name"),
     "notification_email": V("{ one@example.org }", "{ two@example.org }", **MAILING, shows="^mail "),
-    "smtp_alert": V(also=MAIL, drill=HIGHER),
+    "smtp_alert": V(also=MAIL, stimulus=HIGHER),
     "v3_checksum_as_v2": V(),
     "enable_snmp_rfc": V(**SNMP),
-    "checker_log_all_failures": V(context=FAILING, drill=FAIL),
+    "checker_log_all_failures": V(context=FAILING, stimulus=FAIL),
     "dbus_no_interface_name": V(
         "one", "two", **BUS, context=instance(f"unicast_src_ip 172.16.0.1; {PEER}", "10.3.0.# dev eth0",
             "interface")
@@ -821,24 +823,26 @@ shared(6, {
         *(f"unix:{path}" for path in servers.AGENTX_SOCKETS[1:]), inner="enable_snmp_vrrp",
         shows="^snmp socket",
     ),
-    "enable_traps": V(inner="enable_snmp_vrrp", drill=HIGHER, shows="^trap"),
+    "enable_traps": V(inner="enable_snmp_vrrp", stimulus=HIGHER, shows="^trap"),
     "snmp_vs_stats_update_interval": V(1, 2, unseen=VALUES),
     "snmp_rs_stats_update_interval": V(1, 2, unseen=VALUES),
-    "no_email_faults": V(context=ON_LINK + instance("smtp_alert"), also=MAIL, drill=UNPLUG),
+    "no_email_faults": V(context=ON_LINK + instance("smtp_alert"), also=MAIL, stimulus=UNPLUG),
 })  # fmt: skip
 shared(7, {
-    "vrrp_garp_interval": V(0.3, 0.01, drill=HIGHER, shows=r"spacing 10\.3\.0\.#$"),
+    "vrrp_garp_interval": V(0.3, 0.01, stimulus=HIGHER, shows=r"spacing 10\.3\.0\.#$"),
     "no_checker_emails": V(
         context=service(checked(pace=QUICK, inner="PING_CHECK { connect_ip 10.2.2.# }")), also=MAIL,
-        drill=FAIL,
+        stimulus=FAIL,
     ),
     "enable_snmp_keepalived": V(shows="^snmp subtrees", context=service()),
     "data_use_instance": V(context=service() + "instance one", **DUMP),
 }, context=PLAIN)  # fmt: skip
 shared(8, {
-    "vrrp_gna_interval": V(0.3, 0.01, **paced("eth0", "", "fd03::#"), drill=HIGHER, shows="spacing fd03::#$"),
+    "vrrp_gna_interval": V(
+        0.3, 0.01, **paced("eth0", "", "fd03::#"), stimulus=HIGHER, shows="spacing fd03::#$"
+    ),
     "reload_time_file": V(
-        "/run/lab/time1", "/run/lab/time2", context=service(), drill="schedule", shows="^reloads by"
+        "/run/lab/time1", "/run/lab/time2", context=service(), stimulus="schedule", shows="^reloads by"
     ),
     "reload_repeat": V(context=service(), unseen="it acts a day later"),
     "enable_script_security": V(
@@ -871,7 +875,7 @@ ANNOUNCER = (
 )
 VIP = "virtual_server 10.4.0.# 80"
 ANNOUNCED = ANNOUNCER + service(head=VIP)
-FLAPPING = {"context": ANNOUNCER + service(checked(pace=QUICK.replace("0.25", "0.3")), VIP), "drill": FAIL}
+FLAPPING = {"context": ANNOUNCER + service(checked(pace=QUICK.replace("0.25", "0.3")), VIP), "stimulus": FAIL}
 SLOWLY = QUICK.replace("0.25", "0.75")
 HALF = ANNOUNCED + service(checked(DEAD), "virtual_server 10.4.0.# 81")
 UNFIT = ANNOUNCER + service(checked(DEAD), VIP)
@@ -885,14 +889,14 @@ REPORTED = "it only changes what `status` reports"
 DRAIN = "it acts while an address drains, which has ended on a settled host"
 BGP = {"block": "bgp_announcer", "context": ANNOUNCED, "programs": ("bird",)}
 shared(1, {
-    "announce_after": V(0, 2.5, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), drill=FAIL),
+    "announce_after": V(0, 2.5, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), stimulus=FAIL),
     "rule": V("any", "at_least 2", context=HALF),
     "drain_interface": V("hold2", "hold3", unseen=DRAIN),
     "vip": whole("vip 10.4.1.# { }", also=service(head="virtual_server 10.4.1.# 80")),
     **ATTRIBUTES,
 }, **BGP)  # fmt: skip
 shared(2, {
-    "withdraw_after": V(9, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), drill=FAIL),
+    "withdraw_after": V(9, 0, context=ANNOUNCER + service(checked(pace=SLOWLY), VIP), stimulus=FAIL),
     "not_announced_interface": V("hold3", "none", context=UNFIT),
     "sorry_server_counts": V(context=UNFIT + f"{VIP} {{ sorry_server 10.2.1.# 80 }}"),
     "on_stop": V("keep", "withdraw", shows=AT_STOP + "address 10.4"),
@@ -955,7 +959,7 @@ add("bgp_announcer/vip", "shared 4", HALF, "bgp_announcer|vip 10.4.0.#", {
 
 TLS = [f"certificate /run/lab/tls/{name}.both" for name in "012"]
 API = "control { listen 127.0.0.1:8001; certificate /run/lab/tls/0.both; tokens /run/lab/secret/tokens1 }"
-CONTROL = {"block": "control", "context": API, "drill": "api", "shows": "^api "}
+CONTROL = {"block": "control", "context": API, "stimulus": "api", "shows": "^api "}
 shared(
     1,
     {"listen": V(*(f"127.0.0.1:{port}" for port in (8001, 8002, 8003)), shows="^socket tcp .*:800")},
@@ -976,7 +980,7 @@ add("webhook", "shared 9", HOOK + FAILING, "webhook N#", {
     "timeout": V(6, 7, unseen=ANSWERS),
     "retry": V(6, 7, unseen=ANSWERS),
     "queue": V(600, 700, unseen=ANSWERS),
-}, drill=FAIL)  # fmt: skip
+}, stimulus=FAIL)  # fmt: skip
 
 INSERTING = {"context": FULLNAT + "toa { insert { } }"}
 OPTIONS = "^options of clients"
@@ -1000,8 +1004,8 @@ shared(4, {
 shared(5, {"interface": V("eth0", "eth1", unseen=FLOWTABLE)}, "flowtable", service())
 
 shared(10, {
-    "drift": V("report", "repair", inner="interval 0.5", moves="^answer "),  # the drill leaves no table
-}, "reconcile", service(), drill="tamper", shows="^repairs")  # fmt: skip
+    "drift": V("report", "repair", inner="interval 0.5", moves="^answer "),  # the stimulus leaves no table
+}, "reconcile", service(), stimulus="tamper", shows="^repairs")  # fmt: skip
 
 REPLICATION = "session_replication { member 172.16.1.1; member 10.2.3.9; start_timeout 0.1; " + CLIENT + " }"
 COPIES = "it acts between two nodes"
@@ -1027,7 +1031,7 @@ ETCD = {
     "block": "cluster",
     "context": CLUSTER + service(),
     "programs": ("etcd",),
-    "drill": "keys",
+    "stimulus": "keys",
     "shows": "^etcd ",
 }
 NODES = "it acts between several nodes"
@@ -1050,11 +1054,11 @@ shared(13, {
 SECURE_ETCD = "cluster { start_timeout 0.1; endpoint https://10.2.9.1:443; ca /run/lab/tls/1.pem }"
 LOGIN = [f"user {name}; password_file /run/lab/secret/{number}" for name, number in (("one", 1), ("two", 2))]
 shared(10, {
-    "endpoint": V(*(f"http://10.2.9.#:{port}" for port in (80, 81, 82)), drill="etcd 10.2.9.#"),
+    "endpoint": V(*(f"http://10.2.9.#:{port}" for port in (80, 81, 82)), stimulus="etcd 10.2.9.#"),
 }, "cluster", service() + "cluster { start_timeout 0.1 }")  # fmt: skip
 shared(11, {
     "user": V(texts=("", *LOGIN)), "password_file": V(texts=("", *LOGIN)),
-}, "cluster", service() + SECURE_ETCD, drill="etcd 10.2.9.1", shows="^asks etcd")  # fmt: skip
+}, "cluster", service() + SECURE_ETCD, stimulus="etcd 10.2.9.1", shows="^asks etcd")  # fmt: skip
 WITHOUT_MEMBERS = FULLNAT + CLUSTER + f"session_replication {{ start_timeout 0.1; {CLIENT} }}"
 shared(12, {
     "member_network": V(*(f"172.16.{net}.0/24" for net in (2, 4, 5)), shows="^socket tcp .*:478"),
@@ -1066,12 +1070,12 @@ for each_scene, each_context in (("blocks", PLAIN), ("blocks alone", BASE)):
         "SSL": whole(f"SSL {{ {CLIENT} }}" + SECURE),
         "bgp_announcer": whole(ANNOUNCED, programs=("bird",)),
         "control": whole(API, shows="^socket tcp .*:8001"),
-        "webhook": whole(HOOK + FAILING, drill=FAIL),
+        "webhook": whole(HOOK + FAILING, stimulus=FAIL),
         "toa": whole(INSERTING["context"], shows="^filter "),
         "flowtable": whole("flowtable { }" + service(), unseen=FLOWTABLE),
         "reconcile": whole("reconcile { }", unseen="it has its defaults"),
         "session_replication": whole(REPLICATING["context"], shows="^socket tcp .*:478"),
-        "cluster": whole(CLUSTER, programs=("etcd",), drill="keys", shows="^etcd "),
+        "cluster": whole(CLUSTER, programs=("etcd",), stimulus="keys", shows="^etcd "),
         "vrrp_instance": whole(instance("use_vmac; no_accept") + defs(f"checker_cpu_affinity {CPUS[0]}")),
     })  # fmt: skip
 
@@ -1098,11 +1102,11 @@ add("global_defs", "ipvs", service(), "global_defs", {
 })  # fmt: skip
 add("reconcile", "ipvs", service(), "reconcile", {
     "foreign_services": V(
-        "remove", "leave", inner="interval 0.5", drill="intrude", shows="^leaves a foreign"
+        "remove", "leave", inner="interval 0.5", stimulus="intrude", shows="^leaves a foreign"
     ),
 })  # fmt: skip
 add("reconcile", "ipvs vrrp", service(), "reconcile", {
-    "interval": V(0.5, 0, inner="foreign_services remove", drill="intrude", shows="^leaves a foreign"),
+    "interval": V(0.5, 0, inner="foreign_services remove", stimulus="intrude", shows="^leaves a foreign"),
 })  # fmt: skip
 SLOW = instance("advert_int 0.5", without="advert_int")
 add("vrrp_instance", "ipvs vrrp", SLOW, VI, {

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from lab.reloads.laws import TIMED
+from lab.reloads.properties import TIMED
 from lab.stalls import WrongState
 
 TESTS = Path(__file__).resolve().parents[2]
 
 
-def require_laws(*words: str) -> None:
+def require_properties(*words: str) -> None:
     if os.geteuid() != 0:
         pytest.skip("lacking: root")
     done = subprocess.run(

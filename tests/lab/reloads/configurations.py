@@ -27,7 +27,7 @@ class Configuration:
     changed for `patience` seconds. Clients use the services if there is `traffic`."""
 
     text: str
-    drills: tuple[str, ...] = ()
+    stimuli: tuple[str, ...] = ()
     programs: frozenset[str] = frozenset()
     patience: float = 0.0
     traffic: bool = True
@@ -48,7 +48,7 @@ class Case:
     context: str
     place: tuple[str, ...]
     texts: tuple[str, ...]
-    drill: str = ""
+    stimulus: str = ""
     shows: str = OWN
     unseen: str = ""
     stays: str = ""
@@ -118,7 +118,7 @@ def compose(chosen: Iterable[tuple[Case, int, int]], *, traffic: bool = True) ->
         case.write(tree, number, level)
     return Configuration(
         "\n".join(lines_of(tree)) + "\n",
-        tuple(dict.fromkeys(numbered(case.drill, number) for case, number, _ in cases if case.drill)),
+        tuple(dict.fromkeys(numbered(case.stimulus, number) for case, number, _ in cases if case.stimulus)),
         frozenset(program for case, _, _ in cases for program in case.programs),
         max(case.patience for case, _, _ in cases),
         traffic,

@@ -1,7 +1,7 @@
 """Random configurations of a whole node, with VRRP, BGP and FULLNAT.
 
 The members of a family differ from one ancestor in a few traits, so that any two have much in common. A trait
-is a case: a part of the node below, or one of the keyword cases that need no drill.
+is a case: a part of the node below, or one of the keyword cases that need no stimulus.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from itertools import pairwise
 from lab.reloads import cases
 from lab.reloads.cases import ANNOUNCER, BASE, PACE, defs, instance
 from lab.reloads.configurations import Case, compose
-from lab.reloads.laws import Trial
+from lab.reloads.properties import Trial
 
 MEMBERS = 8  # an even number: then as many routes have each ordered pair once
 MUTATION = 0.3
@@ -106,7 +106,7 @@ def traits_of(rng: random.Random) -> list[Case]:
         case
         for case in cases.CASES
         if case.scene.startswith(("services", "checks", "vrrp"))
-        and not (case.drill or case.patience or case.stays or case.moves or "/host" in case.keyword)
+        and not (case.stimulus or case.patience or case.stays or case.moves or "/host" in case.keyword)
         and "SSL_GET" not in case.keyword  # its handshakes cost as much as the rest of the node
     ]
     return found + rng.sample(own, KEYWORD_CASES)

@@ -17,10 +17,10 @@ from pathlib import Path
 from keepalive_py.system import upgrade
 from lab.preload import run_daemon
 from lab.reloads.configurations import Configuration
-from lab.reloads.drills import Drills, until
 from lab.reloads.host_state import Facts, file_facts, kernel_facts, process_facts
 from lab.reloads.network import CONFIG, LAB, LOG, NOTES, inside, run
 from lab.reloads.servers import Servers
+from lab.reloads.stimuli import Stimuli, until
 from lab.reloads.watcher import Sighting, Watcher
 from lab.reloads.wire import Wire, regular_facts
 
@@ -209,7 +209,7 @@ class Host:
         for line in NOTES.read_text()[notes:].splitlines():
             if is_unchanged or " boundary " in line:
                 reading.sightings.append(Sighting(began, "scripts", line))
-        return await self._drill(configuration, reading)
+        return await self._stimulus(configuration, reading)
 
     def _on_the_wire(self, began: float) -> list[Sighting]:
         fields = {"advert": "priority", "bfd": "state"}
@@ -230,14 +230,14 @@ class Host:
         ]
 
     async def _stop(self) -> Facts:
-        drills = Drills(self)
+        stimuli = Stimuli(self)
         self._begin(None)
         os.kill(self.pid, signal.SIGTERM)
         assert await until(self._has_ended, LIMIT), "the daemon does not stop"
         if not self.walk.reads:
             return {}
         await asyncio.sleep(0.3)
-        facts = await asyncio.to_thread(kernel_facts) | file_facts(drills.began) | drills.messages()
+        facts = await asyncio.to_thread(kernel_facts) | file_facts(stimuli.began) | stimuli.messages()
         return {f"after the stop: {key}": value for key, value in facts.items()}
 
     # ------------------------------------------------------------ readings
@@ -270,7 +270,7 @@ class Host:
         return False
 
     async def _read(self, configuration: Configuration, began: float) -> Reading:
-        return await self._drill(configuration, await self._read_at_rest(configuration, began))
+        return await self._stimulus(configuration, await self._read_at_rest(configuration, began))
 
     async def _read_at_rest(self, configuration: Configuration, began: float) -> Reading:
         if not self.walk.reads:
@@ -290,8 +290,8 @@ class Host:
             }
         return Reading(facts)
 
-    async def _drill(self, configuration: Configuration, reading: Reading) -> Reading:
-        if configuration.drills and self.walk.reads:
-            reading.facts |= await Drills(self).run(configuration.drills, configuration.patience)
+    async def _stimulus(self, configuration: Configuration, reading: Reading) -> Reading:
+        if configuration.stimuli and self.walk.reads:
+            reading.facts |= await Stimuli(self).run(configuration.stimuli, configuration.patience)
         reading.log = self._log()
         return reading

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from lab.reloads.cases import AT_STOP, BASE, CASES, FIXED, service
 from lab.reloads.configurations import Case, Configuration, compose, numbered
 from lab.reloads.host_state import Facts
-from lab.reloads.laws import Trial, different
+from lab.reloads.properties import Trial, different
 
 FIRST_NUMBER = 100  # so that all have three digits
 

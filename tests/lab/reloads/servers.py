@@ -118,7 +118,7 @@ class Dialogue(asyncio.Protocol):
 
     def __init__(self, servers: Servers, protocol: int) -> None:
         self.servers, self.protocol = servers, protocol
-        self.received = self.remarks = b""
+        self.received = self.notes = b""
         self.session: ssl.SSLObject | None = None
         self.incoming, self.outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         self.is_in_mail = False
@@ -133,11 +133,11 @@ class Dialogue(asyncio.Protocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         if not self.received.startswith(b"client"):
-            self.servers.note(self.address, (self.remarks + self.received).decode("latin-1"))
+            self.servers.note(self.address, (self.notes + self.received).decode("latin-1"))
 
     def data_received(self, data: bytes) -> None:
         if header := PROXY_HEADER.match(data):
-            self.remarks, data = header[0], data[header.end() :]
+            self.notes, data = header[0], data[header.end() :]
         if self.protocol == HTTPS and data:
             data = self._decrypt(data)
         self.received += data
@@ -156,15 +156,15 @@ class Dialogue(asyncio.Protocol):
         try:
             while chunk := self.session.read():
                 plain += chunk
-            if b"close_notify" not in self.remarks:  # an alert may follow it
-                self.remarks += b"close_notify "
+            if b"close_notify" not in self.notes:  # an alert may follow it
+                self.notes += b"close_notify "
         except ssl.SSLWantReadError:
             pass
         except ssl.SSLError:
             self.transport.close()
         if plain and not self.received:
             owner = (self.session.getpeercert() or {}).get("subject")
-            self.remarks += f"TLS to {getattr(self.session, 'asked_for', None)} by {owner} ".encode()
+            self.notes += f"TLS to {getattr(self.session, 'asked_for', None)} by {owner} ".encode()
         if not self.received:
             self.transport.write(self.outgoing.read())
         return plain

@@ -56,11 +56,11 @@ class Wire:
         for tap in self._sockets:
             while True:
                 try:
-                    frame, ((_, _, stamp),), _, (link, *_) = tap.recvmsg(2048, 64)
+                    frame, ((_, _, timestamp),), _, (link, *_) = tap.recvmsg(2048, 64)
                 except BlockingIOError:
                     break
                 if link != "lo" and (found := self._decode(frame)):
-                    seconds, microseconds = struct.unpack("ll", stamp)
+                    seconds, microseconds = struct.unpack("ll", timestamp)
                     packet = Packet(seconds + microseconds / 1e6, found[0], {**found[1], "link": link})
                     same = self._packets[packet.subject]
                     if same and any(same[-1].fields.get(name) != packet.fields.get(name) for name in STATES):

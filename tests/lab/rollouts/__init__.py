@@ -8,9 +8,9 @@ third of them beside a server that fails meanwhile. After each change all client
 `--seed` chooses other changes, and `--keep DIRECTORY` saves the logs. CI runs a few changes. `--control` runs
 without trials, where clients must fail exactly for the harmful changes.
 
-With `--slips` the edits follow from the declarations of the keywords: a digit is lost, a line is deleted, or
-a block is pasted. One node tries them, beside 60,000 connections and a restless neighbour. A slip is harmful
+With `--typos` the edits follow from the declarations of the keywords: a digit is lost, a line is deleted, or
+a block is pasted. One node tries them, beside 60,000 connections and a restless neighbour. A typo is harmful
 if, within 3 s of a plain reload, a real client gets no answer or that of another application, or loses its
-connection. No harmless slip may fail its trial. A harmful one must fail, or the output must name each harmed
+connection. No harmless typo may fail its trial. A harmful one must fail, or the output must name each harmed
 service.
 """

@@ -13,10 +13,10 @@ from releases.installation import Installation
 
 from lab.rollouts.changes import Change, generate
 from lab.rollouts.crowded_node import FILE, CrowdedNode
-from lab.rollouts.law import harms_clients, roll_out
+from lab.rollouts.properties import harms_clients, roll_out
 from lab.rollouts.site import NO_DAMPING, Site
-from lab.rollouts.slip_law import play_slips
-from lab.rollouts.slips import generate_slips
+from lab.rollouts.typo_properties import play_typos
+from lab.rollouts.typos import generate_typos
 
 
 def play(site: Site, changes: list[Change]) -> int:
@@ -54,16 +54,16 @@ def main() -> int:
         "--keep", type=Path, metavar="DIRECTORY", help="keep files and logs in this new directory"
     )
     parser.add_argument("--neighbour", action="store_true", help="add a service that changes all the time")
-    parser.add_argument("--slips", action="store_true", help="try derived slips on one crowded node")
+    parser.add_argument("--typos", action="store_true", help="try derived typos on one crowded node")
     args = parser.parse_args()
     with contextlib.ExitStack() as stack:
         directory = args.keep or Path(stack.enter_context(tempfile.TemporaryDirectory()))
         directory.mkdir(exist_ok=True)
         programs = Installation(directory / "release", args.release).bin if args.release else None
-        if args.slips:
+        if args.typos:
             node = stack.enter_context(contextlib.closing(CrowdedNode(directory, programs)))
-            slips = enumerate(generate_slips(FILE, args.seed))
-            return play_slips(node, list(islice(slips, args.first, args.count)))
+            typos = enumerate(generate_typos(FILE, args.seed))
+            return play_typos(node, list(islice(typos, args.first, args.count)))
         announcer_lines = NO_DAMPING if args.release or args.control else ""
         site = stack.enter_context(
             contextlib.closing(Site(directory, programs, announcer_lines, has_neighbour=args.neighbour))

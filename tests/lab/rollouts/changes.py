@@ -97,7 +97,7 @@ def wrong_method(file: SharedFile, chance: random.Random) -> SharedFile:
 
 
 def wrong_server_port(file: SharedFile, chance: random.Random) -> SharedFile:
-    """The health checks fail too, or they ask another port and pass. One server has the slip, or all."""
+    """The health checks fail too, or they ask another port and pass. One server has the typo, or all."""
     index = any_service(chance)
     right = file.services[index].server_ports[0]
     ports, check_port = chance.choice((((81, 81, 81), 0), ((81, 81, 81), 80), ((right, 81, right), 80)))

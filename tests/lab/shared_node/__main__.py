@@ -21,11 +21,11 @@ from releases.installation import Installation
 
 from lab.shared_node import below_limits
 from lab.shared_node.history import generate
-from lab.shared_node.law import MAX_PAIRS, compare
 from lab.shared_node.limits import LIMITS, play_with_limits
+from lab.shared_node.properties import MAX_PAIRS, compare
 
 
-def judge_limits(chosen, directory):
+def evaluate_limits(chosen, directory):
     histories = (
         history for history in map(generate, itertools.count(chosen.first)) if history.overload in LIMITS
     )
@@ -38,7 +38,7 @@ def judge_limits(chosen, directory):
     return int(bool(wrong))
 
 
-def judge_below_limits(chosen, directory, program):
+def evaluate_below_limits(chosen, directory, program):
     histories = [below_limits.generate(seed) for seed in range(chosen.first, chosen.first + chosen.count)]
     results = []
     for start in range(0, len(histories), chosen.pairs):
@@ -64,12 +64,12 @@ def main():
     parser.add_argument("--first", type=int, default=0, help="seed")
     parser.add_argument("--dataplane", choices=["nftables", "ipvs"], default="nftables")
     parser.add_argument("--pairs", type=int, default=1, help="of nodes, or of twins, that play at a time")
-    parser.add_argument("--limits", action="store_true", help="give the services limits, and judge those")
-    parser.add_argument("--below-limits", action="store_true", help="judge services below their limits")
+    parser.add_argument("--limits", action="store_true", help="give the services limits, and test those")
+    parser.add_argument("--below-limits", action="store_true", help="test services below their limits")
     parser.add_argument(
         "--neighbour", action="store_true", help="with --below-limits: add a restless service"
     )
-    parser.add_argument("--release", help="the commit of a release to judge in place of this checkout")
+    parser.add_argument("--release", help="the commit of a release to test in place of this checkout")
     parser.add_argument(
         "--shrink-the-table-of-this-host",
         action="store_true",
@@ -86,12 +86,12 @@ def main():
     with tempfile.TemporaryDirectory(dir="/run") as name:
         directory = Path(name)
         if chosen.limits:
-            return judge_limits(chosen, directory)
+            return evaluate_limits(chosen, directory)
         program = None
         if chosen.release:
             program = str(Installation(directory / "release", chosen.release).bin / "keepalive-py")
         if chosen.below_limits:
-            return judge_below_limits(chosen, directory, program)
+            return evaluate_below_limits(chosen, directory, program)
         comparisons = compare(
             map(generate, range(chosen.first, chosen.first + chosen.count)),
             directory,
@@ -109,8 +109,8 @@ def main():
     ours = sum(comparison.ours.broken_by_other_nodes for comparison in comparisons)
     plain = sum(comparison.plain.broken_by_other_nodes for comparison in comparisons)
     print(f"The drops of other nodes broke {ours} more, and {plain} on the plain kernel. They do not count.")
-    excused = sum(bool(comparison.excused_services) for comparison in comparisons)
-    print(f"In {excused} histories more clients were lost within chance, while both kernels dropped.")
+    exempt = sum(bool(comparison.exempt_services) for comparison in comparisons)
+    print(f"In {exempt} histories more clients were lost within chance, while both kernels dropped.")
     print(f"{len(comparisons)} histories: {worse} were worse, and {unfilled} have not filled the table.")
     return int(bool(worse or unfilled))
 

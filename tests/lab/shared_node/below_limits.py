@@ -1,7 +1,7 @@
-"""The law that a service which stays below 80 % of its limits loses no more clients than without them.
+"""Test that a service which stays below 80 % of its limits loses no more clients than without them.
 
 A crowd of clients connects, something happens to it, it leaves, and the next crowd comes. Both twins get the
-same clients and lose the same packets, so the law needs no excuse for chance.
+same clients and lose the same packets, so the test needs no exemption for chance.
 """
 
 import asyncio
@@ -253,7 +253,7 @@ def compare(histories, directory, dataplane, program=None, *, has_neighbour=Fals
             stack, directory, program or installed_program(), dataplane, twins, has_neighbour=has_neighbour
         )
         results = asyncio.run(play_all())
-        for daemon in site.daemons:  # the law would hold without any limit
+        for daemon in site.daemons:  # the property would hold without any limit
             assert not [line for line in daemon.lines() if "is not in force" in line], daemon.tail()
             if has_neighbour:
                 require_unrest("\n".join(daemon.lines()))

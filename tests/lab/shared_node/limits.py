@@ -18,9 +18,9 @@ from keepalive_py.lab.daemons import installed_program
 from lab.shared_node import servers
 from lab.shared_node.clients import PATIENCE, Clients
 from lab.shared_node.history import END, OVERLOAD_BEGINS, OVERLOAD_ENDS, PORTS, UDP_PORTS, History
-from lab.shared_node.law import Side, small_table
 from lab.shared_node.node import SharedNode, configuration, open_socket
 from lab.shared_node.overloads import Overload
+from lab.shared_node.properties import Side, small_table
 
 # For each overload of a service: the keyword against it, and its values before and after the reload.
 LIMITS = {
@@ -91,8 +91,8 @@ class Arrivals:
     def _read(self):
         with contextlib.suppress(BlockingIOError):
             while True:
-                packet, ((_, _, stamp),), *_ = self._socket.recvmsg(100, socket.CMSG_SPACE(TIMEVAL.size))
-                seconds, microseconds = TIMEVAL.unpack(stamp)
+                packet, ((_, _, timestamp),), *_ = self._socket.recvmsg(100, socket.CMSG_SPACE(TIMEVAL.size))
+                seconds, microseconds = TIMEVAL.unpack(timestamp)
                 age = time.time() - seconds - microseconds / 1e6  # this process may read it late
                 if packet[22:24] == self._port:
                     self.times.setdefault(packet[12:16] + packet[20:22], self._loop.time() - age)

@@ -1,7 +1,7 @@
-"""The daemon without its protections against overload: the control of the law.
+"""The daemon without its protections against overload: the control of the property test.
 
 It writes the same forwarding rules and runs the same health checks. But closed connections keep the host's
-timeout, nothing watches or relieves the conntrack table, and no timeout of a health check is excused.
+timeout, nothing watches or relieves the conntrack table, and no timeout of a health check is exempt.
 """
 
 from keepalive_py.__main__ import run

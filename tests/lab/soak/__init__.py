@@ -6,7 +6,7 @@
 | `site` | adds services and shortens timers; reads the machines |
 | `traffic` | the clients, whose ports recur |
 | `operations` | what an operator or a failure does, and what it may cost |
-| `laws` | what must hold after each operation, seen from outside |
+| `properties` | what must hold after each operation, seen from outside |
 | `run` | the loop and the verdict |
 
 This package builds the reference system (docs/first-cluster.md) with the commands of that page, on nine
@@ -19,9 +19,9 @@ a closed one on none after 5 s. At the end the servers must have logged each cli
 restarts must not have grown. The exit status is 1 after a line with `WRONG`. The seed fixes the operations,
 but not their timing. After a change of the page, `KEEPALIVE_PRINT=1` prints the outputs that differ.
 
-`excuses.py` has the exceptions. Each is one of the limits (docs/replication.md), concerns one connection, and
-expires. For example, a connection may fail if a route changed before it was 0.6 s old (3.5 s for UDP). A run
-prints how many connections each cause has excused.
+`exemptions.py` has the exemptions. Each is one of the limits (docs/replication.md), concerns one connection,
+and expires. For example, a connection may fail if a route changed before it was 0.6 s old (3.5 s for UDP). A
+run prints how many connections each cause has exempted.
 
 A system needs half a processor, and in the user-mode kernel a whole one that nothing else uses. There, set
 MEM=4G.

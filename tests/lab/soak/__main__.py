@@ -1,4 +1,4 @@
-"""python -m lab.soak COUNT: run so many operations. The exit status is 1 if a law was violated."""
+"""python -m lab.soak COUNT: run so many operations. The exit status is 1 if a property was violated."""
 
 import argparse
 import signal

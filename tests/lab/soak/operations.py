@@ -167,7 +167,7 @@ def kill_a_server(turn):
 
 @operation
 def restart_each_server(turn):
-    """Without a drain. The next one follows when the checks have no objection to the last."""
+    """Without a drain. The next one follows when the last one passes its checks."""
     site, turn.lost_servers = turn.site, set(SERVERS)
     for server in site.server.values():
         server.shell("systemctl stop nginx; sleep 0.5; systemctl start nginx; sleep 1")

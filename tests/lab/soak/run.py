@@ -1,11 +1,11 @@
-"""Run operations on one system, and judge them."""
+"""Run operations on one system, and evaluate them."""
 
 import math
 import random
 import time
 
-from lab.soak import laws
-from lab.soak.excuses import Excuses
+from lab.soak import properties
+from lab.soak.exemptions import Exemptions
 from lab.soak.guide import NODES
 from lab.soak.operations import OPERATIONS, Turn
 from lab.soak.site import SHOP, VIP, Site
@@ -28,8 +28,8 @@ class Run:
     def __init__(self, site, seed, names):
         self.site, self.seed, self.chance = site, seed, random.Random(seed)
         self.operations = [each for each in OPERATIONS if not names or each.__name__ in names]
-        self.turns, self.samples, self.wrong, self.judged = [], [], [], 0
-        self.excuses = Excuses(self.turns, site.moves)
+        self.turns, self.samples, self.wrong, self.evaluated = [], [], [], 0
+        self.exemptions = Exemptions(self.turns, site.moves)
 
     def say(self, text):
         print(f"{time.strftime('%T')} seed {self.seed}: {text}", flush=True)
@@ -50,11 +50,11 @@ class Run:
                 self.note([f"{self.turns[-1].name}: {error}"])
                 break
         self.traffic.finish()
-        time.sleep(laws.FORGET_TIME + 0.1)
-        self.judge_connections()
-        time.sleep(max(self.excuses.healed_at - time.time(), 0))
-        self.judge_connections()
-        self.note([*laws.wrong_logs(self.site), *laws.growth(self.samples)])
+        time.sleep(properties.FORGET_TIME + 0.1)
+        self.evaluate_connections()
+        time.sleep(max(self.exemptions.healed_at - time.time(), 0))
+        self.evaluate_connections()
+        self.note([*properties.wrong_logs(self.site), *properties.growth(self.samples)])
         self.summarize()
         return self.wrong
 
@@ -66,31 +66,31 @@ class Run:
         self.settle()
         turn.ended = time.time()
         self.say(f"{len(self.turns)}. {turn.name}, node{turn.n}, server{r}: {turn.ended - turn.began:.1f} s")
-        self.note(laws.wrong_verdicts(self.site, turn.n, self.chance.choice((VIP, SHOP))))
-        self.judge_connections()
-        self.samples.append(laws.resources(self.site))
+        self.note(properties.wrong_verdicts(self.site, turn.n, self.chance.choice((VIP, SHOP))))
+        self.evaluate_connections()
+        self.samples.append(properties.resources(self.site))
 
     def settle(self):
         site, copied_at = self.site, dict.fromkeys(NODES, time.time())
 
         def is_settled():
-            if not any(laws.unsettled(site)):
+            if not any(properties.unsettled(site)):
                 return True
             for n in NODES:
-                if not laws.lacks_copies(site, n):
+                if not properties.lacks_copies(site, n):
                     copied_at[n] = time.time()
-                elif time.time() > copied_at[n] + laws.COPY_TIME:
+                elif time.time() > copied_at[n] + properties.COPY_TIME:
                     copied_at[n] = math.inf
                     self.note([f"node{n} reaches all members, but its connections are not copied"])
             return False
 
-        site.wait(is_settled, lambda: "; ".join(laws.unsettled(site)))
+        site.wait(is_settled, lambda: "; ".join(properties.unsettled(site)))
 
-    def judge_connections(self):
-        failed = self.traffic.failed[self.judged :]
-        self.judged += len(failed)
-        self.note(self.describe_loss(lost) for lost in failed if not self.excuses.covers_loss(lost))
-        self.note(laws.wrong_holdings(self.site, self.traffic, self.excuses))
+    def evaluate_connections(self):
+        failed = self.traffic.failed[self.evaluated :]
+        self.evaluated += len(failed)
+        self.note(self.describe_loss(lost) for lost in failed if not self.exemptions.covers_loss(lost))
+        self.note(properties.wrong_entries(self.site, self.traffic, self.exemptions))
 
     def describe_loss(self, connection):
         """Name the operation and quote the logs, because a loss can seldom be repeated."""
@@ -105,8 +105,8 @@ class Run:
     def summarize(self):
         failed, quarter = self.traffic.failed, len(self.samples) // 4
         self.say(f"{len(self.turns)} operations, {len(self.wrong)} violations")
-        self.say(f"{len(failed)} of {self.traffic.count} connections failed. Connections with an excuse:")
-        for line in self.excuses.describe():
+        self.say(f"{len(failed)} of {self.traffic.count} connections failed. Connections with an exemption:")
+        for line in self.exemptions.describe():
             self.say(line)
         for name in self.samples[0] if quarter else ():
             peaks = (max(each[name] for each in self.samples[i * quarter :][:quarter]) for i in range(4))

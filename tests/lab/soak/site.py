@@ -238,12 +238,12 @@ class Site(contextlib.ExitStack):
 
     def log_lines(self, since, until):
         """Return what the nodes have logged in this time. The log has whole seconds."""
-        stamps = tuple(time.ctime(second) for second in range(int(since), int(until) + 1))
+        timestamps = tuple(time.ctime(second) for second in range(int(since), int(until) + 1))
         return [
             f"{node.name}: {line}"
             for node in self.node.values()
             for line in node.path(LOG).read_text().splitlines()
-            if line.startswith(stamps)
+            if line.startswith(timestamps)
         ]
 
     def save_logs(self):

@@ -8,7 +8,7 @@ from lab.reloads.families import family
 from lab.reloads.host import Reading
 from lab.reloads.host_state import Seconds
 from lab.reloads.keywords import keyword_trials
-from lab.reloads.laws import Trial
+from lab.reloads.properties import Trial
 from lab.reloads.watcher import Sighting
 from strategies import loaded
 

@@ -1,6 +1,6 @@
 """Things that happen to a settled host, for keywords that have no effect at rest.
 
-`Case.drill` has the name of a method and its arguments. All drills of a configuration run at once.
+`Case.stimulus` has the name of a method and its arguments. All stimuli of a configuration run at once.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ async def until(condition: Callable[[], object], limit: float = LIMIT) -> bool:
     return bool(result)
 
 
-class Drills:
+class Stimuli:
     def __init__(self, host: Host) -> None:
         self.host, self.wire, self.facts = host, host.wire, {}
         self.began, self._log_start, self._notes_start = time.time(), LOG.stat().st_size, NOTES.stat().st_size
         self._afterwards: list[Callable[[], None]] = []
 
-    async def run(self, drills: tuple[str, ...], patience: float) -> Facts:
-        calls = [each.split() for drill in drills for each in drill.split(",")]
+    async def run(self, stimuli: tuple[str, ...], patience: float) -> Facts:
+        calls = [each.split() for stimulus in stimuli for each in stimulus.split(",")]
         calls = [list(each) for each in dict.fromkeys(map(tuple, calls))]
         if failing := [words[1] for words in calls if words[0] == "fail"]:
             rule = f"numgen inc mod 1000000 {FAILING_PROBES} goto refuse"

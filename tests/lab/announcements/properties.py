@@ -61,7 +61,7 @@ def play(history, *, dataplane="nftables", release=None):
     """Run `release` throughout, or else this checkout."""
     record = Record()
     is_upgraded = history.begins_with_release and not release
-    is_judged = not is_upgraded
+    is_evaluated = not is_upgraded
     first = LAST_RELEASE if is_upgraded else release
     fabric = history.fabric
     if release and not history.setup.file.text:
@@ -72,14 +72,14 @@ def play(history, *, dataplane="nftables", release=None):
         site.build()
         world = World()
         violations = list(take(site, world, Step("begin", 0, world), Record()))
-        if is_judged:
+        if is_evaluated:
             record.add("after the start", violations)
         for number, step in enumerate(history.steps, 1):
             if step.action == "upgrade" and is_upgraded:
                 site.installation.upgrade()
-                is_judged = True
+                is_evaluated = True
             violations = list(take(site, world, step, record))
-            if is_judged:
+            if is_evaluated:
                 record.add(f"step {number}, {step}", violations)
             else:
                 record.counts["exempt: steps of the last release before an upgrade"] += 1

@@ -4,7 +4,7 @@ import re
 import time
 from collections import Counter
 
-from lab.soak.excuses import Excuse
+from lab.soak.exemptions import Exemption
 from lab.soak.guide import NODES, SWITCHES
 from lab.soak.operations import OPERATIONS, WITNESS
 from lab.soak.site import LOG, RANGE, SHOP, STATE, VIP
@@ -41,7 +41,7 @@ def lacks_copies(site, n):
     return bool(members) and all(each["is_connected"] for each in members) and not replication["can_stop"]
 
 
-def wrong_holdings(site, traffic, excuses):
+def wrong_entries(site, traffic, exemptions):
     """Each open connection is on two nodes with the same server, and a closed one on none."""
     before, connections = time.time(), dict(traffic.latest)
     held = {n: site.established(n) for n in NODES}
@@ -52,18 +52,18 @@ def wrong_holdings(site, traffic, excuses):
         if not each.ended and each.began < before - FORGET_TIME and each.answered > before - 1:
             astray = [n for n in entries if server_of(entries[n]) != each.server]
             yield from (f"node{n} would send the open {each} to {entries[n]}" for n in astray)
-            if len(entries) < 2 and not excuses.covers_missing_copy(each):
+            if len(entries) < 2 and not exemptions.covers_missing_copy(each):
                 if site.dataplane == "ipvs":
                     time.sleep(RENEWAL_TIME)
                     entries = [n for n in NODES if port in site.established(n)]
                 if len(entries) < 2 and not each.ended:
                     yield f"only {list(entries)} hold the open {each}"
                 else:
-                    excuses.use(Excuse.DROPPED_BY_IPVS, each)
+                    exemptions.use(Exemption.DROPPED_BY_IPVS, each)
         elif 0 < each.ended < before - FORGET_TIME:
             for n, entry in entries.items():
                 uses = [use for use in traffic.history[port] if use.server in (0, server_of(entry))]
-                if not any(excuses.covers_entry(use, entry, before) for use in uses):
+                if not any(exemptions.covers_entry(use, entry, before) for use in uses):
                     yield f"node{n} holds {entry} after {'; '.join(map(str, traffic.history[port]))}"
 
 

@@ -4,23 +4,23 @@ The daemons use the nftables dataplane. docs/development.md has the commands for
 """
 
 import pytest
-from lab.reloads.command import require_laws
+from lab.reloads.command import require_properties
 
 
 def test_keywords_are_added_changed_and_removed():
     """All scenes take eight minutes of CPU time, and are among the longer runs."""
     scenes = "^(services|shared 4)$"
-    require_laws("keywords", f"{scenes}|^virtual_server$|unicast_ttl|instance/(unicast_peer|use_vmac)$")
+    require_properties("keywords", f"{scenes}|^virtual_server$|unicast_ttl|instance/(unicast_peer|use_vmac)$")
 
 
 def test_keywords_that_need_a_restart_are_refused():
-    require_laws("restarts")
+    require_properties("restarts")
 
 
 def test_random_pairs():
-    require_laws("pairs", "8", "--members", "4")
+    require_properties("pairs", "8", "--members", "4")
 
 
 @pytest.mark.parametrize("way", ["rollback", "rollout", "upgrade"])
 def test_the_other_ways_to_a_configuration(way):
-    require_laws("pairs", "2", "--members", "2", "--way", way)
+    require_properties("pairs", "2", "--members", "2", "--way", way)

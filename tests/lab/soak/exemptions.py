@@ -1,4 +1,4 @@
-"""The limits of replication in the manual. Each waives one law for one connection, for a time."""
+"""The limits of replication in the manual. Each waives one property for one connection, for a time."""
 
 import enum
 import math
@@ -13,7 +13,7 @@ REPORT_TIME = 0.6  # s for which only the node that saw an end knows of it
 HEALING_TIME = 35.0  # s in which the members compare their tables
 
 
-class Excuse(enum.Enum):
+class Exemption(enum.Enum):
     SERVER_GONE = "lost: its server died or was removed"
     MOVED_YOUNG = "lost: it moved before it was copied"
     FAILED_YOUNG = "lost: its node failed before it was copied"
@@ -27,27 +27,27 @@ class Excuse(enum.Enum):
     HEALING = "left until the next comparison: its node could not report the end"
 
 
-class Excuses:
+class Exemptions:
     """Those for entries expire with the history of a port, when a lasting connection takes it."""
 
     def __init__(self, turns, moves):
         self._turns, self._moves, self._used = turns, moves, defaultdict(set)
         self.healed_at = 0.0  # when the last HEALING expires
 
-    def use(self, excuse, connection):
-        if excuse:
-            self._used[excuse].add((connection.port, connection.began))
-        return bool(excuse)
+    def use(self, exemption, connection):
+        if exemption:
+            self._used[exemption].add((connection.port, connection.began))
+        return bool(exemption)
 
     def describe(self):
-        return [f"{len(self._used[excuse]):5} {excuse.value}" for excuse in Excuse]
+        return [f"{len(self._used[exemption]):5} {exemption.value}" for exemption in Exemption]
 
     def covers_loss(self, connection):
         return self.use(self._explain_loss(connection), connection)
 
     def covers_missing_copy(self, connection):
         is_recent = any(time.time() < turn.ended + HEALING_TIME for turn in self._removals(connection))
-        return is_recent and self.use(Excuse.OUTLIVED_SERVER, connection)
+        return is_recent and self.use(Exemption.OUTLIVED_SERVER, connection)
 
     def covers_entry(self, connection, entry, now):
         is_copy = int(entry.split()[2]) <= MAX_COPY_TIME
@@ -73,32 +73,32 @@ class Excuses:
     def _explain_loss(self, connection):
         began, youth = connection.began, MAX_UDP_YOUTH if connection.kind == "udp" else MAX_YOUTH
         if any(self._removals(connection)):
-            return Excuse.SERVER_GONE
+            return Exemption.SERVER_GONE
         for turn in self._turns:
             has_gone_on = connection.answered > turn.withdrawn_at + youth
             if turn.died_at and turn.died_at - youth < began < turn.withdrawn_at and not has_gone_on:
-                return Excuse.FAILED_YOUNG
+                return Exemption.FAILED_YOUNG
         # `began` is read after the handshake, which the move may have split.
         if connection.answered < began + youth and self._has_moved(began - 0.1, began + youth):
-            return Excuse.MOVED_YOUNG
+            return Exemption.MOVED_YOUNG
         return None
 
     def _explain_entry(self, connection, is_copy, now):
         if connection.error:
-            return Excuse.NO_END
+            return Exemption.NO_END
         if is_copy and any(self._removals(connection)):
-            return Excuse.COPY_OF_REMOVED
+            return Exemption.COPY_OF_REMOVED
         began, ended = connection.began, connection.ended
         if connection.ending == "reset" and ended < began + MAX_YOUTH and self._has_moved(began, ended):
-            return Excuse.END_MISTAKEN
+            return Exemption.END_MISTAKEN
         for turn in self._turns:
             if not turn.misses_ends or not turn.began - REPORT_TIME < connection.ended < turn.ended:
                 continue
             if turn.loses_table and turn.died_at - REPORT_TIME < connection.ended < turn.withdrawn_at:
-                return Excuse.WITNESS_DIED
+                return Exemption.WITNESS_DIED
             if connection.ending == "reset" and self._has_moved(connection.answered, connection.ended):
-                return Excuse.RESET_UNKNOWN
+                return Exemption.RESET_UNKNOWN
             if now < turn.ended + HEALING_TIME:
                 self.healed_at = max(self.healed_at, turn.ended + HEALING_TIME)
-                return Excuse.HEALING
+                return Exemption.HEALING
         return None

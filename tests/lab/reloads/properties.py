@@ -33,7 +33,7 @@ TIMED = re.compile(
 # the rules for connections that began with a SYN cookie, but not the choice of new ones.
 LEFT = re.compile(r"file (/var/lib|/run/bgp|/run/checkers)|^nft \w+ \w+_syn_proxy (?!set|element)")
 LIVE = re.compile(r"nf_conntrack_(tcp_be_liberal|timestamp)")  # replicated connections need them
-# They look up every packet while the kernel has a connection of ours from before an allow list barred us.
+# They look up every packet while the kernel has a connection of ours from before an allow list denied us.
 CUT_OFF = re.compile(r"^nft inet keepalive_py_access\w* (chain|rules) before_(nat|proxy|ipvs)$")
 MIXED = 3  # trials whose hosts take turns, so that those of an expensive one do not run together
 START_GAP = 0.3  # s between the starts of two hosts, which need the most CPU time
@@ -90,9 +90,9 @@ class Trial:
 
     def _differences(self, facts: Facts, fresh: Facts) -> Iterator[str]:
         has_clients = self.configurations[0].traffic
-        can_be_barred = any("waddr_group_name" in each.text for each in self.configurations)
+        can_be_denied = any("waddr_group_name" in each.text for each in self.configurations)
         for key in different(facts, fresh):
-            if can_be_barred and CUT_OFF.search(key):
+            if can_be_denied and CUT_OFF.search(key):
                 continue
             is_in_use = has_clients and key.startswith("address 10.200.")  # by sessions
             is_left = (key not in fresh and (is_in_use or LEFT.search(key))) or (
@@ -117,7 +117,7 @@ def _shown(value: object) -> str:
     return "missing" if value is None else "there" if value == "" else repr(value)[:400]
 
 
-def judge(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
+def evaluate(trials: list[Trial], hosts: int) -> Iterator[tuple[Trial, list[str]]]:
     """Yield each trial with its violations."""
     waiting: deque[tuple[Trial, int]] = deque()
     for first in range(0, len(trials), MIXED):

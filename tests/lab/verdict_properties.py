@@ -1,12 +1,12 @@
-"""Two laws of a reload's verdict, over the declared keywords and over any files.
+"""Two properties of a reload's verdict, over the declared keywords and over any files.
 
-- A slip never changes what runs, nor is it ignored, without a refusal or a printed message.
+- A typo never changes what runs, nor is it ignored, without a refusal or a printed message.
 - A deliberate edit is applied.
 
 Each time, the validating command must exit as the reload does. The daemon is that of the test kit, which runs
 no script; it reads the files as the real one does, on a host of `lab.reloads`.
 
-A slip is a letter, a unit, a range, or a word such as `false`. It may also be another valid text, which must
+A typo is a letter, a unit, a range, or a word such as `false`. It may also be another valid text, which must
 run as written. CI runs every 19th case.
 """
 
@@ -54,8 +54,8 @@ def misspelt(word, rng):
     return word[:at] + ("O" if word[at].isdigit() else "qx"[word[at] == "q"]) + word[at + 1 :]
 
 
-def slips(line, rng):
-    """Yield the line with each kind of slip, and the word before and after it."""
+def typos(line, rng):
+    """Yield the line with each kind of typo, and the word before and after it."""
     words = line.split()
     last = len(words) - 1 - (words[-1] == "{")
     changes = [
@@ -139,7 +139,7 @@ class Trials:
             yield attempt
 
     async def try_file(self, name, text, numbers, edits):
-        """Make slips in the lines with these numbers, and the deliberate edits."""
+        """Make typos in the lines with these numbers, and the deliberate edits."""
         lines, before, rng = text.split("\n"), meaning(text), random.Random(f"{self.seed} {name}")
         async with self.running(text) as attempt:
             for title, new in (each for each in edits if each[1] != text):
@@ -148,7 +148,7 @@ class Trials:
                     f"edit: {'WRONG, refused' if refusal else 'applied'}", f"{name}: {title}: {refusal}"
                 )
             for number in numbers:
-                for line, old, word in slips(re.split("[#!]", lines[number])[0], rng):
+                for line, old, word in typos(re.split("[#!]", lines[number])[0], rng):
                     new, subject = "\n".join([*lines[:number], line, *lines[number + 1 :]]), f"{name}: {line}"
                     refusal, printed = await attempt(new, subject)
                     if refusal or printed:
@@ -164,7 +164,7 @@ class Trials:
                     else:
                         is_idle = meaning("\n".join(lines[:number] + lines[number + 1 :])) == before
                         outcome = "the line had no effect" if is_idle else "WRONG, ignored"
-                    self.note(f"slip: {outcome}", subject)
+                    self.note(f"typo: {outcome}", subject)
 
     async def try_keywords(self, cases):
         for case in cases:
@@ -197,7 +197,7 @@ def settings(lines):
 
 
 def is_as_written(before, after, old, word):
-    """Tell whether the slip is a free text or a valid value, and runs so. A lost interface or file is not."""
+    """Tell whether the typo is a free text or a valid value, and runs so. A lost interface or file is not."""
     interfaces = {name for _, name in socket.if_nameindex()} - {*HOLDERS}  # the announcer creates its own
     is_input = old.startswith("/") and os.path.isfile(old) and old != str(CONFIG)  # a rollout creates that
     is_of_host = old in interfaces or is_input

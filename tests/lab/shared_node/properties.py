@@ -5,7 +5,7 @@ over a bad link, half-closed connections, DNS and telephones. A seeded history o
 clients, unfinished handshakes or UDP, or fills the conntrack table with foreign traffic, and kills a web
 server meanwhile. The table has 512 entries.
 
-The law has one excuse, which the output counts. While both kernels drop packets, chance decides which new
+The test has one exemption, which the output counts. While both kernels drop packets, chance decides which new
 client gets a free entry, and which half-closed connections the kernel itself deletes, as its events show.
 There a difference counts only beyond three standard deviations. Other broken connections always count
 exactly. CI plays three histories.
@@ -63,10 +63,10 @@ class Outcome(NamedTuple):
 class Comparison(NamedTuple):
     """The outcomes of one history on both nodes.
 
-    The law has one excuse. While a kernel drops packets, chance decides which new client gets the next free
-    entry, and which half-closed connections the kernel deletes. So even two equal nodes differ, and there a
-    difference in these two counts only beyond three standard deviations. All other broken connections, and
-    all clients of a kernel that drops nothing, count exactly."""
+    The test has one exemption. While a kernel drops packets, chance decides which new client gets the next
+    free entry, and which half-closed connections the kernel deletes. So even two equal nodes differ, and
+    there a difference in these two counts only beyond three standard deviations. All other broken
+    connections, and all clients of a kernel that drops nothing, count exactly."""
 
     history: History
     ours: Outcome
@@ -79,7 +79,7 @@ class Comparison(NamedTuple):
         return sorted({*more_broken, *(name for name in more_lost if not self._is_chance(name))})
 
     @property
-    def excused_services(self):
+    def exempt_services(self):
         return sorted(set(self.ours.losses - self.plain.losses) - set(self.worse_services))
 
     def _is_chance(self, name):
@@ -98,8 +98,8 @@ class Comparison(NamedTuple):
         verdict = "ok"
         if self.worse_services:
             verdict = f"WORSE for {', '.join(self.worse_services)}"
-        elif self.excused_services:
-            verdict = f"within chance for {', '.join(self.excused_services)}"
+        elif self.exempt_services:
+            verdict = f"within chance for {', '.join(self.exempt_services)}"
         lines = [f"{verdict}: {self.history}"]
         for name, outcome in (("ours", self.ours), ("plain", self.plain)):
             lines.append(

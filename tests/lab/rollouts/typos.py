@@ -1,4 +1,4 @@
-"""Slips in a file, as they follow from the declarations of its keywords. Nothing here knows which do harm."""
+"""Typos in a file, as they follow from the declarations of its keywords. Nothing here knows which do harm."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from keepalive_py.config.schema.value_types import Block, Integer, Lines, Second
 from lab.generated_files.files import TOP
 
 
-class Slip(NamedTuple):
+class Typo(NamedTuple):
     """`keyword` is the one whose line or block it changes."""
 
     keyword: str
@@ -63,26 +63,26 @@ def without_a_digit(line: str) -> list[str]:
     return sorted({line[:index] + line[index + 1 :] for index, char in enumerate(line) if char.isdigit()})
 
 
-def lost_digits(lines: list[str]) -> Iterator[Slip]:
+def lost_digits(lines: list[str]) -> Iterator[Typo]:
     """In a written value, and in the declared default of a number that the operator writes out."""
     for keyword, start, end, path, inner in statements(lines):
         for line in without_a_digit(lines[start]):
-            yield Slip(keyword.name, f"{path} becomes `{line}`", [*lines[:start], line, *lines[start + 1 :]])
+            yield Typo(keyword.name, f"{path} becomes `{line}`", [*lines[:start], line, *lines[start + 1 :]])
         for name, declared in inner.keywords.items() if inner else ():
             if isinstance(declared.kind, Integer | Seconds) and isinstance(declared.default, int | float):
                 for line in without_a_digit(f"{name} {declared.kind.write(declared.default)}"):
-                    yield Slip(
+                    yield Typo(
                         "a default", f"{path} gets `{line}`", [*lines[: end - 1], line, *lines[end - 1 :]]
                     )
 
 
-def deletions(lines: list[str]) -> Iterator[Slip]:
+def deletions(lines: list[str]) -> Iterator[Typo]:
     """A line that opens a block takes the block with it."""
     for keyword, start, end, path, _ in statements(lines):
-        yield Slip(keyword.name, f"{path} is deleted", lines[:start] + lines[end:])
+        yield Typo(keyword.name, f"{path} is deleted", lines[:start] + lines[end:])
 
 
-def pasted_blocks(lines: list[str]) -> Iterator[Slip]:
+def pasted_blocks(lines: list[str]) -> Iterator[Typo]:
     """Into each block that declares its keyword, and over the content of each other block of its kind."""
     blocks = [statement for statement in statements(lines) if statement.end > statement.start + 1]
     for source, target in itertools.permutations(blocks, 2):
@@ -90,20 +90,20 @@ def pasted_blocks(lines: list[str]) -> Iterator[Slip]:
         copy = lines[source.start : source.end]
         if target.inner is not None and target.inner.find(name):
             edited = lines[: target.end - 1] + copy + lines[target.end - 1 :]
-            yield Slip(name, f"{source.path} is pasted into {target.path}", edited)
+            yield Typo(name, f"{source.path} is pasted into {target.path}", edited)
         if target.keyword.name == name:
             edited = lines[: target.start + 1] + copy[1:] + lines[target.end :]
-            yield Slip(name, f"{source.path} is pasted over {target.path}", edited)
+            yield Typo(name, f"{source.path} is pasted over {target.path}", edited)
 
 
-def generate_slips(text: str, seed: int) -> Iterator[Slip]:
+def generate_typos(text: str, seed: int) -> Iterator[Typo]:
     """Yield the three sorts in turn. Within a sort the keywords take turns, so rare ones get their share.
-    A slip that changes nothing, or that `-t` rejects, needs no trial and is left out."""
+    A typo that changes nothing, or that `-t` rejects, needs no trial and is left out."""
     chance = random.Random(seed)
     known = [loaded(text).config]
 
-    def needs_trial(slip: Slip) -> bool:
-        result = loaded(slip.text)
+    def needs_trial(typo: Typo) -> bool:
+        result = loaded(typo.text)
         if result.exit_status or result.config in known:
             return False
         known.append(result.config)
@@ -111,15 +111,15 @@ def generate_slips(text: str, seed: int) -> Iterator[Slip]:
 
     sorts = []
     for derive in (lost_digits, deletions, pasted_blocks):
-        slips = list(derive(text.splitlines()))
-        chance.shuffle(slips)
-        by_keyword: dict[str, list[Slip]] = {}
-        for slip in slips:
-            by_keyword.setdefault(slip.keyword, []).append(slip)
+        typos = list(derive(text.splitlines()))
+        chance.shuffle(typos)
+        by_keyword: dict[str, list[Typo]] = {}
+        for typo in typos:
+            by_keyword.setdefault(typo.keyword, []).append(typo)
         sorts.append(_in_turn([filter(needs_trial, deck) for deck in by_keyword.values()]))
     return _in_turn(sorts)
 
 
-def _in_turn(decks: list[Iterator[Slip]]) -> Iterator[Slip]:
+def _in_turn(decks: list[Iterator[Typo]]) -> Iterator[Typo]:
     for hand in itertools.zip_longest(*decks):
         yield from filter(None, hand)

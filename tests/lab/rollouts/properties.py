@@ -1,4 +1,4 @@
-"""Play one change, and judge it by the real clients."""
+"""Play one change, and evaluate it by the real clients."""
 
 from __future__ import annotations
 
