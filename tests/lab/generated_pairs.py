@@ -13,6 +13,7 @@ import socket
 import tempfile
 import threading
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -198,6 +199,11 @@ def wait_settled(nodes: tuple[Node, Node]) -> None:
 
 
 def run_case(seed: int) -> Result:
+    return run_fault(FAULTS[seed % len(FAULTS)], seed)
+
+
+def run_fault(fault: Callable[[Random, list[Side]], set[str]], seed: int) -> Result:
+    """The seed chooses the tracker, unicast or multicast, and the nodes that have the fault."""
     random, sides = Random(seed), [Side(101), Side(100)]
     random.shuffle(sides)
     tracker = random.choice((None, "", "weight -2", "weight 20"))
@@ -205,7 +211,6 @@ def run_case(seed: int) -> Result:
         side.tracker = tracker
     if random.random() < 0.5:
         unicast(sides)
-    fault = FAULTS[seed % len(FAULTS)]
     causes = fault(random, sides)
     with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
         start = PreloadedKeepalivePy

@@ -4,7 +4,7 @@ from concurrent.futures import ProcessPoolExecutor
 from contextlib import closing
 from multiprocessing import get_context
 
-from lab.generated_pairs import run_case
+from lab.generated_pairs import dead_application, filtered_adverts, run_fault, wrong_peer
 from lab.site import doctor
 
 from keepalive_py.lab.namespace import Namespace, link
@@ -13,9 +13,10 @@ INSTANCE = "vrrp_instance V {\ninterface eth0\nvirtual_router_id 7\nadvert_int 0
 
 
 def test_the_verdict_on_a_generated_pair_is_that_of_the_client():
-    """A dead application, filtered adverts and a wrong peer. They mostly wait, so they run side by side."""
+    """The cases mostly wait, so they run side by side."""
+    seed_of_fault = {dead_application: 0, filtered_adverts: 10, wrong_peer: 11}
     with ProcessPoolExecutor(3, get_context("spawn")) as pool:
-        results = list(pool.map(run_case, (0, 10, 11)))
+        results = list(pool.map(run_fault, seed_of_fault.keys(), seed_of_fault.values()))
     assert [each.text for each in results if not (each.is_named and each.clients_fail)] == []
 
 
