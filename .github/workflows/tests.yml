@@ -1,4 +1,4 @@
-# The three tiers of CONTRIBUTING.md. This file has not run on GitHub yet.
+# The three tiers of tests (docs/development.md) for GitHub Actions. This file is untested: the project's CI is .ci/run.
 name: tests
 
 on:

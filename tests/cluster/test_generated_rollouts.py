@@ -1,4 +1,4 @@
-"""A few rollouts under real traffic. docs/development.md has the command for many."""
+"""A few rollouts under real traffic. tests/lab/README.md has the command for many."""
 
 import contextlib
 

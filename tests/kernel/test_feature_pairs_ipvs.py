@@ -1,4 +1,4 @@
-"""Two rows of the array of features, with IPVS. docs/development.md runs all."""
+"""Two rows of the array of features, with IPVS. tests/lab/README.md runs all."""
 
 import pytest
 from lab.feature_pairs import rows, trial

@@ -1,4 +1,4 @@
-"""Two rows of the array of features, with the nftables dataplane. docs/development.md runs all."""
+"""Two rows of the array of features, with the nftables dataplane. tests/lab/README.md runs all."""
 
 import pytest
 from lab.feature_pairs import rows, trial

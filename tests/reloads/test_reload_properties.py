@@ -1,6 +1,6 @@
 """A reload ends where a fresh start would, and interrupts nothing that both configurations have.
 
-The daemons use the nftables dataplane. docs/development.md has the commands for all keywords and for IPVS.
+The daemons use the nftables dataplane. tests/lab/README.md has the commands for all keywords and for IPVS.
 """
 
 import pytest

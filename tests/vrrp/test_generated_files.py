@@ -1,4 +1,4 @@
-"""Generated files have the effect that they have in keepalived. docs/development.md has the long run."""
+"""Generated files have the effect that they have in keepalived. tests/lab/README.md has the long run."""
 
 from lab.generated_files.command import require_equal_effects
 
