@@ -1,4 +1,9 @@
-"""Find the connections of chosen servers in the kernel's table, however many the other services have."""
+"""Find the connections of chosen servers in the kernel's table, however many the other services have.
+
+`traffic.Traffic` counts the handshakes of a trial with it. A `Member` is a service's key together with the
+endpoint of one of its real servers. A *path* is what all connections of one member have in common, so the
+member is looked up only once for each path.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +28,7 @@ T = TypeVar("T")
 
 
 class ConnectionReader:
-    """Reads the table of `ipvs` or `nftables` again and again.
+    """A reader of the connection table of one dataplane, `ipvs` or `nftables`, for repeated readings.
 
     A table that takes too long is read only in part. The kernel lists entries in the order of their hash, and
     later readings end earlier than the first. So no old connection drifts into them and looks new."""
@@ -31,8 +36,9 @@ class ConnectionReader:
     def __init__(self, dataplane: str) -> None:
         self.is_partial = False
         self._dataplane = dataplane
-        self._max_entries: int | None = None
-        self._members: dict[object, Member | None] = {}  # by path, in the present reading
+        self._max_entries: int | None = None  # set once a reading has taken too long
+        # By path, in the present reading. None: its connections are not wanted.
+        self._members: dict[object, Member | None] = {}
 
     def skip(self, session: Session) -> None:
         """Leave the other connections between its service and its server out of the present reading."""
@@ -41,7 +47,9 @@ class ConnectionReader:
     def read(
         self, services: ConfiguredServices, wanted: Collection[Member], *, synced_too: bool = False
     ) -> Generator[tuple[Member, Session], None, None]:
-        """Blocks, in the network namespace of the table. Raises KeepaliveError, OSError.
+        """Yield the connections of the `wanted` servers, each with its member.
+
+        This blocks, and must run in the network namespace of the table. Raises KeepaliveError, OSError.
 
         `synced_too` includes the copies of `lvs_sync_daemon`. They tell a backup who its clients would be,
         but not whether it could serve them."""
@@ -56,20 +64,27 @@ class ConnectionReader:
 
         if self._dataplane == IPVS:
             for session in kernel.read_ipvs(self._within_limits, synced_too=synced_too):
-                # An entry without the client's port is a template of persistence.
-                if session.client_port and (member := find_member(session)):
+                if not session.client_port:  # a template of persistence
+                    continue
+                member = find_member(session)
+                if member:
                     yield member, session
             return
         longest_copy = kernel.copy_time()
         with contextlib.closing(kernel.entries()) as entries:
-            for view in self._within_limits(entries):
-                flow = conntrack.decode(view, 0)
-                if flow is not None and (member := find_member(flow)):
-                    session = kernel.session_of(flow, view)
-                    if not kernel.is_copy(view, session, longest_copy):
-                        yield member, session
+            for entry in self._within_limits(entries):
+                flow = conntrack.decode(entry, 0)
+                if flow is None:
+                    continue
+                member = find_member(flow)
+                if not member:
+                    continue
+                session = kernel.session_of(flow, entry)
+                if not kernel.is_copy(entry, session, longest_copy):  # replicated from another node
+                    yield member, session
 
     def _within_limits(self, entries: Iterable[T]) -> Iterator[T]:
+        """Yield entries until the time is over, or until the number that an earlier reading has set."""
         end = time.thread_time() + MAX_READING_TIME
         for count, entry in enumerate(entries, 1):
             yield entry
@@ -77,5 +92,5 @@ class ConnectionReader:
                 return
             if count % CLOCK_INTERVAL == 0 and time.thread_time() > end:
                 self.is_partial = True
-                self._max_entries = count * 3 // 4
+                self._max_entries = count * 3 // 4  # so that later readings end earlier than this one
                 return

@@ -1,4 +1,7 @@
-"""What the dataplane and the limits have counted for each service since a change."""
+"""Reads what the dataplane and the limits have counted for each service since a trial began.
+
+A *block* is the index of a virtual server in the configuration.
+"""
 
 from __future__ import annotations
 
@@ -23,8 +26,10 @@ DescribeLimits = Callable[[VirtualServer], Mapping[str, Any]]
 
 
 class ServiceCounts:
-    """These counts are exact for any size of the table. The addresses of a group share them, as they share
-    their limits."""
+    """The counters of the services during one trial.
+
+    They are exact for any size of the table. The addresses of a group share them, as they share their
+    limits."""
 
     def __init__(self, balancer: LoadBalancer, describe_limits: DescribeLimits) -> None:
         self._balancer = balancer
@@ -33,12 +38,13 @@ class ServiceCounts:
 
     async def read_connections(self) -> dict[Member, int]:
         """Return the connections that each server has now."""
-        return {
-            (key, endpoint): server.active_connections + server.inactive_connections
-            for key, service in (await self._read_counters(servers=True)).items()
-            for endpoint, server in service.destinations.items()
-            if service.knows_open_connections
-        }
+        counters = await self._read_counters(servers=True)
+        connections = {}
+        for key, service in counters.items():
+            if service.knows_open_connections:
+                for endpoint, server in service.destinations.items():
+                    connections[key, endpoint] = server.active_connections + server.inactive_connections
+        return connections
 
     async def read(
         self, services: ConfiguredServices, lowered_limits: Mapping[ServiceKey, Collection[str]]
@@ -48,14 +54,18 @@ class ServiceCounts:
             return {}
         needs_servers = any("uthreshold" in keywords for keywords in lowered_limits.values())
         counters = await self._read_counters(servers=needs_servers)
+        if not counters:
+            return {}
         by_block: dict[int, Counts] = {}
         result = {}
         time_slice = TimeSlice()
-        for key, keywords in lowered_limits.items() if counters else ():
+        for key, keywords in lowered_limits.items():
             block = services.limiting_block(key)
             if block not in by_block:
                 by_block[block] = self._totals(services, block, keywords, counters)
-            result[key] = by_block[block].since(self._first.setdefault(key, by_block[block]))
+            totals = by_block[block]
+            first = self._first.setdefault(key, totals)
+            result[key] = totals.since(first)
             await time_slice.checkpoint()
         return result
 
@@ -92,4 +102,4 @@ class ServiceCounts:
         try:
             return await self._balancer.writer.dataplane.counters(servers=servers)
         except (KeepaliveError, OSError):
-            return {}  # the judge waits for the counts of a limit, and then names it as not verified
+            return {}  # the trial waits for the counts of a limit, and then names it as not verified

@@ -40,10 +40,12 @@ class Elections:
         self._asked_at = 0.0
 
     async def recall(self, config: Config) -> None:
+        """Note the owners of the addresses before the change."""
         if addresses := _instances_by_address(config):
             self._before = await asyncio.to_thread(find_owners, addresses)
 
     def choose(self, old: Config, new: Config) -> None:
+        """Choose the addresses to watch: those of the instances that the edit can affect."""
         has_same_defaults = old.global_defs == new.global_defs
         for address, name in _instances_by_address(new).items():
             if not has_same_defaults or old.vrrp_instances.get(name) != new.vrrp_instances[name]:
@@ -58,6 +60,7 @@ class Elections:
             await asyncio.sleep(ASK_INTERVAL)
 
     async def ask(self, age: float) -> None:
+        """Find the present owners, and count the rounds in a row in which an address has a second one."""
         self._owners = await asyncio.to_thread(find_owners, self._instances)
         self._asked_at = age
         split = filter(self._has_new_owner, self._owners)

@@ -3,7 +3,12 @@
 A failure undoes the change on this node, and ends a rollout. Otherwise the same file would reach every node,
 and all of them would fail at the same moment.
 
-Going back cures only what the change has caused. So a fault that was there before does not count. Neither
+`trial.NodeTrial` calls `judge_change` with two views of the node. Each function `_of_...` yields the findings
+about one subject. A critical finding is a failure, and any other is reported as not verified. The *place* of
+a problem is its location, such as a service. A *retained* server stays in service although its pool no
+longer lists it. A client is *barred* if an access list denies it.
+
+A rollback cures only what the change has caused. So a fault that was there before does not count. Neither
 does that of a service which the edit cannot affect, or one server that fails while others work with the same
 settings. If the evidence is wrong, a good change has to be tried again, or allowed by `expected_problem`.
 Clients can fake a stuck handshake, so one that completes at the same server refutes any number of them.
@@ -111,7 +116,7 @@ def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
         else:
             yield from _of_limits(key, service)
             yield from _of_service(key, old, service, after.blind_spot)
-            if after.age >= LISTING_TIME and _has_only_new_stand_ins(old, service):
+            if after.age >= LISTING_TIME and _newly_depends_on_retained(old, service):
                 yield from _of_listed_servers(key, service)
     yield from _of_addresses(before, after)
     yield from _of_elections(before, after)
@@ -127,7 +132,7 @@ def _needs_time(before: NodeView, after: NodeView) -> bool:
     for key, service in after.services.items():
         if key in after.unaffected:
             continue
-        if not service.is_checked or _has_only_new_stand_ins(before.services.get(key), service):
+        if not service.is_checked or _newly_depends_on_retained(before.services.get(key), service):
             return True
         if service.lowered_limits and service.counts.seconds < LIMIT_TIME:
             return True
@@ -153,7 +158,7 @@ def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
             continue
         old = before.services.get(key)
         holds_up_address = key.endpoint is not None and key.endpoint.address in undecided
-        if _has_only_new_stand_ins(old, service):
+        if _newly_depends_on_retained(old, service):
             what = "still depends on former servers that its pool no longer lists"
         elif service.is_checked:
             continue
@@ -252,7 +257,7 @@ def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
 
 
 def _of_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iterator[Problem]:
-    """What may be meant, and may harm clients although their handshakes complete."""
+    """Report the edits that may be intended, but can harm clients although their handshakes complete."""
     for endpoint, server in old.servers.items():
         if endpoint not in new.servers and server.connections and not server.source:
             evidence = _describe_connections(server.connections)
@@ -276,20 +281,21 @@ def _has_served(key: ServiceKey, service: ServiceView) -> bool:
 
 
 def _has_gone_down(key: ServiceKey, before: NodeView, after: NodeView) -> bool:
-    """Also if it is up again: its address follows a moment later."""
+    """Return whether the service has lost its quorum since the change. That counts even if it is up again,
+    because its address follows a moment later."""
     was_down = after.services[key].was_down or not after.services[key].is_up
     return was_down and key in before.services and before.services[key].is_up
 
 
-def _has_only_stand_ins(service: ServiceView) -> bool:
+def _has_only_retained_servers(service: ServiceView) -> bool:
     serving = [
         server for server in service.servers.values() if server.is_in_pool and not server.is_idle_backup
     ]
     return bool(serving) and not any(server.is_listed for server in serving)
 
 
-def _has_only_new_stand_ins(old: ServiceView | None, new: ServiceView) -> bool:
-    return old is not None and _has_only_stand_ins(new) and not _has_only_stand_ins(old)
+def _newly_depends_on_retained(old: ServiceView | None, new: ServiceView) -> bool:
+    return old is not None and _has_only_retained_servers(new) and not _has_only_retained_servers(old)
 
 
 def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
@@ -307,12 +313,14 @@ def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, S
     if old is None:
         return {}
     removed = {
-        endpoint.address: old.servers[endpoint] for endpoint in old.servers if endpoint not in new.servers
+        endpoint.address: server for endpoint, server in old.servers.items() if endpoint not in new.servers
     }
-    pairs = (
-        (endpoint, old.servers.get(endpoint) or removed.get(endpoint.address)) for endpoint in new.servers
-    )
-    return {endpoint: former for endpoint, former in pairs if former is not None}
+    predecessors = {}
+    for endpoint in new.servers:
+        former = old.servers.get(endpoint) or removed.get(endpoint.address)
+        if former is not None:
+            predecessors[endpoint] = former
+    return predecessors
 
 
 def _without_old_probe_failures(old: Mapping[Endpoint, ServerView], new: ServiceView) -> ServiceView:
@@ -341,7 +349,7 @@ def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> P
     what = "no client was seen to connect"
     if any(server.is_probe_answered for server in service.servers.values()):
         return _unverified(what, key, "its servers answer probes, but the way back to clients is untested")
-    return _unverified(what, key, blind_spot or "no probe could test the way to its servers")
+    return _unverified(what, key, blind_spot or "no probe could test the path to its servers")
 
 
 def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
@@ -353,7 +361,8 @@ def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]
     what = f"an access list denies {len(service.barred)} of its {len(service.clients)} recent clients"
     evidence = next(iter(service.barred.values()))
     problem = Problem("clients_denied", what, str(key), evidence, "correct the list", Severity.NOTE)
-    yield _critical(problem) if 2 * len(service.barred) > len(service.clients) else problem
+    denies_most = 2 * len(service.barred) > len(service.clients)
+    yield _critical(problem) if denies_most else problem
 
 
 def _of_checks(key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView) -> Iterator[Problem]:
@@ -390,7 +399,7 @@ def _of_new_servers(
     had_clients: bool,
 ) -> Iterator[Problem]:
     """A new server gets clients until its health check has used up its retries, and so on each node. One that
-    joins a pool of `old_pools` does not come from the file, so going back would not remove it."""
+    joins a pool of `old_pools` does not come from the file, so a rollback would not remove it."""
     for endpoint, server in new.servers.items():
         is_added_by_file = endpoint not in old and server.source not in old_pools
         gets_clients = server.was_in_pool if had_clients else server.is_in_pool
@@ -450,7 +459,8 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
 
 
 def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """To delete a service is meant. But a slip in its address, port or protocol also looks like that."""
+    """The removal of a service is usually intended. But a typo in its address, port or protocol also looks
+    like a removal."""
     added: dict[object, list[ServiceKey]] = {}  # by name, and by each server
     for key, service in after.services.items():
         if key not in before.services:
@@ -481,11 +491,14 @@ def _find_successor(
     shared = Counter[ServiceKey]()
     for endpoint, server in service.servers.items():
         shared.update({new for trait in _traits(key, endpoint, server) for new in added.get(trait, ())})
-    return next((new for new, count in shared.most_common(1) if 2 * count > len(service.servers)), None)
+    for candidate, count in shared.most_common(1):
+        if 2 * count > len(service.servers):
+            return candidate
+    return None
 
 
 def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator[object]:
-    """Yield what a server keeps through a slip in the first line of its service."""
+    """Yield what a server keeps through a typo in the first line of its service."""
     yield endpoint
     if key.endpoint is not None and server.path.forwarding in (Forwarding.DR, Forwarding.TUN):
         yield key.endpoint.address, endpoint.address  # its port follows that of the service
@@ -495,6 +508,7 @@ def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator
 
 
 def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
+    """Report the virtual addresses that the node has lost. An `obstacle` is what blocks an address."""
     on_address: dict[Address, list[ServiceKey]] = {}
     in_use: dict[Address, list[ServiceKey]] = {}
     for key, service in after.services.items():
@@ -532,7 +546,7 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 )
                 continue
             has_unready = any(key not in before.services and not after.services[key].is_up for key in keys)
-            remedy = "mend that cause"
+            remedy = "fix that cause"
             if has_unready:
                 remedy = "start the servers of its new service first, or set `rule any` in bgp_announcer"
             what = "is only the last resort" if new.state is AddressState.LAST_RESORT else "is withdrawn"
@@ -544,7 +558,7 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             keys = [key for key in in_use.get(address, []) if key in before.services]
             if any(before.services[key].is_up for key in keys):
                 what = "had a working service, and the announcer now withholds it"
-                remedy = "mend that cause, or set `rule any` in bgp_announcer"
+                remedy = "fix that cause, or set `rule any` in bgp_announcer"
                 yield _critical(Problem("address_lost", what, f"VIP {address}", new.obstacle, remedy))
     if before.addresses:
         known = {key.endpoint.address for key in before.services if key.endpoint is not None}
@@ -577,11 +591,8 @@ def _may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) 
 
 def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
     """`keys` are the services of one address."""
-    if (
-        keys
-        and all(key in after.unaffected for key in keys)
-        and before.services.keys() <= after.services.keys()
-    ):
+    are_all_unaffected = bool(keys) and all(key in after.unaffected for key in keys)
+    if are_all_unaffected and before.services.keys() <= after.services.keys():
         return True
     are_edited_up = all(after.services[key].is_up for key in keys if key not in after.unaffected)
     return are_edited_up and any(_has_gone_down(key, before, after) for key in keys)

@@ -1,4 +1,8 @@
-"""Describe the running node as the values that the judge of a trial compares."""
+"""Describes the running services as the `views` that `judge` compares before and after a change.
+
+A client is *barred* if an access list denies it. A *block* is the index of a virtual server in the
+configuration.
+"""
 
 from __future__ import annotations
 
@@ -43,13 +47,13 @@ def compare(
     clients: Mapping[ServiceKey, Collection[Address]],
     unaffected: Collection[ServiceKey] = (),
 ) -> Changes:
-    """This takes long for a large configuration, so call it in a thread."""
+    """Return what the edit changes. This takes long for a large configuration, so call it in a thread."""
     changed = new.changed_since(old).difference(unaffected)
     access_lists = {key for key in changed if new.access_lists(key) != old.access_lists(key)}
     barred = {}
     for key in access_lists:
-        already_barred = _barred(old, key, clients.get(key, ()))
-        barred[key] = _barred(new, key, set(clients.get(key, ())) - already_barred.keys())
+        already_denied = _denied_clients(old, key, clients.get(key, ()))
+        barred[key] = _denied_clients(new, key, set(clients.get(key, ())) - already_denied.keys())
     return Changes(
         services=changed,
         access_lists=access_lists,
@@ -60,9 +64,10 @@ def compare(
     )
 
 
-def _barred(
+def _denied_clients(
     services: ConfiguredServices, key: ServiceKey, clients: Collection[Address]
 ) -> dict[Address, str]:
+    """Return the clients that the access lists of a service deny, each with the reason."""
     barred = {}
     for block in services.blocks.get(key, ()):
         vs = services.config.virtual_servers[block]
@@ -152,6 +157,7 @@ def _is_up(state: ServiceState) -> bool:
 
 
 def _is_about_to_fail(state: ServiceState) -> bool:
+    """Return whether the quorum holds only because failing checks have retries left."""
     usable = [server for server in state.servers if server.is_usable]
     sound = [server for server in usable if not _is_retried(server)]
     if len(sound) == len(usable) or any(server.rs.is_backup for server in sound):

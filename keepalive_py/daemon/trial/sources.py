@@ -36,7 +36,10 @@ Ask = Callable[[], Awaitable[Problem | None]]  # None: it has answered
 
 
 class ChangedSources:
-    """Of one trial. `unanswered` has, by place, those that have not answered yet, with their last failure."""
+    """The name servers and members of etcd that one trial has to ask.
+
+    `unanswered` has those that have not answered yet, each with its last failure. Its key is the *place*,
+    the text by which a problem names the source."""
 
     def __init__(self, look_up: LookUp, open_gateway: OpenGateway) -> None:
         self.unanswered: dict[str, Problem | None] = {}
@@ -45,7 +48,7 @@ class ChangedSources:
         self._asks: dict[str, Ask] = {}
 
     def choose(self, before: Config, after: Config) -> None:
-        """Both configurations are as written."""
+        """Choose the sources to ask. Both configurations are as written, without the servers from DNS."""
         for question, former in _changed_questions(before, after):
             servers = " ".join(map(str, question.nameservers))
             place = f"nameserver {servers}" if servers else HOST_SERVERS
@@ -136,9 +139,12 @@ def _changed_connections(before: Cluster | None, after: Cluster | None) -> list[
     if after is None:
         return []
     known = before.endpoints if before else ()
-    if added := [endpoint for endpoint in after.endpoints if endpoint not in known]:
+    added = [endpoint for endpoint in after.endpoints if endpoint not in known]
+    if added:
         return [replace(after, endpoints=(endpoint,)) for endpoint in added]
-    return [] if before is None or _connection_of(before) == _connection_of(after) else [after]
+    if before is None or _connection_of(before) == _connection_of(after):
+        return []
+    return [after]
 
 
 def _connection_of(block: Cluster) -> tuple[object, ...]:

@@ -1,4 +1,8 @@
-"""What the clients of a node get during a trial: their handshakes, and probes where no client comes."""
+"""What the clients of a node get during a trial: their handshakes, and probes where no client comes.
+
+A `Member` is a service's key together with the endpoint of one of its real servers. A handshake is *stuck* if
+it has been half open for STUCK_TIME.
+"""
 
 from __future__ import annotations
 
@@ -76,7 +80,8 @@ class Traffic:
                     if len(addresses) >= MAX_COUNTED:
                         self._reader.skip(session)
                 if session.state in flows:
-                    flows[session.state][member[0]] += 1
+                    key, _ = member
+                    flows[session.state][key] += 1
             for member, addresses in clients.items():
                 self.connections[member] = len(addresses)
                 self._add_clients(member, addresses)
@@ -94,8 +99,11 @@ class Traffic:
 
     def _add_clients(self, member: Member, addresses: list[bytes]) -> None:
         self.completed[member] += len(addresses)
-        known = self.clients.setdefault(member[0], set())
-        known.update(map(ip_address, list(set(addresses))[: MAX_CLIENTS - len(known)]))
+        key, _ = member
+        known = self.clients.setdefault(key, set())
+        distinct = list(set(addresses))
+        room = MAX_CLIENTS - len(known)
+        known.update(map(ip_address, distinct[:room]))
 
     @property
     def has_begun(self) -> bool:
@@ -111,8 +119,10 @@ class Traffic:
             )
         elif members:
             older = self._older
-            if counts := await self._read(services, lambda: self._count_new(services, members, older)):
+            counts = await self._read(services, lambda: self._count_new(services, members, older))
+            if counts:
                 completed, stuck = counts
+                # `|` keeps the higher count of each server.
                 self.completed |= completed
                 self.stuck |= stuck
         self.readings += 1
@@ -146,7 +156,10 @@ class Traffic:
             if session.state not in HALF_OPEN and session.state != "UNANSWERED":
                 continue
             member = services.member_of(session)
-            if member is None or (session.state == "UNANSWERED" and member[0] not in self.answering):
+            if member is None:
+                continue
+            key, _ = member
+            if session.state == "UNANSWERED" and key not in self.answering:
                 continue
             connection = hash(connection_of(session))
             half_open_since[connection] = self._half_open_since.get(connection, now)

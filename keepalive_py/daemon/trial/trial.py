@@ -1,4 +1,8 @@
-"""One trial on this node: remember the node before a reload, watch it afterwards, and go back on request."""
+"""One trial on this node. A trial is a reload that is watched, and rolled back if clients suffer.
+
+`begin` records the node before the reload. `watch` describes the node again and again afterwards (a *look*),
+and lets `judge` compare the two. `undo` rolls the change back.
+"""
 
 from __future__ import annotations
 
@@ -155,24 +159,31 @@ class NodeTrial:
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
                 after = await self._look(reader, traffic, look_began - began, starts_checks=not readers)
                 after = replace(after, expected_problems=(*after.expected_problems, *accepted))
-                after = self._after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
-                readers = readers or self._start_readers(traffic)
+                after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
+                self._after = after
+                if not readers:
+                    readers = self._start_readers(traffic)
                 judgement = await asyncio.to_thread(judge_change, self._before, after)
                 if judgement.failures:
                     return _result_of(judgement)
+
                 probed -= self._find_newly_routed(after, probed)
-                if due := self._servers_to_probe(after, probed):
+                due = self._servers_to_probe(after, probed)
+                if due:
                     probed.update(due)
                     probing.append(start_task(traffic.probe(self._services, due), "the probes of a trial"))
+
                 is_reading = bool(probing) or lacks_readings
-                if after.is_overdue or (after.age >= seconds and not is_reading and not judgement.needs_time):
+                is_complete = after.age >= seconds and not is_reading and not judgement.needs_time
+                if after.is_overdue or is_complete:
                     return _result_of(judgement, *self._limits(after, is_reading=is_reading))
                 await asyncio.sleep(pace.after(loop.time() - look_began))
         finally:
             await cancel_and_wait([*probing, *readers])
 
     def _start_readers(self, traffic: Traffic) -> list[asyncio.Task[None]]:
-        """On a busy node each takes a while, for which no other verdict and no change of a pool may wait."""
+        """Start the tasks that collect evidence. On a busy node each reading takes a while, for which no
+        other verdict and no change of a pool may wait."""
         return [
             start_task(self._keep_reading_connections(traffic), "the connections of a trial"),
             start_task(self._keep_reading_counts(), "the counts of a trial"),
@@ -268,13 +279,15 @@ class NodeTrial:
 
 def _servers_to_count(view: NodeView, *, has_begun: bool) -> set[Member]:
     """One completed handshake proves a server, so a busy service is soon read no more."""
-    return {
-        (key, endpoint)
-        for key, service in view.services.items()
-        if key not in view.unaffected
-        for endpoint, server in service.servers.items()
-        if not has_begun or (server.was_in_pool and not server.is_idle_backup and not server.completed)
-    }
+    members = set()
+    for key, service in view.services.items():
+        if key in view.unaffected:
+            continue
+        for endpoint, server in service.servers.items():
+            is_unproven = server.was_in_pool and not server.is_idle_backup and not server.completed
+            if is_unproven or not has_begun:
+                members.add((key, endpoint))
+    return members
 
 
 def _best_of_each(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddress]:
