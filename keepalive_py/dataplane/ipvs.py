@@ -47,7 +47,9 @@ CHUNK_SIZE: Final = 512  # messages of one send; larger ones are not faster
 
 
 class IpvsDataplane:
-    """A Dataplane. `mainline` says how to speak to a kernel without the FULLNAT patches; `namespace` and
+    """The `Dataplane` of IPVS.
+
+    `mainline` says how to speak to a kernel without the FULLNAT patches; `namespace` and
     `buffer` are those of IpvsSocket."""
 
     name = IPVS
@@ -101,34 +103,38 @@ class IpvsDataplane:
                 return await self._apply_chunk(steps)
             repeated = _positions_to_repeat(steps, outcomes)
         except ReceiveOverflow:
-            outcomes, repeated = {}, list(range(len(steps)))
-        refused = {at: step_errors.refusal(steps[at], outcome) for at, outcome in outcomes.items()}
-        for at in repeated:
-            refused[at] = step_errors.run_with_fallback(steps[at], self._run)
+            # The answers are lost, so every step is repeated alone.
+            outcomes = {}
+            repeated = list(range(len(steps)))
+        refused = {index: step_errors.refusal(steps[index], outcome) for index, outcome in outcomes.items()}
+        for index in repeated:
+            refused[index] = step_errors.run_with_fallback(steps[index], self._run)
             await self._time_slice.checkpoint()
         return [refusal for _, refusal in sorted(refused.items()) if refusal is not None]
 
     def _demands_limits(self, steps: Sequence[Step], outcomes: Mapping[int, Outcome]) -> bool:
         """Return whether a service that was refused as invalid is valid with rate limits."""
-        for at, outcome in outcomes.items():
-            if outcome.errno == errno.EINVAL and isinstance(steps[at], AddService | EditService):
+        for index, outcome in outcomes.items():
+            if outcome.errno == errno.EINVAL and isinstance(steps[index], AddService | EditService):
                 with contextlib.suppress(Inexpressible):
-                    again = self._socket.run(*_request(steps[at], wire.FULLNAT_WITH_LIMITS))
+                    again = self._socket.run(*_request(steps[index], wire.FULLNAT_WITH_LIMITS))
                     if again.errno in (0, errno.EEXIST, errno.ESRCH, errno.ENOENT):
                         return True
         return False
 
     def _send(self, steps: Sequence[Step]) -> dict[int, Outcome]:
         """Return the failures by position. Raises ReceiveOverflow."""
-        requests, positions, outcomes = [], [], {}
-        for at, step in enumerate(steps):
+        requests = []
+        positions = []  # of the step that each request comes from
+        outcomes = {}
+        for index, step in enumerate(steps):
             try:
                 requests.append(_request(step, self.flavour))
-                positions.append(at)
+                positions.append(index)
             except Inexpressible as error:
-                outcomes[at] = _inexpressible(error)
+                outcomes[index] = _inexpressible(error)
         failed = self._socket.batch(requests)
-        return outcomes | {positions[at]: outcome for at, outcome in failed.items()}
+        return outcomes | {positions[index]: outcome for index, outcome in failed.items()}
 
     def _run(self, step: Step) -> Outcome:
         try:
@@ -264,12 +270,15 @@ def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
     in this one: the fallback of the earlier step would come too late."""
     start = 0
     changed: set[ServiceKey] = set()
-    latest = None
-    for at, step in enumerate(steps):
+    latest = None  # the service of the previous step, which `changed` has already
+    for index, step in enumerate(steps):
         kind = type(step)
-        if at - start == CHUNK_SIZE or (kind in _SERVICE_STEPS and step_errors.service_of(step) in changed):
-            yield steps[start:at]
-            start, latest = at, None
+        if index - start == CHUNK_SIZE or (
+            kind in _SERVICE_STEPS and step_errors.service_of(step) in changed
+        ):
+            yield steps[start:index]
+            start = index
+            latest = None
             changed.clear()
         if kind not in _DELETE_STEPS:
             key = step_errors.service_of(step)
@@ -284,9 +293,12 @@ def _positions_to_repeat(steps: Sequence[Step], outcomes: Mapping[int, Outcome])
     """Return the positions of the steps that need their fallback, and of all later steps on their
     services."""
     since: dict[ServiceKey, int] = {}
-    for at in sorted(outcomes):
-        if step_errors.fallback_step(steps[at], outcomes[at].errno) is not None:
-            since.setdefault(step_errors.service_of(steps[at]), at)
+    for index in sorted(outcomes):
+        if step_errors.fallback_step(steps[index], outcomes[index].errno) is not None:
+            since.setdefault(step_errors.service_of(steps[index]), index)
     if not since:
         return []
-    return [at for at, step in enumerate(steps) if at >= since.get(step_errors.service_of(step), len(steps))]
+    never = len(steps)
+    return [
+        index for index, step in enumerate(steps) if index >= since.get(step_errors.service_of(step), never)
+    ]

@@ -42,10 +42,11 @@ class TableReader:
         self._lock = lock
         self._time_slice = time_slice
         self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}  # with a hash of the destinations
-        # Since the last reading of each service. The kernel may have refused them.
+        # The servers that were written since the last reading of each service. The kernel may have refused.
         self._written: dict[ServiceKey, dict[Endpoint, Destination]] = defaultdict(dict)
         self._layouts: dict[int, Struct] = {}  # by the length of a message
-        self._changed: dict[object, set[ServiceKey]] = {}  # since the start of each reading that is under way
+        # For each reading that is under way, the services that we have changed since it began.
+        self._changed: dict[object, set[ServiceKey]] = {}
 
     def note_steps(self, steps: Sequence[Step]) -> None:
         """Expect the effect of these steps. Readings that are under way read their services again."""
@@ -95,25 +96,25 @@ class TableReader:
         if not decoder.flavour.local_addresses:
             return entry
         local = await self._read_local_addresses(service.key)
-        return replace(entry, local_addresses=tuple(each.address for each in local))
+        return replace(entry, local_addresses=tuple(in_use.address for in_use in local))
 
     async def _read_destinations(self, service: Service, decoder: DestinationDecoder) -> ServiceEntry:
         latest_first = await self._dump(Command.GET_DEST, wire.encode_key(service.key), bytes)
         settings = tuple(map(self._strip_counters, latest_first))
         digest = hash(settings)
-        known = self._known.get(service.key)
+        known_digest, known = self._known.get(service.key, (None, None))
         written = self._written.pop(service.key, {})
-        if known is not None and known[0] == digest and known[1].service == service:
-            return known[1]
-        before = known[1].destinations if known else {}
+        if known is not None and known_digest == digest and known.service == service:
+            return known
+        before = {} if known is None else known.destinations
         expected = {
             (server.endpoint.address.packed, server.endpoint.port): server
             for server in chain(before.values(), written.values())
         }
         destinations = {}
-        for at in reversed(range(len(settings))):
+        for index in reversed(range(len(settings))):
             try:
-                server = decoder.decode(latest_first[at], settings[at], service.key.family, expected)
+                server = decoder.decode(latest_first[index], settings[index], service.key.family, expected)
             except wire.Foreign:  # as `IpvsSocket.dump` does
                 continue
             destinations[server.endpoint] = server

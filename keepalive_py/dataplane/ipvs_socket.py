@@ -22,7 +22,9 @@ from keepalive_py.kernel.generic_netlink import GenericNetlink, NetlinkError, Re
 from keepalive_py.kernel.netlink import QUEUE_BYTES, ReceiveOverflow
 from keepalive_py.system.switch_interval import TimeSlice
 
-GENERIC_NETLINK, IPVS = IPVS_FEATURES = ("generic netlink", "IPVS")
+GENERIC_NETLINK: Final = "generic netlink"
+IPVS: Final = "IPVS"
+IPVS_FEATURES: Final = (GENERIC_NETLINK, IPVS)
 MODULE: Final = "ip_vs"
 HASH_BITS: Final = 20  # for a million sessions; it takes 8 MB
 MAX_DUMP_ATTEMPTS: Final = 3

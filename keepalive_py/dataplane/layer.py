@@ -1,4 +1,7 @@
-"""The base of a dataplane that adds rules of nf_tables to another one."""
+"""The base class of a dataplane that wraps another one, and adds nf_tables rules to it.
+
+The two functions call the optional methods of a dataplane, with a fallback for those that lack them.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ async def counters_of(
 
 
 class Layer:
-    """Passes on to `inner` what does not concern the table."""
+    """A wrapper of the dataplane `inner`. It delegates the calls that do not read or change the table."""
 
     inner: Dataplane
 

@@ -9,6 +9,9 @@ are logged and repaired, refused steps are repeated, and services that are not o
 block `reconcile` says otherwise. If nothing is to be repaired, the mirror keeps the table as we wrote it: a
 change of health is then still one step, and the foreign changes stay. Changes of health do not wait for a
 reading of IPVS: they are written between two of its services.
+
+A *pass* is one round of the writer's task. A *routine* pass is one that expects to find nothing to repair.
+`rush` is the process's busy period, in which routine work yields to work that clients wait for.
 """
 
 from __future__ import annotations
@@ -57,6 +60,7 @@ class TableMirror:
         self.entries: Table = {}
         self.owned: dict[ServiceKey, None] = {}
         self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
+        # Two hooks for the owner: a context in which steps are applied, and the steps that reorder servers.
         self.around: Callable[[list[Step]], contextlib.AbstractContextManager[object]] = (
             contextlib.nullcontext
         )
@@ -82,19 +86,30 @@ class TableMirror:
         """Continue from a table that was read, and return what others changed in our part of it. Changes that
         are not to be repaired are left out of the mirror."""
         if repairing and present == self.entries:  # the usual case, which is found without hashing a key
-            self.entries, self.missing = present, frozenset()
+            self.entries = present
+            self.missing = frozenset()
             return []
-        written, found = self.owned_part(self.entries), self.owned_part(present)
-        self.missing = frozenset() if repairing else frozenset(written.keys() - found.keys())
-        self.entries = present if repairing else {**present, **written}
-        for key in written.keys() - found.keys():  # a missing service is one difference, whatever it had
+        written = self.owned_part(self.entries)
+        actual = self.owned_part(present)
+        removed = written.keys() - actual.keys()
+        if repairing:
+            self.missing = frozenset()
+            self.entries = present
+        else:
+            self.missing = frozenset(removed)
+            self.entries = {**present, **written}
+        for key in removed:  # a missing service is one difference, whatever it had
             written[key] = ServiceEntry(written[key].service)
-        return diff(written, found)
+        return diff(written, actual)
 
     async def sync(self, desired: Table) -> int:
         """Make these services as desired, and return the number of refused steps."""
         self.owned.update(dict.fromkeys(desired))
-        present = {key: entry for key in desired if (entry := self.entries.get(key)) is not None}
+        present = {}
+        for key in desired:
+            entry = self.entries.get(key)
+            if entry is not None:
+                present[key] = entry
         refused = await self._apply(diff(desired, present))
         return refused + await self._apply(self.reorder(desired, self.entries))
 
@@ -284,7 +299,8 @@ class TableWriter:
     async def wait_written(self) -> None:
         """Wait for the changes that are pending now, and not for later ones: on a busy node, some always
         are."""
-        await (self._next_pass if self._wake.is_set() else self._latest_pass).wait()
+        awaited_pass = self._next_pass if self._wake.is_set() else self._latest_pass
+        await awaited_pass.wait()
 
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
@@ -319,7 +335,8 @@ class TableWriter:
                 self._idle.set()
 
     async def _sync_once(self) -> None:
-        events, self.events = self.events, []
+        events = self.events
+        self.events = []
         try:
             if self.read_requested:
                 await self._reconcile()
@@ -345,10 +362,13 @@ class TableWriter:
         self.read_timer.start_retry()
 
     async def _sync_dirty(self) -> None:
-        dirty, self.dirty = self.dirty, set()
+        dirty = self.dirty
+        self.dirty = set()
+        if not dirty:
+            return
         batch: Table = {}
         time_slice = TimeSlice()
-        for part in self.desired(dirty) if dirty else ():
+        for part in self.desired(dirty):
             batch |= part
             if len(batch) >= getattr(self.dataplane, "min_batch", 1):
                 await self._sync_part(batch)
@@ -359,15 +379,18 @@ class TableWriter:
         self._note_changed(dirty)
 
     async def _sync_part(self, part: Table) -> None:
-        if part and (refused := await self.mirror.sync(part)):
+        if not part:
+            return
+        refused = await self.mirror.sync(part)
+        if refused:
             self.refused += refused
             self.read_timer.start_retry()
 
     async def _sync_all(
         self, *, is_routine: bool = False, is_reload: bool = False, is_urgent: bool = False
     ) -> None:
-        """Compare the whole table, in parts, so that the probes go on. Changes of health pass a routine
-        comparison and that of a reload, which expect to find little."""
+        """Compare the whole table, in parts, so that the probes go on. A routine comparison and that of a
+        reload expect to find little, so changes of health are written between their parts."""
         if not is_routine:
             self.all_dirty = False
             self.dirty.clear()
@@ -424,7 +447,7 @@ class TableWriter:
 
     @contextlib.contextmanager
     def _pass(self) -> Iterator[None]:
-        """Release those who `wait_written` now, after the body."""
+        """Run the body as one pass. Its end releases the callers that are in `wait_written` now."""
         current = self._latest_pass = self._next_pass
         self._next_pass = asyncio.Event()
         try:
@@ -442,7 +465,8 @@ class TableWriter:
         # The changes of a reload wait for the reading: their service may be missing.
         waiting: set[int] = set()
         if is_reload:
-            waiting, self.dirty = self.dirty, set()
+            waiting = self.dirty
+            self.dirty = set()
         present = await self._read()
         self.dirty |= waiting
         differences = self.mirror.compare(present, repairing=repairing)

@@ -1,4 +1,8 @@
-"""How much of the conntrack table, and of each range of ports, each service holds. Pure."""
+"""How much of the conntrack table, and of each range of ports, each service holds. Pure.
+
+A `Survey` is the result of one scan of conntrack. It has a `Census`, the counts, for the table and for each
+range of ports. A census has a `Holding`, the usage, for each service.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +77,7 @@ class Survey:
     def fullest_ranges(self) -> list[PortRange]:
         """Return the fullest range of each local address, and the fullest of these first."""
         fullest: dict[bytes, PortRange] = {}
-        for ports in sorted(self.ports, key=lambda ports: (-self.ports[ports].ratio, ports)):
+        for ports in sorted(self.ports, key=lambda candidate: (-self.ports[candidate].ratio, candidate)):
             fullest.setdefault(ports.local, ports)
         return list(fullest.values())
 

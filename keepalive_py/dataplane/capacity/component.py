@@ -1,4 +1,8 @@
-"""Watches the conntrack table and the local ports once a second, and carries out what `relief` decides."""
+"""Watches the conntrack table and the local ports once a second, and carries out what `relief` decides.
+
+A *survey* is a scan of conntrack, of a sample or of all entries. A *relief* is an eviction of entries, and a
+*shortening* is a shorter timeout that a service has while a resource is short.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,7 @@ UNKNOWN: Final = Problem(
 
 
 class Capacity(Component):
-    """Enlarges the conntrack table, reports shortages, and makes the heaviest users pay for them.
+    """Enlarges the conntrack table, reports shortages, and evicts entries of the heaviest users.
 
     `forwarder` is what `forwarder_of` returns, and `marks` returns the firewall marks of groups.
     `shorten_timeouts` gives services a shorter timeout in seconds, and all others their usual ones."""
@@ -95,7 +99,8 @@ class Capacity(Component):
         self._short_timeouts_used_at: dict[int, float] = {}  # by their seconds
 
     async def configure(self, config: Config) -> None:
-        if (change := PoolChange.between(self._config, config)) is not None:
+        change = PoolChange.between(self._config, config)
+        if change is not None:
             await self.follow_pools(change)
         else:
             await self._begin(config)
@@ -241,9 +246,8 @@ class Capacity(Component):
             return False  # there are no ports to watch, and nobody needs to know who uses the table
         if self._has_unexplained_drops() and self._is_exact_survey_due():
             return True
-        is_under_pressure = table_ratio >= PRESSURE_RATIO or self._schedule.may_run_out_of_ports(
-            usage.entries
-        )
+        may_lack_ports = self._schedule.may_run_out_of_ports(usage.entries)
+        is_under_pressure = table_ratio >= PRESSURE_RATIO or may_lack_ports
         if self._keeper.rush.is_on and not is_under_pressure:
             return False
         return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
@@ -291,7 +295,7 @@ class Capacity(Component):
         return count
 
     def _publish_overload(self) -> None:
-        """Tell the observer of clients where silence proves nothing."""
+        """Tell the observer of clients where this node drops SYNs, so that no server is blamed for them."""
         now = time.monotonic()
         servers: frozenset[tuple[bytes, int]] = frozenset()
         if self._survey is not None and self._ports.is_dropping(now):

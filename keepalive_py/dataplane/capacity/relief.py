@@ -1,4 +1,6 @@
-"""Decides which service pays when the conntrack table or a range of ports is nearly full. Pure.
+"""Decides whose entries are evicted when the conntrack table or a range of ports is nearly full. Pure.
+
+A `Relief` describes one eviction. A `Census` has the counts of one resource, from a scan (`Survey`).
 
 There are two remedies. The first gives the heaviest users shorter timeouts for their *transient* entries (UDP
 flows, and closed or half-open TCP connections), and deletes those that have been idle for longer. The second
@@ -10,7 +12,7 @@ What happens without them?
 Do they cure the cause?
     A remedy is used only if it frees a tenth of the resource. Neither is used against a flood that belongs to
     no service: that would take the room at once, and the kernel copes with it.
-Who pays?
+Who is affected?
     Only services that hold much of the very resource that is short.
 What if the evidence is wrong?
     Idle times are lower bounds. A wrongly deleted transient entry delays a client or moves a UDP flow, so a
@@ -118,18 +120,18 @@ def _choose(
 
 def _shorten_timeouts(census: Census, is_dropping: bool) -> Relief | None:
     """Return the longest timeout with which the heavy users give up enough."""
-    payers = _heavy_users(census, is_dropping)
+    heavy_users = _heavy_users(census, is_dropping)
     for seconds in SHORT_TIMEOUTS:
-        freed = sum(_count_idle(census.holdings[service].transient, seconds) for service in payers)
+        freed = sum(_count_idle(census.holdings[service].transient, seconds) for service in heavy_users)
         if freed >= CURE_RATIO * census.limit:
-            return Relief(payers, Kind.TRANSIENT, seconds)
+            return Relief(heavy_users, Kind.TRANSIENT, seconds)
     return None
 
 
 def _heavy_users(census: Census, is_dropping: bool) -> frozenset[Service]:
     """Return the services that have about as many transient entries as the largest user has entries.
 
-    Once connections are dropped, a service suffers anyway. Then it also pays beside a larger service whose
+    Once connections are dropped, a service suffers anyway. Then it also counts beside a larger service whose
     connections are established."""
     transient = {service: holding.transient.total() for service, holding in census.holdings.items()}
     if is_dropping:
@@ -141,9 +143,9 @@ def _heavy_users(census: Census, is_dropping: bool) -> frozenset[Service]:
 
 def _end_idle_connections(census: Census, idle_time: int) -> Relief | None:
     """Return the idlest connections of the services that cause the shortage, and no more than needed."""
-    payers = _users_with_idle_connections(census, idle_time)
+    heavy_users = _users_with_idle_connections(census, idle_time)
     by_idle_time = Counter[int]()
-    for service in payers:
+    for service in heavy_users:
         by_idle_time.update(census.holdings[service].established)
     needed = round(CURE_RATIO * census.limit)
     freed = 0
@@ -153,7 +155,7 @@ def _end_idle_connections(census: Census, idle_time: int) -> Relief | None:
         freed += count
         if freed >= needed:
             # A remedy covers what has been idle for longer than its time, and these must be among them.
-            return Relief(payers, Kind.ESTABLISHED, idle_time=seconds - 1, max_count=needed)
+            return Relief(heavy_users, Kind.ESTABLISHED, idle_time=seconds - 1, max_count=needed)
     return None
 
 
@@ -161,14 +163,14 @@ def _users_with_idle_connections(census: Census, idle_time: int) -> frozenset[Se
     """Return the largest services with many idle connections, as few as hold more than half of the resource.
 
     If all of them together hold less, the cause is elsewhere, and the result is empty."""
-    payers = []
+    heavy_users = []
     held = 0
     for service, holding in sorted(census.holdings.items(), key=lambda item: -item[1].entries):
         if _count_idle(holding.established, idle_time) >= CURE_RATIO * holding.entries:
-            payers.append(service)
+            heavy_users.append(service)
             held += holding.entries
             if held > census.limit / 2:
-                return frozenset(payers)
+                return frozenset(heavy_users)
     return frozenset()
 
 
@@ -212,9 +214,11 @@ def relax(
         for seconds in (usual, *longer):
             # The number of transient entries grows in proportion to their timeout.
             growth = _added_entries(censuses, service, seconds / shortening.seconds)
-            if all(
-                expected_use[n] + added <= RELAXED_RATIO * censuses[n].limit for n, added in growth.items()
-            ):
+            has_room = all(
+                expected_use[number] + added <= RELAXED_RATIO * censuses[number].limit
+                for number, added in growth.items()
+            )
+            if has_room:
                 for number, added in growth.items():
                     expected_use[number] += added
                 if seconds == usual:

@@ -1,4 +1,4 @@
-"""Decides when the conntrack table is read, and whether a sample will do. Pure.
+"""Decides when the conntrack table is scanned (a *survey*), and whether a sample will do. Pure.
 
 A sample takes milliseconds, or half a second in a nearly full table. It is enough to shorten timeouts, also
 for lack of ports. Reading all entries takes seconds in a large table. It gives the figures of crowded ports,

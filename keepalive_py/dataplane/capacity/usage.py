@@ -74,7 +74,9 @@ class Trend:
             growth = (latest.entries - before.entries) / latest.limit
         else:
             growth = latest.ratio(resource) - before.ratio(resource)
-        return latest.ratio(resource) + (max(0.0, growth) * seconds / (now - then) if now > then else 0.0)
+        if now <= then:
+            return latest.ratio(resource)
+        return latest.ratio(resource) + max(0.0, growth) * seconds / (now - then)
 
     def increase(self, failure: str) -> int:
         """Return by how much a counter of failures has risen since the reading before."""

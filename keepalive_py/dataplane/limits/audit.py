@@ -1,4 +1,8 @@
-"""Lets the kernel's table of connections decide whether a service is full."""
+"""Corrects the sets that count connections for `max_connections`, by the kernel's table of connections.
+
+A *place* is a connection's slot in the set of its service. It is *stale* if the kernel no longer has that
+connection. An *unplaced* client was admitted without a slot; `rules` says when.
+"""
 
 from __future__ import annotations
 
@@ -33,7 +37,7 @@ class Finding(NamedTuple):
     unplaced_set: str
     stale_places: set[bytes]  # whose connections the kernel no longer has
     stale_unplaced: set[bytes]
-    unplaced: set[bytes]  # whose connections it has
+    unplaced: set[bytes]  # whose connections the kernel still has
     is_above_limit: bool
     is_complete: bool  # otherwise not all connections were read, and no place counts as stale
 
@@ -49,7 +53,7 @@ class Auditor:
     def __init__(self, table: KeptTable, crowding: Crowding) -> None:
         self._table = table
         self._crowding = crowding
-        self._suspects: set[int] = set()
+        self._suspects: set[int] = set()  # the numbers of the services in which a client found no place
         self._urgent_pace = Pace(FOLLOW_UP, share=0.1, interval=0)
         self._routine_pace = Pace(FOLLOW_UP, share=0.01, interval=1.0)
         self.is_incomplete = False  # the last audit could not read all connections
@@ -87,7 +91,9 @@ class Auditor:
         self.is_incomplete = not all(finding.is_complete for finding in findings)
         for number in await self._table.use(partial(_free_stale, findings)):
             self._crowding.forget(number)
-        if above := [finding for finding in findings if finding.is_above_limit]:
+        above = [finding for finding in findings if finding.is_above_limit]
+        if above:
+            # New clients are dropped until the next sweep, so that the unplaced ones get the free places.
             await self._table.use(partial(_reserve, above))
             largest = max(finding.service.vs.max_connections for finding in above)
             await asyncio.sleep(rules.unswept_time(largest))
@@ -96,7 +102,9 @@ class Auditor:
 
 
 def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> tuple[list[Finding], float]:
-    """The places are read first, so that a connection which begins meanwhile keeps its own. This has a socket
+    """Compare the sets with the kernel's connections. Return the findings and the processor time.
+
+    The places are read first, so that a connection which begins meanwhile keeps its own. This has a socket
     of its own, because the repair of the table must not wait for it."""
     began = time.thread_time()
     owners = {}
@@ -152,4 +160,4 @@ def _give_places(findings: Sequence[Finding], idle: rules.IdleTimes, table: Name
     for finding in findings:
         size = finding.service.vs.max_connections
         table.give_places(finding.open_set, finding.unplaced_set, finding.unplaced, size=size, idle=idle.tcp)
-    _reserve([], table)
+    _reserve([], table)  # ends the reservation

@@ -1,4 +1,7 @@
-"""Keeps the limits in the kernel, as a part of the daemon, and reports what they drop."""
+"""Keeps the limits in the kernel, as a part of the daemon, and reports what they drop.
+
+A *place* is a connection's slot in the set of its service; the package's docstring explains the method.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,9 @@ WARNING_TIME: Final = 60.0  # s after the last drop
 RELOAD_PATIENCE: Final = 3.0  # s that a reload waits for the limits; a large table of conntrack takes longer
 TCP_IDLE_TIME: Final = 900  # s, the default of IPVS
 NOT_IN_FORCE: Final = Problem(
-    LIMITS.kind, "a limit of connections is not in force", remedy="mend that, or remove the limit"
+    LIMITS.kind, "a limit of connections is not in force", remedy="fix the cause, or remove the limit"
 )
-NOT_AUDITED: Final = replace(NOT_IN_FORCE, what="the places of ended connections cannot be freed")
+NOT_AUDITED: Final = replace(NOT_IN_FORCE, what="the slots of ended connections cannot be freed")
 TOO_MANY: Final = "IPVS has too many connections to list them"
 PARTLY_AUDITED: Final = replace(
     NOT_AUDITED, evidence=TOO_MANY, remedy="raise the limit, or use `lvs_method FNAT` for that service"
@@ -60,7 +63,7 @@ INSTALLING: Final = Problem(LIMITS.kind, "the limits are still being installed",
 KEPT_PLACES: Final = Problem(
     LIMITS.kind,
     "`max_connections` is not in force",
-    evidence="this kernel does not free the place of a closed connection",
+    evidence="this kernel does not free the slot of a closed connection",
     remedy="update the kernel to one from after October 2023, or remove the limit",
 )
 UNSEEN_COPIES: Final = (
@@ -71,10 +74,10 @@ UNSEEN_COPIES: Final = (
 class ServiceLimits(Component):
     """Enforces `max_connections` and `max_connection_rate`.
 
-    Without a limit, one service can take all entries of conntrack, and all processor time. A limit cures that
-    for new connections, and only the clients of the service that has it pay. Its count can be wrong, since
-    the node does not see every end. So it never drops a packet of an open connection, each place expires, and
-    the kernel's table of connections corrects the count when a client finds no place.
+    Without a limit, one service can take all entries of conntrack, and all processor time. A limit prevents
+    that for new connections, and affects only the clients of its own service. Its count can be wrong, since
+    the node does not see the end of every connection. So it never drops a packet of an open connection, each
+    place expires, and the kernel's table of connections corrects the count when a client finds no place.
     If the rules cannot be written, the service runs without them, and that is a problem in the status."""
 
     name = "limits"
@@ -89,14 +92,14 @@ class ServiceLimits(Component):
         self._counter = CrowdCounter(self._table, crowding)
         self._auditor = Auditor(self._table, crowding)
         self._audits = Condition()  # an audit of a large table takes seconds, for which no count may wait
-        self._frees_places: bool | None = None  # whether the kernel does
+        self._frees_places: bool | None = None  # whether the kernel frees deleted elements; None: not tested
         self._config = Config()
         self._services: list[LimitedService] = []  # whose limits are possible
         self._numbers: dict[ServiceKey, int] = {}  # by the first key of each
-        self._impossible: list[Problem] = []
+        self._impossible: list[Problem] = []  # about the limits that cannot be enforced
         self._wanted = Objects()
         self._wanted_for: tuple[list[LimitedService], rules.IdleTimes] | None = None
-        self._attempted = asyncio.Event()
+        self._attempted = asyncio.Event()  # set once writing the table has succeeded or failed
         self._interruption = Interruption()
         # These three are by the number of the service, and the keyword.
         self._in_kernel: dict[tuple[int, str], int] = {}
@@ -214,6 +217,7 @@ class ServiceLimits(Component):
         return [*self._impossible, *self._not_in_force(learning), *self._warnings()]
 
     def _not_in_force(self, learning: Collection[int]) -> list[Problem]:
+        """Return the problems of the services whose datagrams all pass, because their flows are unknown."""
         services = [service for service in self._services if service.number in learning] if learning else []
         keys = [service.keys[0] for service in services if service.has_flow_sets]
         return merged(replace(LEARNING, where=str(key)) for key in keys)
@@ -247,7 +251,9 @@ class ServiceLimits(Component):
         self._in_kernel = in_kernel
 
     def _warnings(self) -> Iterator[Problem]:
-        for service in self._services if self._dropped_at else ():
+        if not self._dropped_at:
+            return
+        for service in self._services:
             for keyword in rules.COUNTERS:
                 limit = getattr(service.vs, keyword)
                 if limit and self._has_dropped(service.number, keyword):

@@ -1,4 +1,8 @@
-"""The connections that the kernel has for the limited services. The calls block."""
+"""Reads the open connections of the limited services from IPVS or conntrack. The calls block.
+
+`table` fills new sets with them, and `audit` compares the sets with them. A *place* is a connection's slot in
+the set of its service.
+"""
 
 from __future__ import annotations
 
@@ -55,6 +59,7 @@ class OpenConnections:
     interruption: Interruption = field(default_factory=Interruption)
 
     def read(self, names: Collection[str]) -> Reading[Members]:
+        """Return the elements with which each of these sets is to be filled."""
         return run_in(self.namespace, lambda: self._sort(names))
 
     def unfinished(self, sets: Mapping[str, LimitedService]) -> Reading[set[bytes]]:
@@ -63,8 +68,8 @@ class OpenConnections:
 
     def _sort(self, names: Collection[str]) -> Reading[Members]:
         reading = Reading[Members]({name: {} for name in names})
-        found = self._unfinished(self.services, MAX_FILLING_TIME, reading.incomplete)
-        for service, session, left, is_certain in found:
+        sessions = self._unfinished(self.services, MAX_FILLING_TIME, reading.incomplete)
+        for service, session, left, is_certain in sessions:
             if session.state not in HALF_OPEN:
                 for name in self._sets(service, session, is_certain=is_certain):
                     if name in reading.sets:
@@ -93,7 +98,8 @@ class OpenConnections:
         for is_tracked in {service.is_tracked for service in services}:
             alike = [service for service in services if service.is_tracked == is_tracked]
             by_key = {key: service for service in alike for key in service.keys}
-            for session in kernel.tracked() if is_tracked else _read_ipvs(alike, seconds, incomplete):
+            sessions = kernel.tracked() if is_tracked else _read_ipvs(alike, seconds, incomplete)
+            for session in sessions:
                 self.interruption.check()
                 if session.protocol != Protocol.UDP and session.state not in UNFINISHED:
                     continue
@@ -102,7 +108,8 @@ class OpenConnections:
                     continue
                 keys = self.owners.find(session)
                 for key in by_key.keys() & keys:
-                    yield by_key[key], session, left, len(keys) == 1 and not copies_limit.is_exceeded
+                    is_certain = len(keys) == 1 and not copies_limit.is_exceeded
+                    yield by_key[key], session, left, is_certain
 
     def _time_left(self, session: Session, established_time: int) -> int:
         """Return the seconds for which the session still counts. Conntrack keeps one of TCP for longer than
@@ -113,7 +120,9 @@ class OpenConnections:
         return self.idle.tcp - silence
 
     def _sets(self, service: LimitedService, session: Session, *, is_certain: bool) -> Iterator[str]:
-        """A session that may be another service's must pass, but must not take a place. Nor does a flow of
+        """Yield the names of the sets that get this session.
+
+        A session that may be another service's must pass, but must not take a place. Nor does a flow of
         UDP that may be a copy, which looks like any other: it takes its place with its next datagram."""
         family = _family(session)
         may_be_copy = self.is_replicated and service.is_tracked and session.protocol == Protocol.UDP

@@ -1,4 +1,6 @@
-"""Tells the rules which services are crowded, so that no client passes without a place.
+"""Tells the rules which services are near their `max_connections` (*crowded*).
+
+A *place* is a connection's slot in the set of its service. No client of a crowded service passes without one.
 
 The kernel frees a place only 0.1 s after the close, and up to 1 s after it with a limit above 10,000. So
 while many connections close, a burst can exceed the limit until the daemon counts, which it does four times a
@@ -25,7 +27,8 @@ CROWDED_SHARE: Final = 0.9  # of `max_connections`
 CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
 CROWDED_LEASE: Final = 20  # s after which a service is no longer crowded if the daemon has ended
 CALM_SHARE: Final = 0.8
-CALM_COUNTS: Final = 4  # in a row below CALM_SHARE end that earlier; fewer may all meet the low of a swing
+# So many counts in a row below CALM_SHARE end the crowding earlier. Fewer may all meet the low of a swing.
+CALM_COUNTS: Final = 4
 
 
 class Crowding:
@@ -36,7 +39,7 @@ class Crowding:
         self._calm_counts: dict[int, int] = {}
 
     def update(self, shares: Mapping[int, float], now: float) -> set[int]:
-        """Return the numbers of the crowded services."""
+        """Take the used share of each limit, and return the numbers of the crowded services."""
         self._crowded_at = {number: at for number, at in self._crowded_at.items() if now - at < CROWDED_TIME}
         self._calm_counts = {number: self._calm_counts[number] + 1 for number in self._crowded_at}
         for number, share in shares.items():

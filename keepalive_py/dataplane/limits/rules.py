@@ -1,11 +1,15 @@
 """The table that enforces the limits. Pure.
 
+ENDS are the addresses and ports of a connection, and 7 is the number of a service:
+
     chain admit_7   { limit rate over 5000/second drop; update @open4_7 { ENDS } accept; drop }
     chain follow_7  { FIN or RST: delete @open4_7 { ENDS }; else prolong the element }
     chain ended_7   { a FIN or RST goes to the client: delete @open4_7 { ENDS } }
 
 `max_connections` is the size of a set with an element for each open connection. `ct count` would walk a list
 of them for each new one. A SYN gets its element for HALF_OPEN_TIME, and the end of the handshake prolongs it.
+That element is the connection's slot, here called its *place*. A *sweep* is the kernel's garbage collection
+of a set. A connection *pays* when it is counted against the limits.
 
 A full set does not prove a full service: the place of a closed connection stays taken until the kernel's next
 sweep. So clients pass without a place, in proportion to the recent closes, which token buckets measure. With
@@ -112,12 +116,13 @@ def table(
     for name in (LATELY_FULL, *CHURNING, CROWDED, RESERVED, LEARNING, *DROPPING.values()):
         built.sets[name] = Set((SLOT,), flags=EXPIRING)
     built.chains[UNLIMITED] = Chain((ACCEPT,))
-    admit: dict[ServiceKey, str] = {}
-    follow: dict[ServiceKey, str] = {}
-    proxied: dict[ServiceKey, str] = {}
-    ended: dict[ServiceKey, str] = {}
-    proving: dict[ServiceKey, str] = {}
-    stray: dict[ServiceKey, str] = {}
+    # By service, the chain that gets each sort of packet:
+    admit: dict[ServiceKey, str] = {}  # the first packet of a connection
+    follow: dict[ServiceKey, str] = {}  # any packet of a client
+    proxied: dict[ServiceKey, str] = {}  # a packet that the SYN proxy sends
+    ended: dict[ServiceKey, str] = {}  # a FIN or RST on its way to the client
+    proving: dict[ServiceKey, str] = {}  # a SYN before it reaches the SYN proxy
+    stray: dict[ServiceKey, str] = {}  # a FIN or RST that conntrack finds invalid
     for service in services:
         chains = _ServiceChains(built, service, idle, in_ipvs=in_ipvs)
         admit.update(dict.fromkeys(service.keys, chains.admit))
@@ -177,13 +182,17 @@ def _add_maps(built: Objects, word: str, chains: dict[ServiceKey, str]) -> list[
     for key, chain in chains.items():
         kind = kind_of(key)
         built.elements.setdefault(f"{word}_{kind.name}", {})[kind.encode(key)] = (chain, "")
-    maps = [(kind, name) for kind in KINDS.values() if (name := f"{word}_{kind.name}") in built.elements]
-    for kind, name in maps:
-        built.sets[name] = Set(kind.in_packet, has_verdicts=True)
+    maps = []
+    for kind in KINDS.values():
+        name = f"{word}_{kind.name}"
+        if name in built.elements:
+            built.sets[name] = Set(kind.in_packet, has_verdicts=True)
+            maps.append((kind, name))
     return maps
 
 
 def _dispatch(built: Objects, word: str, chains: dict[ServiceKey, str]) -> tuple[bytes, ...]:
+    """Return the rules that send a client's packet to the chain of its service."""
     rules = []
     for kind, name in _add_maps(built, word, chains):
         lookup = rule.load(*kind.in_packet) + rule.dispatch(name)
@@ -228,7 +237,7 @@ class _ServiceChains:
         self._size = service.vs.max_connections
         self._unswept_time = unswept_time(self._size)
         self._has_flows = service.has_flow_sets
-        self._number = rule.next_number(1, service.number)
+        self._number = rule.next_number(1, service.number)  # loads the service's number as the key of a set
         self._add_sets()
         self.ended = ""
         if self._size and service.has(Protocol.TCP):
@@ -276,12 +285,14 @@ class _ServiceChains:
         return flow_set(self._service, family, self._idle)
 
     def _proving(self) -> Iterator[bytes]:
+        """Yield the rules that drop new SYNs while the service is in DROPPING."""
         yield IS_KNOWN + ACCEPT
         for keyword, name in DROPPING.items():
             yield self._number + rule.is_in(name) + self._number + rule.count_in(COUNTERS[keyword]) + DROP
         yield ACCEPT
 
     def _deferral(self) -> Iterator[bytes]:
+        """Yield the rules that accept a SYN as `unproven`, so that the end of its handshake pays."""
         for family in self._service.families:
             note = rule.load(*rule.ENDS[family]) + rule.keep_in(_unproven(family), UNPROVEN_TIME)
             yield rule.only(family, Protocol.TCP) + note + ACCEPT
@@ -300,7 +311,8 @@ class _ServiceChains:
         yield ACCEPT
 
     def _churn_buckets(self) -> list[tuple[int, int]]:
-        """Return the rate and the size of each. With a small limit the first has no room at all."""
+        """Return the rate and the size of each token bucket that measures the closes. With a small limit the
+        first bucket has no room at all."""
         first, *others = (self._size * share for share in CHURN_SHARES)
         sizes = [math.floor(first), *map(math.ceil, others)]
         return [(math.ceil(size / self._unswept_time), size) for size in sizes]
@@ -318,12 +330,14 @@ class _ServiceChains:
             yield ends + rule.is_in(name) + ends + rule.delete_from(name) + rule.jump(self._freed)
 
     def _count_drop(self, keyword: str) -> bytes:
-        note = (
-            self._number + rule.keep_in(DROPPING[keyword], DROPPING_TIME) if self._service.is_proxied else b""
-        )
+        """Return the end of a rule that drops a packet, and counts it for the limit `keyword`."""
+        note = b""
+        if self._service.is_proxied:
+            note = self._number + rule.keep_in(DROPPING[keyword], DROPPING_TIME)
         return note + self._number + rule.count_in(COUNTERS[keyword]) + DROP
 
     def _exemption(self) -> Iterator[bytes]:
+        """Yield the rules that accept the packets which open no connection."""
         service = self._service
         if service.has(Protocol.TCP) and not self._in_ipvs:
             # The dataplane resets the rest of a connection that it does not know.
@@ -332,6 +346,7 @@ class _ServiceChains:
             yield IS_KNOWN + ACCEPT  # a repeated SYN, which the SYN proxy lets pass too
 
     def _admission(self) -> Iterator[bytes]:
+        """Yield the rules that accept or drop a new connection: first by the rate, then by a free place."""
         service = self._service
         if rate := service.vs.max_connection_rate:
             yield rule.over_rate(rate, max(MIN_BURST, rate)) + self._count_drop("max_connection_rate")
@@ -384,6 +399,8 @@ class _ServiceChains:
         return rule.load(*rule.ENDS[family]) + rule.keep_in(self._flows(family), self._idle.udp)
 
     def _following(self) -> Iterator[bytes]:
+        """Yield the rules that prolong or free the place of an open connection. With IPVS they also send new
+        connections to `admit`."""
         service = self._service
         if service.has_mark and service.is_tracked:  # answers can have the mark, too
             yield rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY])) + ACCEPT
@@ -392,8 +409,9 @@ class _ServiceChains:
                 yield rule.of_protocol(Protocol.TCP) + rule.tcp_flags(SYN, SYN | RST) + rule.jump(self.admit)
             if service.is_proxied:
                 yield from map(self._pay_when_proven, service.families)
-            for family in service.families if self._size else ():
-                yield from self._follow_tcp(family)
+            if self._size:
+                for family in service.families:
+                    yield from self._follow_tcp(family)
         if service.has(Protocol.UDP):
             for family in service.families:
                 yield from self._follow_udp(family)
@@ -432,6 +450,7 @@ class _ServiceChains:
             yield is_open + ACCEPT
 
     def _ends_by_reply(self) -> Iterator[bytes]:
+        """Yield the rules that free a place by a packet to the client, whose ends are swapped."""
         for family in self._service.families:
             source, source_port, destination, destination_port = rule.ENDS[family]
             of_client = rule.load(destination, destination_port, source, source_port)

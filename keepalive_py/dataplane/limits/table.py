@@ -3,6 +3,9 @@
 The table changes in place, so a reload leaves the counts of other services alone. A new set, as for another
 limit, first gets the connections that the kernel has, and only then do the rules use it.
 
+A *place* is a connection's slot in the set of its service. An element is passed to the codec as its key, its
+value (always empty), and the milliseconds that it has left.
+
 A flow of UDP that the set `flows` lacks would be dropped as a new one. So its service is in LEARNING until a
 complete reading has filled that set, or else until IPVS has forgotten each flow that was silent all the time.
 """
@@ -47,23 +50,29 @@ class LimitTable(TimeoutTable):
 
     def __init__(self, name: str, namespace: str | None = None) -> None:
         super().__init__(name, namespace)
-        self._filled: set[str] = set()
+        self._filled: set[str] = set()  # the sets that have got the kernel's connections
         self._may_be_learning = False
         # The sets always have private names. A saved ruleset would fail if it added to a set that is full.
         self._was_flushed = True
 
     def repair(self) -> bool:
+        """Make the kernel's table as wanted, and return whether it has changed."""
         wanted = self._wanted
         if not isinstance(wanted, LimitObjects) or wanted.connections is None:
             return False
         if self.is_intact():
             return False
         present = self.reusable(self.listing(), wanted)
-        self._filled &= set() if present is None else present.sets.keys()
+        if present is None:
+            self._filled.clear()
+        else:
+            self._filled &= present.sets.keys()
         expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
         new_sets = expiring - self._filled
         connections = wanted.connections
         before = connections.read(new_sets) if new_sets else Reading[Members]({})
+
+        # Create and fill the new sets while no rule uses them.
         if present is None:
             self.transact(self.replacement())
             present = Objects()
@@ -72,6 +81,8 @@ class LimitTable(TimeoutTable):
         self._begin_learning(learners, connections.idle.udp)
         for name, members in before.sets.items():
             self._add(name, dict(islice(members.items(), wanted.sets[name].size)))
+
+        # Write the rules, and then catch up with the connections that began or ended meanwhile.
         has_changed = super().repair()
         if new_sets:
             after = connections.read(new_sets)
@@ -153,7 +164,8 @@ class LimitTable(TimeoutTable):
         return len(taken)
 
     def _change_present(self, elements: Sequence[T], encode: Callable[[Sequence[T]], list[bytes]]) -> None:
-        """One element that has just left, or finds no room, fails its transaction. The halves follow."""
+        """Change elements in batches. One element that has just left, or finds no room, fails its whole
+        transaction. Then each half of the batch is tried alone."""
         for start in range(0, len(elements), MAX_ELEMENTS):
             some = elements[start : start + MAX_ELEMENTS]
             try:

@@ -51,24 +51,21 @@ class ServerThresholds(Component):
 
     async def _look(self) -> list[Problem]:
         began = time.thread_time()
-        pools = {
-            key: [server for server in entry.destinations.values() if server.weight]
-            for key, entry in self._table().items()
-            if any(server.u_threshold for server in entry.destinations.values())
-        }
+        pools = {}
+        for key, entry in self._table().items():
+            if any(server.u_threshold for server in entry.destinations.values()):
+                pools[key] = [server for server in entry.destinations.values() if server.weight]
         counters = await counters_of(self._dataplane, pools.keys()) if pools else {}
         were_full = self._full
         self._full = set()
         problems = []
         for key, pool in pools.items():
             counts = counters[key].destinations if key in counters else {}
-            full = [
-                server
-                for server in pool
-                if is_full(
-                    server, counts.get(server.endpoint, Counters()), was_full=(key, server) in were_full
-                )
-            ]
+            full = []
+            for server in pool:
+                was_full = (key, server) in were_full
+                if is_full(server, counts.get(server.endpoint, Counters()), was_full=was_full):
+                    full.append(server)
             if full:
                 self._full.update((key, server) for server in full)
                 problems.append(_problem(key, full, are_all=len(full) == len(pool)))

@@ -1,4 +1,7 @@
-"""The clients that have passed without a place."""
+"""Reads the *unplaced* clients: those that were admitted without a slot in the set of their service.
+
+`rules` says when that happens. `audit` and `crowding` add these clients to the count of their service.
+"""
 
 from __future__ import annotations
 
@@ -29,4 +32,5 @@ class Unplaced:
 
 
 def _destination(key: bytes) -> bytes:
+    """A key has the client's address and port in its first half, and the service's in its second."""
     return key[len(key) // 2 :]

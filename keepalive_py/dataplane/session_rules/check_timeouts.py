@@ -31,7 +31,8 @@ Targets = Mapping[bytes, int]  # the number of checks by their address and port,
 
 
 def targets_of(config: Config) -> Targets:
-    """A check of another address than its server's may go to a service, whose clients must not match."""
+    """Count the checks by their target. A check of another address than its server's is left out: it may go
+    to a service, whose clients must not match."""
     return Counter(
         encode_endpoint(check.target.address, check.target.port)
         for vs in config.virtual_servers
@@ -43,7 +44,7 @@ def targets_of(config: Config) -> Targets:
 
 
 def targets_after(targets: Targets, change: PoolChange) -> Targets:
-    """Return the same object if the change leaves them as they are."""
+    """Return the targets after a change of pools: the same object if the change does not affect them."""
     before = targets_of(change.before)
     after = targets_of(change.after)
     if before == after:
@@ -70,7 +71,8 @@ def with_checks(
     for family in Family:
         kind = KINDS[family, Protocol.TCP, True]
         length = kind.key_length
-        if not (members := {target: MEMBER for target in targets if len(target) == length}):
+        members = {target: MEMBER for target in targets if len(target) == length}
+        if not members:
             continue
         checked = f"checked_{kind.name}"
         built.sets[checked] = Set(kind.in_packet)

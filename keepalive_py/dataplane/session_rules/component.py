@@ -34,22 +34,26 @@ def needs_rules(config: Config, *, in_ipvs: bool) -> bool:
 
 
 class SessionRules(Component):
-    """The component. `marks` returns the firewall marks of groups."""
+    """The daemon's component that passes each configuration to a `RuleWriter`, and reports its problems.
+
+    `marks` returns the firewall marks of groups. `keeper` is the loop that repairs our nf_tables tables."""
 
     name = "session rules"
 
     def __init__(
         self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation], keeper: TableKeeper
     ) -> None:
-        self._is_active = (layer := snat_layer(dataplane)) is not None and not layer.in_kernel
-        self._condition, self._keeper = Condition(), keeper
+        layer = snat_layer(dataplane)
+        self._is_active = layer is not None and not layer.in_kernel
+        self._condition = Condition()
+        self._keeper = keeper
         self._dataplane = dataplane
         self._marks = marks
         self._writer: RuleWriter | None = None
-        self._limits: Mapping[ServiceKey, int] = {}
-        self._checked: Targets = {}
-        self._uses = Counter[bytes]()
-        self._config = Config()  # of `_checked` and `_uses`
+        self._limits: Mapping[ServiceKey, int] = {}  # the shortened timeouts, in seconds
+        self._checked: Targets = {}  # the targets of health checks
+        self._uses = Counter[bytes]()  # the number of services at each real server's address
+        self._config = Config()  # from which `_checked` and `_uses` were computed
 
     def shorten_timeouts(self, limits: Mapping[ServiceKey, int]) -> None:
         """Give new flows of these services one of `timeouts.SHORT_TIMEOUTS`, and others the usual ones."""
@@ -66,7 +70,8 @@ class SessionRules(Component):
         if self._writer is None:
             if not self._is_active or not needs_rules(config, in_ipvs=self._dataplane.name == IPVS):
                 return
-            namespace, in_ipvs = config.global_defs.net_namespace_ipvs, self._dataplane.name == IPVS
+            namespace = config.global_defs.net_namespace_ipvs
+            in_ipvs = self._dataplane.name == IPVS
             self._writer = RuleWriter(self._keeper, self._condition, namespace, in_ipvs=in_ipvs)
         change = PoolChange.between(self._config, config)
         if change is None:
@@ -76,7 +81,8 @@ class SessionRules(Component):
             follow_uses(self._uses, change)
             self._checked = targets_after(self._checked, change)
         self._config = config
-        writer, marks = self._writer, self._marks()
+        writer = self._writer
+        marks = self._marks()
 
         async def update() -> list[Problem]:
             return await writer.update(

@@ -1,6 +1,7 @@
-"""What bridges the time from a `flush ruleset` until the dataplane has its tables again. Pure.
+"""The table that protects connections after `nft flush ruleset`, until the other tables are restored. Pure.
 
-The daemon owns this table, so a flush spares it. The others cannot be owned: they outlive the daemon.
+This table is owned by the daemon's netlink socket, so a flush spares it. Our other tables cannot be owned,
+because they must outlive the daemon.
 
 - Its chains keep NAT and conntrack switched on, so open connections are translated as before.
 - It drops the first packets that no service has taken, or that have got no local address. The client repeats
@@ -26,19 +27,35 @@ def table(
     """`services` are those of the nftables dataplane, and `persistent` has their `persistence_timeout`.
     `pooled` are the services with local addresses."""
     built = Objects()
-    if untranslated := tuple(
-        rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.is_in(name) + rule.DROP
-        for kind, name in add_service_sets(built, "pooled", pooled)
-    ):
-        built.chains["source"] = Chain(untranslated, Hooks.UNTRANSLATED)
+    _drop_without_local_address(built, pooled)
+    _drop_unbalanced(built, services)
+    _copy_persistent_clients(built, persistent)
+    return built
+
+
+def _drop_without_local_address(built: Objects, pooled: Iterable[ServiceKey]) -> None:
+    rules = []
+    for kind, name in add_service_sets(built, "pooled", pooled):
+        is_pooled = rule.load(*kind.in_connection) + rule.is_in(name)
+        rules.append(rule.only(kind.family, kind.protocol) + is_pooled + rule.DROP)
+    if rules:
+        built.chains["source"] = Chain(tuple(rules), Hooks.UNTRANSLATED)
+
+
+def _drop_unbalanced(built: Objects, services: Iterable[ServiceKey]) -> None:
+    """Drop the first packets that still have a service as their destination after the dataplane's hook."""
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
-    waiting = tuple(
-        rule.only(kind.family, protocol) + is_new + rule.load(*kind.in_packet) + rule.is_in(name) + rule.DROP
-        for kind, name in add_service_sets(built, "services", services)
-        for protocol in kind.protocols
-    )
-    for name, hook in (("prerouting", Hooks.UNBALANCED), ("output", Hooks.UNBALANCED_OUT)) if waiting else ():
-        built.chains[name] = Chain(waiting, hook)
+    rules = []
+    for kind, name in add_service_sets(built, "services", services):
+        is_for_service = rule.load(*kind.in_packet) + rule.is_in(name)
+        for protocol in kind.protocols:
+            rules.append(rule.only(kind.family, protocol) + is_new + is_for_service + rule.DROP)
+    if rules:
+        built.chains["prerouting"] = Chain(tuple(rules), Hooks.UNBALANCED)
+        built.chains["output"] = Chain(tuple(rules), Hooks.UNBALANCED_OUT)
+
+
+def _copy_persistent_clients(built: Objects, persistent: Mapping[ServiceKey, int]) -> None:
     copying = []
     for seconds in sorted(set(persistent.values())):
         keys = (key for key, timeout in persistent.items() if timeout == seconds)
@@ -51,4 +68,3 @@ def table(
         built.chains["copy"] = Chain(tuple(copying))
         is_balanced = IS_REQUEST + rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
         built.chains["postrouting"] = Chain((is_balanced + rule.jump("copy"),), Hooks.COPY_CLIENTS)
-    return built

@@ -1,4 +1,8 @@
-"""Sets of services in a table. Pure."""
+"""Builds the nf_tables sets in which a rule looks up the service of a packet. Pure.
+
+All keys of a set have one layout. So each `Kind` of service (by family, protocol, and whether it has a port
+or a firewall mark) needs a set of its own.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +14,14 @@ from keepalive_py.plan.table import ServiceKey
 
 
 def add_service_sets(table: Objects, word: str, keys: Iterable[ServiceKey]) -> list[tuple[Kind, str]]:
-    """Add a set for each kind of these services, and return the kinds with the names of their sets."""
+    """Add a set `{word}_{kind}` for each kind of these services. Return the kinds with their sets' names."""
     for key in keys:
         kind = kind_of(key)
         table.elements.setdefault(f"{word}_{kind.name}", {})[kind.encode(key)] = MEMBER
-    named = [(kind, name) for kind in KINDS.values() if (name := f"{word}_{kind.name}") in table.elements]
-    table.sets.update((name, Set(kind.in_packet)) for kind, name in named)
+    named = []
+    for kind in KINDS.values():
+        name = f"{word}_{kind.name}"
+        if name in table.elements:
+            table.sets[name] = Set(kind.in_packet)
+            named.append((kind, name))
     return named

@@ -1,12 +1,15 @@
-"""The replies of a real server that several services have. Pure.
+"""Rules that give the replies of a shared real server the right virtual address. Pure.
+
+A server is shared if several services use the same address and port of it.
 
 A client may use one port for two virtual addresses. Conntrack keeps the connections apart by their local
 ends, but IPVS finds a reply by server and client alone, and takes the newer connection. So:
 
 - After IPVS, each reply gets its source from conntrack again.
-- IPVS must not book a FIN or RST on the wrong connection. `open` has server and client of each connection,
-  `ambiguous` those of more than one. Their FINs and RSTs get their source before IPVS, which then does not
-  know them; it learns of the end from the client's FIN.
+- IPVS must not apply a FIN or RST to the wrong connection. The set `open` has the server and client of each
+  connection, and the set `ambiguous` has the pairs with more than one connection. The FINs and RSTs of these
+  get their source before IPVS, which then does not recognize them. It learns of the end from the client's
+  FIN.
 """
 
 from __future__ import annotations
@@ -34,23 +37,26 @@ SWEEP_INTERVAL: Final = 10  # s
 def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> set[Address]:
     """Return the FULLNAT servers at which one port is reached by several virtual addresses or ports."""
     users: dict[Address, dict[tuple[int, int], ServiceKey]] = {}  # by protocol and port; port 0: all
-    fullnat, shared = set[Address](), set[Address]()
+    fullnat: set[Address] = set()
+    shared: set[Address] = set()
     for vs, keys in services:
         for server in (*vs.real_servers, vs.sorry_server):
             if server is None or server.forwarding not in OWN_PORT:
                 continue
-            address, port = server.endpoint.address, server.endpoint.port
+            address = server.endpoint.address
+            port = server.endpoint.port
             ports = users.setdefault(address, {})
             if server.forwarding is Forwarding.FNAT:
                 fullnat.add(address)
             for key in keys:
+                # A service by firewall mark, or for all ports, has many virtual endpoints by itself.
                 has_many = key.endpoint is None or (port and not has_port(key))
                 if has_many or ports.setdefault((vs.protocol, port), key) != key:
                     shared.add(address)
                     break
-    shared.update(
-        address for address, ports in users.items() if len(ports) > 1 and not all(port for _, port in ports)
-    )
+    for address, ports in users.items():
+        if len(ports) > 1 and any(port == 0 for _, port in ports):  # port 0 overlaps with the other ports
+            shared.add(address)
     return shared & fullnat
 
 
@@ -72,7 +78,8 @@ def follow_uses(uses: Counter[bytes], change: PoolChange) -> set[bytes]:
     candidates = set()
     for address in before.keys() | after.keys():
         former = uses.pop(address, 0)
-        if present := former - before[address] + after[address]:
+        present = former - before[address] + after[address]
+        if present:
             uses[address] = present
         if max(former, present) > 1:
             candidates.add(address)
@@ -83,11 +90,14 @@ def table(servers: Collection[Address], timeout: int) -> Objects:
     """`timeout`: the seconds for which IPVS keeps an idle connection."""
     built = Objects()
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
-    before, after, resets = [], [], []
+    before = []  # the rules that run before IPVS
+    after = []  # and after it
+    resets = []
     for family in sorted(set(map(family_of, servers))):
-        name, tcp = f"servers{DIGIT[family]}", rule.only(family, Protocol.TCP)
+        name = f"servers{DIGIT[family]}"
+        tcp = rule.only(family, Protocol.TCP)
         built.sets[name] = Set((rule.SOURCE[family],))
-        built.elements[name] = {each.packed: MEMBER for each in servers if family_of(each) is family}
+        built.elements[name] = {server.packed: MEMBER for server in servers if family_of(server) is family}
         flags = objects.SET_DYNAMIC | objects.SET_TIMEOUT
         for word in ("open", "ambiguous"):
             built.sets[word + DIGIT[family]] = Set(
@@ -99,8 +109,9 @@ def table(servers: Collection[Address], timeout: int) -> Objects:
         for protocol in (Protocol.TCP, Protocol.UDP):
             restore = rule.set_source(family, protocol) + rule.ACCEPT
             after.append(is_reply + rule.only(family, protocol) + is_shared + restore)
-        ends = rule.ENDS[family]
-        forget = rule.load(*ends[2:], *ends[:2]) + rule.delete_from(f"open{DIGIT[family]}")
+        source, source_port, destination, destination_port = rule.ENDS[family]
+        as_in_reply = rule.load(destination, destination_port, source, source_port)
+        forget = as_in_reply + rule.delete_from(f"open{DIGIT[family]}")
         resets.append(tcp + rule.tcp_flags(rule.RST, rule.RST) + forget)
     built.chains["forward_before"] = Chain(tuple(before), Hooks.SHARED_FORWARD)
     built.chains["forward_after"] = Chain(tuple(after), Hooks.RESTORE)
@@ -111,15 +122,21 @@ def table(servers: Collection[Address], timeout: int) -> Objects:
 
 
 def _follow_reply(family: Family, timeout: int) -> Iterator[bytes]:
-    tcp, ends = rule.only(family, Protocol.TCP), rule.load(*rule.ENDS[family])
-    opened, ambiguous = f"open{DIGIT[family]}", f"ambiguous{DIGIT[family]}"
-    is_open, is_ambiguous = (ends + rule.is_in(name) for name in (opened, ambiguous))
-    keep_open, keep_ambiguous = (ends + rule.keep_in(name, timeout) for name in (opened, ambiguous))
+    """Yield the rules that maintain the sets `open` and `ambiguous` from the server's replies."""
+    tcp = rule.only(family, Protocol.TCP)
+    ends = rule.load(*rule.ENDS[family])
+    opened = f"open{DIGIT[family]}"
+    ambiguous = f"ambiguous{DIGIT[family]}"
+    is_open = ends + rule.is_in(opened)
+    is_ambiguous = ends + rule.is_in(ambiguous)
+    keep_open = ends + rule.keep_in(opened, timeout)
+    keep_ambiguous = ends + rule.keep_in(ambiguous, timeout)
     begins = rule.tcp_flags(rule.SYN, rule.SYN)
     closes = rule.tcp_flags(0, rule.FIN | rule.RST, equal=False)
-    yield tcp + begins + is_open + keep_ambiguous
+    yield tcp + begins + is_open + keep_ambiguous  # a second connection with the same ends
     yield tcp + begins + keep_open + rule.ACCEPT
     yield tcp + closes + is_ambiguous + rule.set_source(family, Protocol.TCP) + rule.ACCEPT
     yield tcp + closes + ends + rule.delete_from(opened) + rule.ACCEPT
+    # Any other reply renews the timeouts.
     yield tcp + is_ambiguous + keep_ambiguous + keep_open + rule.ACCEPT
     yield tcp + is_open + keep_open

@@ -1,8 +1,10 @@
-"""Segments that conntrack finds invalid, such as one beyond the window. Pure.
+"""Rules for stray TCP segments: those that conntrack finds invalid, such as one beyond the window. Pure.
 
-nf_tables does not translate them. The stack that gets one would answer with a reset that ends the connection.
-So they are dropped. NAT by IPVS passes them on, and the receiver drops them. They are marked as untracked,
-or conntrack would take them for a new connection on their way out, and give them another port.
+nf_tables does not translate such a segment. The host that gets it would answer with a reset that ends the
+connection, so the rules drop it.
+
+NAT by IPVS passes stray segments on, and the receiver drops them. There the rules mark them as untracked.
+Otherwise conntrack would take them for a new connection on their way out, and give them another port.
 """
 
 from __future__ import annotations
@@ -30,21 +32,25 @@ def table(
     is_stray = rule.has_bits(rule.STATE, rule.STATE_INVALID) + rule.of_protocol(Protocol.TCP)
     is_stray += rule.tcp_flags(0, rule.SYN)
     own = [key for key in services if key.protocol in (Protocol.TCP, None)]
-    own += [ServiceKey(family_of(each), Protocol.TCP, Endpoint(each, 0)) for each in local]
-    behind = [ServiceKey(each.family, Protocol.TCP, each) for each in servers]
+    own += [ServiceKey(family_of(address), Protocol.TCP, Endpoint(address, 0)) for address in local]
+    behind = [ServiceKey(server.family, Protocol.TCP, server) for server in servers]
+    # A segment for the node is recognized by its destination, and a forwarded reply by its source.
     for name, hook, keys in (("input", Hooks.STRAY_IN, own), ("forward", Hooks.STRAY_FORWARD, behind)):
         rules = []
-        for kind, found in add_service_sets(built, name, keys):
+        for kind, set_name in add_service_sets(built, name, keys):
             source = (rule.SOURCE[kind.family], rule.SOURCE_PORT)[: len(kind.in_packet)]
-            key = rule.load(*(kind.in_packet if keys is own else source))
-            rules.append(rule.only(kind.family, Protocol.TCP) + key + rule.is_in(found) + rule.DROP)
+            fields = kind.in_packet if keys is own else source
+            is_listed = rule.load(*fields) + rule.is_in(set_name)
+            rules.append(rule.only(kind.family, Protocol.TCP) + is_listed + rule.DROP)
         if rules:
             built.chains[f"{name}_stray"] = Chain(tuple(rules))
             built.chains[name] = Chain((is_stray + rule.jump(f"{name}_stray"),), hook)
-    if rules := [
-        rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet) + rule.is_in(found) + rule.NOTRACK
-        for kind, found in add_service_sets(built, "passed", passed)
-    ]:
+
+    rules = []
+    for kind, set_name in add_service_sets(built, "passed", passed):
+        is_listed = rule.load(*kind.in_packet) + rule.is_in(set_name)
+        rules.append(rule.only(kind.family, Protocol.TCP) + is_listed + rule.NOTRACK)
+    if rules:
         built.chains["passed_stray"] = Chain(tuple(rules))
         built.chains["passed"] = Chain((is_stray + rule.jump("passed_stray"),), Hooks.STRAY_PASSED)
     return built

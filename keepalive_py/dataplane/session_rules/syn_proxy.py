@@ -5,8 +5,9 @@ the client's name, which is balanced like any other. Below the rate it is not us
 if that ACK is lost.
 
 The proxy drops an ACK without a valid cookie, and takes any ACK of a young connection for its first one if
-both sides have sent the same number of bytes. So it gets one ACK for each cookie, as long as a set has room
-for the clients that wait, and only then all ACKs without a session.
+both sides have sent the same number of bytes. So the rules note each client that got a cookie in the set
+`waiting`, and give the proxy only one ACK of that client. Only when that set is full does the proxy get all
+ACKs without a session.
 
 Conntrack makes an entry for each of these packets, and discards it with the packet. Its mark, PROXIED, tells
 the later chains what to do. So no setting of the kernel changes, and a firewall sees an ordinary new SYN. The
@@ -30,13 +31,14 @@ from keepalive_py.plan.table import ServiceKey
 ACK_TIME: Final = 30  # s for which the ACK of a cookie is awaited
 IPV6_OVERHEAD: Final = 20  # bytes
 MAX_WAITING: Final = 1 << 16  # clients of one kind of service; they take 6 MB
-IS_SYN, IS_ACK = (
-    rule.tcp_flags(flag, rule.SYN | rule.ACK | rule.FIN | rule.RST) for flag in (rule.SYN, rule.ACK)
-)
+HANDSHAKE_FLAGS: Final = rule.SYN | rule.ACK | rule.FIN | rule.RST
+IS_SYN: Final = rule.tcp_flags(rule.SYN, HANDSHAKE_FLAGS)
+IS_ACK: Final = rule.tcp_flags(rule.ACK, HANDSHAKE_FLAGS)
 
 
 def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool) -> Objects:
-    """Without services the table still has the kernel adjust the timestamps of earlier connections."""
+    """Return the table. Without services it still makes the kernel adjust the timestamps of connections that
+    were proxied earlier."""
     built = Objects()
     choices = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
     for kind, name in add_service_sets(built, "services", services):
@@ -86,14 +88,18 @@ def _protect_resets(built: Objects) -> None:
 
 def _add_choice(built: Objects, kind: Kind, rate: int) -> str:
     """Add the chain that marks the packets for the proxy, and return its name."""
-    chain, rates, flooded, waiting, overflowed = (
-        f"{word}_{kind.name}" for word in ("choose", "rates", "flooded", "waiting", "overflowed")
-    )
+    chain = f"choose_{kind.name}"
+    rates = f"rates_{kind.name}"  # the rate of SYNs of each service
+    flooded = f"flooded_{kind.name}"  # the services that have sent cookies lately
+    waiting = f"waiting_{kind.name}"  # the clients that have got a cookie
+    overflowed = f"overflowed_{kind.name}"  # the services with a client for which `waiting` had no room
     built.sets[rates] = Set(kind.in_packet, flags=SET_DYNAMIC)
     built.sets[flooded] = built.sets[overflowed] = Set(kind.in_packet, flags=SET_DYNAMIC | SET_TIMEOUT)
     built.sets[waiting] = Set(rule.ENDS[kind.family], flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_WAITING)
-    tcp, mark = rule.only(kind.family, Protocol.TCP), rule.set_number(rule.CONNECTION_MARK, PROXIED)
-    key, ends = rule.load(*kind.in_packet), rule.load(*rule.ENDS[kind.family])
+    tcp = rule.only(kind.family, Protocol.TCP)
+    mark = rule.set_number(rule.CONNECTION_MARK, PROXIED)
+    key = rule.load(*kind.in_packet)
+    ends = rule.load(*rule.ENDS[kind.family])
     is_above = key + rule.exceeds_rate(rates, rate) if rate else b""
     built.chains[f"{chain}_cookie"] = Chain(
         (

@@ -12,9 +12,10 @@ from keepalive_py.kernel.nft_table import Listing, NamedTable
 
 
 class TimeoutTable(NamedTable):
-    """Changes the table in place, where a `NamedTable` would replace it."""
+    """A `NamedTable` that is changed in place where the base class would replace it."""
 
     def reusable(self, found: Listing, wanted: Objects) -> Objects | None:
+        """Describe the kernel's table, so that only the differences are written. None means: replace it."""
         if not found.can_become(wanted) or found.is_loaded:
             return None
         present = Objects(elements=found.sets)
@@ -27,6 +28,6 @@ class TimeoutTable(NamedTable):
         for name in found.sets:
             present.sets[name] = wanted.sets.get(name, Set(()))
         for description in self.describe(nft.GET_OBJECT, nft.OBJECT):
-            name = nft.text_of(description["name"])  # it has all values of the object
+            name = nft.text_of(description["name"])  # the name contains all timeouts of the object
             present.timeouts[name] = wanted.timeouts.get(name, Timeouts(0, ()))
         return present

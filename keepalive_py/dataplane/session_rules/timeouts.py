@@ -102,6 +102,7 @@ def _add_translated(
     limits: Mapping[ServiceKey, int],
     redispatched: Collection[ServiceKey],
 ) -> None:
+    """Add a chain for each step of timeouts, and the maps that send each service to its chain."""
     chains = {"usual": list(policies)}
     for limit in SHORT_TIMEOUTS:
         chains[f"within_{limit}s"] = [shortened(policy, limit) for policy in policies]
@@ -141,6 +142,7 @@ def _with_syn_timeout(policy: Timeouts, timeout: int) -> Timeouts:
 
 
 def _add_direct(built: Objects, translated: Iterable[ServiceKey], direct: Iterable[ServiceKey]) -> None:
+    """Add the short timeouts for the TCP services with DR or TUN."""
     keys = (key for key in direct if key.protocol in (Protocol.TCP, None))
     direct_sets = dict(add_service_sets(built, "direct", keys))
     if not direct_sets:
@@ -150,7 +152,9 @@ def _add_direct(built: Objects, translated: Iterable[ServiceKey], direct: Iterab
     states = (SYN_SENT, RETRANSMITTED, UNACKNOWLEDGED, ESTABLISHED, FIN_WAIT, CLOSE_WAIT)
     brief = Timeouts(Protocol.TCP, tuple((state, DIRECT_TIMEOUT) for state in states))
     rules = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
-    for kind in (kind for kind in KINDS.values() if Protocol.TCP in kind.protocols):  # in the order of IPVS
+    for kind in KINDS.values():  # in the order in which IPVS looks for a service
+        if Protocol.TCP not in kind.protocols:
+            continue
         key = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet)
         if kind in translated_sets:
             rules.append(key + rule.is_in(translated_sets[kind]) + rule.ACCEPT)

@@ -1,7 +1,8 @@
-"""Packets for a local address that is routed to the node, and on none of its interfaces. Pure.
+"""Rules that reject the packets for a routed local address that belong to no session. Pure.
 
-Those of a session have the client's address when they are forwarded. The others would go back to the router,
-and to and fro until their TTL ends. That includes the answers to the doctor's probes, which conntrack knows.
+A routed local address of FULLNAT is on none of the node's interfaces. The packets of a session have the
+client's address by the time they are forwarded. All other packets would go back to the router, and to and fro
+until their TTL ends. That includes the answers to the doctor's probes, which conntrack knows.
 
 A segment that conntrack finds invalid may be a stray one of a live session, which a reset would end. Without
 a session, a FIN or SYN is invalid, too; it gets a reset unless the session may be on another node.
@@ -25,12 +26,14 @@ def table(addresses: Collection[Address], ranges: Collection[Network] | None) ->
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
     rules = [rule.has_bits(rule.STATUS, rule.STATUS_SNAT | rule.STATUS_DNAT) + rule.ACCEPT]
     for family in sorted(set(map(family_of, addresses))):
-        name, destination = f"local{DIGIT[family]}", rule.DESTINATION[family]
+        name = f"local{DIGIT[family]}"
+        destination = rule.DESTINATION[family]
         built.sets[name] = Set((destination,))
-        built.elements[name] = {each.packed: MEMBER for each in addresses if family_of(each) is family}
+        built.elements[name] = {local.packed: MEMBER for local in addresses if family_of(local) is family}
         rules.append(rule.only(family) + rule.load(destination) + rule.is_in(name) + rule.jump("unknown"))
     rules += [rule.goes_to(prefix) + rule.jump("unknown") for prefix in ranges or ()]
-    tcp, udp = (rule.of_protocol(protocol) for protocol in (Protocol.TCP, Protocol.UDP))
+    tcp = rule.of_protocol(Protocol.TCP)
+    udp = rule.of_protocol(Protocol.UDP)
     answers = [is_new + tcp + rule.RESET]
     if ranges is None:
         answers.append(tcp + rule.tcp_flags(0, rule.FIN | rule.SYN, equal=False) + rule.RESET)

@@ -1,4 +1,7 @@
-"""The tables that a configuration needs. Pure."""
+"""Decides which tables of this package a configuration needs, and builds them for `writer`. Pure.
+
+`in_ipvs` is true with the IPVS dataplane, and false with the nftables dataplane.
+"""
 
 from __future__ import annotations
 
@@ -56,23 +59,26 @@ def server_inputs(
 
 
 class Needs:
-    """What the services of a configuration need. `marks` are those of its groups."""
+    """The services and addresses of a configuration, sorted by the rules that they need.
+
+    `marks` are the firewall marks of its groups."""
 
     def __init__(self, config: Config, marks: FwmarkAllocation, *, in_ipvs: bool) -> None:
-        self._config, self._in_ipvs = config, in_ipvs
-        self.translated: list[ServiceKey] = []
-        self.direct: list[ServiceKey] = []
+        self._config = config
+        self._in_ipvs = in_ipvs
+        self.translated: list[ServiceKey] = []  # FULLNAT, and every service of the nftables dataplane
+        self.direct: list[ServiceKey] = []  # only DR or TUN
         self.redispatched: set[ServiceKey] = set()  # by the kernel alone
-        self.proxied: list[ServiceKey] = []
+        self.proxied: list[ServiceKey] = []  # behind the SYN proxy
         self.not_proxied: list[ServiceKey] = []  # in spite of `syn_proxy`
-        self.routed: set[Address] = set()
-        self.local: set[Address] = set()
-        self.nat_servers: set[Endpoint] = set()
-        self.persistent: dict[ServiceKey, int] = {}
+        self.local: set[Address] = set()  # the local addresses of FULLNAT
+        self.routed: set[Address] = set()  # those of them that are on no interface
+        self.nat_servers: set[Endpoint] = set()  # of plain NAT with nftables
+        self.persistent: dict[ServiceKey, int] = {}  # with their `persistence_timeout`
         self._by_ipvs_nat: list[ServiceKey] = []
         self._mixed: set[ServiceKey] = set()  # FULLNAT beside DR or TUN
         self._pooled: dict[ServiceKey, tuple[Address, ...]] = {}  # with local addresses of their family
-        self._groups: dict[str | None, dict[Family, tuple[Address, ...]]] = {}
+        self._groups: dict[str | None, dict[Family, tuple[Address, ...]]] = {}  # local addresses, by group
         services = [
             (vs, [slot.service.key for slot in slots(vs, config, marks)]) for vs in config.virtual_servers
         ]
@@ -87,32 +93,46 @@ class Needs:
         is_fullnat = Forwarding.FNAT in methods and vs.local_address_group is not None
         if is_fullnat or not self._in_ipvs:
             self.translated += keys
-            self._mixed.update(keys if methods - OWN_PORT else ())
+            if methods - OWN_PORT:
+                self._mixed.update(keys)
         elif methods and not methods & OWN_PORT:
             self.direct += keys
         elif methods:
             self._by_ipvs_nat += (key for key in keys if key.protocol in (Protocol.TCP, None))
         if not self._in_ipvs and syn_timeouts.is_wanted(vs):
             self.redispatched.update(key for key in keys if key.protocol in (Protocol.TCP, None))
-        if is_fullnat and vs.local_address_group not in self._groups:
-            local = local_addresses(vs, self._config)
-            self._groups[vs.local_address_group] = {
-                family: tuple(sorted((each for each in local if family_of(each) is family), key=int))
-                for family in set(map(family_of, local))
-            }
-            self.routed.update(each for each, link in local.items() if not link)
-            self.local.update(local)
-        for key in keys if is_fullnat else ():
-            pool = self._groups[vs.local_address_group].get(key.family)
-            if pool and (earlier := self._pooled.setdefault(key, pool)) is not pool:  # it is defined twice
-                self._pooled[key] = tuple(sorted({*earlier, *pool}, key=int))
+        if is_fullnat:
+            self._add_local_addresses(vs, keys)
         if not self._in_ipvs and not is_fullnat and (vs.protocol is Protocol.TCP or vs.only_marks):
             self.nat_servers.update(server.endpoint for server in vs.real_servers)
-        for key in keys if vs.persistence_timeout else ():
-            self.persistent.setdefault(key, vs.persistence_timeout)
-        for key in keys if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark) else ():
-            # The SYN that the kernel sends to the server has no firewall mark.
-            (self.proxied if is_fullnat and key.endpoint else self.not_proxied).append(key)
+        if vs.persistence_timeout:
+            for key in keys:
+                self.persistent.setdefault(key, vs.persistence_timeout)
+        if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark):
+            for key in keys:
+                # The SYN that the kernel sends to the server has no firewall mark.
+                if is_fullnat and key.endpoint:
+                    self.proxied.append(key)
+                else:
+                    self.not_proxied.append(key)
+
+    def _add_local_addresses(self, vs: VirtualServer, keys: list[ServiceKey]) -> None:
+        if vs.local_address_group not in self._groups:
+            local = local_addresses(vs, self._config)
+            by_family = {}
+            for family in set(map(family_of, local)):
+                of_family = (address for address in local if family_of(address) is family)
+                by_family[family] = tuple(sorted(of_family, key=int))
+            self._groups[vs.local_address_group] = by_family
+            self.routed.update(address for address, link in local.items() if not link)
+            self.local.update(local)
+        for key in keys:
+            pool = self._groups[vs.local_address_group].get(key.family)
+            if not pool:
+                continue
+            earlier = self._pooled.setdefault(key, pool)
+            if earlier is not pool:  # the service is defined twice
+                self._pooled[key] = tuple(sorted({*earlier, *pool}, key=int))
 
     def _exclude_whole_addresses(self, keys: Iterable[ServiceKey]) -> None:
         """A service for all ports would also answer the SYNs for the other services of its address."""
@@ -135,8 +155,10 @@ class Needs:
         tracked = [key for key in tracked if key not in self._mixed]
         tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers, self._by_ipvs_nat)
         if not settings.nftables_unowned:
-            guarded = ((), {}, self._pooled) if self._in_ipvs else (self.translated, self.persistent, ())
-            tables[FLUSH_GUARD] = flush_guard.table(*guarded)
+            if self._in_ipvs:
+                tables[FLUSH_GUARD] = flush_guard.table(services=(), persistent={}, pooled=self._pooled)
+            else:
+                tables[FLUSH_GUARD] = flush_guard.table(self.translated, self.persistent, pooled=())
         if self.shared:
             tables[SHARED] = shared_servers.table(self.shared, ipvs.tcp)
         replication = session_replication_of(self._config.extensions)

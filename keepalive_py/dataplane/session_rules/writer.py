@@ -1,4 +1,7 @@
-"""Gives the wanted tables to the keeper, and finds what stands in their way."""
+"""Writes the tables that `wanted` builds into the kernel, and reports what keeps them from working.
+
+`component.SessionRules` calls it. Between the calls, the `TableKeeper` repairs what other programs change.
+"""
 
 from __future__ import annotations
 
@@ -61,19 +64,23 @@ PURPOSES: Final = {
 
 
 class RuleWriter:
-    """Raises KeepaliveError, OSError. The keeper wakes `owner` if a repair fails."""
+    """The writer of this package's tables. It builds them again only when their inputs have changed.
+
+    Its methods raise KeepaliveError and OSError. `keeper` wakes `owner` if a repair fails."""
 
     def __init__(
         self, keeper: TableKeeper, owner: Condition, namespace: str | None, *, in_ipvs: bool
     ) -> None:
         self.syn_proxy_status: dict[str, Any] = {}
-        self._namespace, self._in_ipvs = namespace, in_ipvs
-        self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None
-        self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None
-        self._limits: Mapping[ServiceKey, int] = {}  # that the wanted table of timeouts has
-        self._checked: Targets = {}  # likewise
+        self._namespace = namespace
+        self._in_ipvs = in_ipvs
+        self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None  # with its inputs
+        self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None  # the inputs of `_wanted`
+        # The shortened timeouts and the targets of checks that the wanted table of timeouts has.
+        self._limits: Mapping[ServiceKey, int] = {}
+        self._checked: Targets = {}
         self._wanted: dict[str, Objects] = {}
-        self._usual_timeouts = NOTHING  # that table without limits and checks
+        self._usual_timeouts = NOTHING  # the table of timeouts without these two
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
         names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
@@ -106,7 +113,8 @@ class RuleWriter:
                 await table.write(self._wanted.get(name, NOTHING), self._namespace)
             except (KeepaliveError, OSError) as error:
                 refusals[name] = _refusal(name, error)
-        if (generation := nft_inventory.generation(self._namespace)) != self._generation:
+        generation = nft_inventory.generation(self._namespace)
+        if generation != self._generation:
             self._problems = await self._in_namespace(lambda: list(self._find_problems(config, needs)))
             self._generation = generation
         if needs.proxied and SYN_PROXY not in refusals:
@@ -131,18 +139,20 @@ class RuleWriter:
         if self._needs is None or self._needs[0] is not config or self._needs[1] is not marks:
             needs = await self._in_namespace(lambda: Needs(config, marks, in_ipvs=self._in_ipvs))
             self._needs = config, marks, needs
-        needs, tcp = self._needs[2], await self._in_namespace(read_tcp_settings)
+        _, _, needs = self._needs
+        tcp = await self._in_namespace(read_tcp_settings)
 
         def build() -> dict[str, Objects]:
             wanted = needs.tables(timeouts, tcp)
             if needs.translated and SYN_PROXY not in wanted and has_table(SYN_PROXY):
-                wanted[SYN_PROXY] = needs.syn_proxy_table()
+                wanted[SYN_PROXY] = needs.syn_proxy_table()  # for connections that were proxied earlier
             return wanted
 
         if self._settings != (needs, timeouts, tcp):
             self._wanted = await self._in_namespace(build)
             self._usual_timeouts = self._wanted.get(TIMEOUTS, NOTHING)
-            self._settings, self._generation = (needs, timeouts, tcp), None
+            self._settings = (needs, timeouts, tcp)
+            self._generation = None
             self._limits = {}
             self._checked = {}
         return needs
