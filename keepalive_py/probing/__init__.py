@@ -1,9 +1,19 @@
 """The probing engine: runs the generators of the checkers, thousands a second, on one epoll set.
 
-`engine` and `jobs` decide when a probe runs and who gets its verdict, `probe` performs the operations of one
-probe, `long_runs` limits its reading, `reactor` has events and deadlines, `ring` opens connections with
-io_uring. `connection`, `tls`, `pings`, `half_open`, `raw_tcp_probe`, `children` and `calculator` do one kind
-of operation each. `subscriptions` connects the engine with the configuration.
+In this package a *probe*, or *run*, is one execution of a scheduled health check. (In the doctor and in
+ejection, the same word means a test connection outside the schedule.) The *verdict* of a probe is its result:
+Passed, Failed, or Unknown if an error of this host has prevented the test.
+
+| modules | purpose |
+|---|---|
+| `subscriptions` | connects the engine with the configuration |
+| `engine`, `jobs` | decide when a probe runs and who gets its verdict |
+| `probe` | performs the operations of one probe |
+| `connect_run`, `exchange_run` | faster variants of `probe` for the most common checks |
+| `reactor`, `ring` | epoll and deadlines; io_uring, which opens connections |
+| `connection`, `tls`, `packets`, `children`, `calculator` | one kind of operation each |
+| `long_runs` | limits the CPU time of probes that read without end |
+| `errno_map`, `own_drops`, `pauses`, `icmp_limits` | tell faults of a server from effects of this host |
 
 The daemon calls the engine from its event loop. `Engine.attach` adds one reader and one timer to that loop; a
 probe needs no task, future, timer or log line.

@@ -1,8 +1,10 @@
-"""One thread for the calculations of all probes, so that none of them blocks the event loop.
+"""A worker thread for the slow calculations of health checks, such as a regex search in a large page.
 
-A calculation with a `penalty`, for a check that exceeded its time before, waits for all others, and the
-thread pauses after it. So servers with costly pages take at most `PENALTY_CPU_SHARE` of one CPU together, and
-other checks wait for one such calculation at most.
+Checkers request these with the operation `Calculate`, so that they do not block the event loop.
+
+A calculation has a `penalty` if its check has exceeded its time limit before. It waits for all calculations
+without a penalty, and the thread pauses after it. So servers with costly pages take at most
+`PENALTY_CPU_SHARE` of one CPU together, and other checks wait for one such calculation at most.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ class Calculation:
 
 
 class Calculator:
-    """Starts its thread with the first calculation."""
+    """The queue of calculations and its thread, which starts with the first calculation."""
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor

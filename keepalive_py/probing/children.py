@@ -3,7 +3,8 @@
 The end of a child is an event on a descriptor (see `child_end`), so there is no SIGCHLD handler that could
 reap the children of other libraries.
 
-The start reads the script's file, so it is a job of `disk`, for which the event loop waits only briefly.
+Starting a child reads the script's file, and a file system can hang. So the start runs in a thread of
+`system.disk`. The event loop waits for that thread only briefly; then `LateStart` takes over.
 
 Python starts a child with vfork(2), which takes 0.2 ms. To change the user it would have to fork(2), which
 copies the page tables: 6 ms in a daemon of 150 MB, in which no probe runs. So chroot(1) of GNU coreutils
@@ -92,14 +93,15 @@ def by_account(script: Script) -> Credentials | None:
 
 @dataclass(frozen=True, slots=True)
 class Spawned:
-    """A new process. `target` is the script that it runs, which differs from the wanted one behind a link."""
+    """A new process. `target` is the script that it runs: the requested one, or the new target of its
+    link."""
 
     process: Process
     target: Script
 
 
 class Started(Protocol):
-    """A script that runs. See `Child`."""
+    """The handle of a script that was launched: a `Child` or a `LateStart`."""
 
     def cancel(self) -> None: ...
     def kill(self, number: signal.Signals) -> None: ...
@@ -129,6 +131,7 @@ class Launcher:
 
         Raises ProbeFailed(FAULT) if it cannot be executed, LocalProbeError if no child can be started.
         """
+        # Do not start the script again while its previous process is stuck.
         if any((child.argv, child.environment) == (script.argv, script.environment) for child in self.stuck):
             stuck = ProbeFailed(Reason.TIMEOUT, "its last run timed out and cannot be killed")
             raise _stall_of(script.argv[0]) or stuck
@@ -140,7 +143,9 @@ class Launcher:
             if late is not None and late.is_abandoned:
                 raise LocalProbeError(Reason.LOCAL_ERROR, f"{program} has answered too late")
             is_moved = script.link and not os.path.exists(program)
-            target = (self.follow_link(script) if is_moved else None) or script
+            target = script
+            if is_moved:
+                target = self.follow_link(script) or script
             return Spawned(self._start(target), target)
 
         job = disk.start(program, spawn, lingers=self._note_launch(program))
@@ -151,7 +156,7 @@ class Launcher:
         return late
 
     def _note_launch(self, program: str) -> bool:
-        """Return whether the program runs so often that its thread should stay."""
+        """Record a launch. Return whether the program runs so often that its disk thread should be kept."""
         now = self._reactor.clock()
         if now >= self._recent_until:
             self._recent.clear()
@@ -161,6 +166,7 @@ class Launcher:
         return is_frequent
 
     def _adopt(self, job: disk.Job[Spawned], script: Script, timeout: float, on_exit: OnExit) -> Child:
+        """Wrap the process that `job` has started in a `Child`. Raises what `launch` raises."""
         try:
             spawned = job.result()
         except (ProbeFailed, LocalProbeError):
@@ -184,8 +190,11 @@ class Launcher:
         return child
 
     async def close(self, run_once: Callable[[], None]) -> None:
-        """Wait for the children, which got SIGTERM. Those that are left after a second get SIGKILL.
-        `run_once`: the engine's."""
+        """Wait for the children, which have already got SIGTERM. Those that are left after a second get
+        SIGKILL.
+
+        `run_once` is `Engine.run_once`, which reaps the children that have ended.
+        """
         await self._wait_for_exits(run_once)
         for child in list(self.running):
             child.expire(self._reactor.clock())
@@ -198,7 +207,7 @@ class Launcher:
             run_once()
 
     def credentials_of(self, script: Script) -> Credentials | None:
-        """Return those of a script, or None for the daemon's. Raises LocalProbeError."""
+        """Return the credentials of a script, or None if they are the daemon's. Raises LocalProbeError."""
         try:
             credentials = self._resolve(script)
         except LookupError as error:
@@ -235,8 +244,9 @@ class Launcher:
     ) -> Process:
         if credentials is None:
             return start(argv, environment)
-        uid, gid, groups = credentials.uid, credentials.gid, credentials.groups
-        return start(argv, environment, user=uid, group=gid, extra_groups=groups)
+        return start(
+            argv, environment, user=credentials.uid, group=credentials.gid, extra_groups=credentials.groups
+        )
 
 
 @cache
@@ -267,7 +277,7 @@ def _check_executable(program: str) -> None:
 
 
 def _stall_of(program: str) -> LocalProbeError | None:
-    """Return an error if the file of a script does not answer: then its timeout says nothing of a server."""
+    """Return an error if access to the script's file hangs. Its timeout is then no fault of the server."""
     try:
         disk.call(program, partial(disk.touch, program))
     except disk.DiskStalled as error:
@@ -276,7 +286,11 @@ def _stall_of(program: str) -> LocalProbeError | None:
 
 
 class Child:
-    """A running child. The wheel holds its timeout, epoll the descriptor `end`."""
+    """A running child process.
+
+    The reactor calls `expire` at the timeout, and `on_ready` when the descriptor `end` shows that the process
+    has ended. `link_target` is the file that runs if the script is configured through a link.
+    """
 
     __slots__ = (
         "_end",
@@ -335,7 +349,8 @@ class Child:
         self._kills += 1
         if self._kills == len(KILL_SEQUENCE):
             self._launcher.stuck.add(self)
-            on_exit, self._on_exit = self._on_exit, None
+            on_exit = self._on_exit
+            self._on_exit = None
             if on_exit is not None:
                 on_exit(_stall_of(self.argv[0]) or Exit(signal=signal.SIGKILL, timed_out=True))
 

@@ -1,6 +1,7 @@
-"""A probe that only connects, without a generator and a connection object: it takes a third less CPU time.
+"""A fast path for health checks that only open a TCP connection, such as a plain TCP_CHECK.
 
-It gives the verdicts of a `ProbeRun` that performs the same `Connect` and passes, which a test compares.
+It uses io_uring and needs neither a generator nor a connection object, which saves a third of the CPU time. A
+test verifies that its verdicts equal those of a `ProbeRun` whose checker performs one `Connect` and passes.
 """
 
 from __future__ import annotations
@@ -25,7 +26,11 @@ TIMED_OUT: Final = Failed(Reason.TIMEOUT, "no connection in time")
 
 
 class ConnectRun:
-    """Stands in for `ProbeRun`, for a request without data and source."""
+    """The replacement of `ProbeRun` for a `Connect` without data and without a `Source`.
+
+    `begin` starts a run. Then the ring calls `on_completion`, or the timer wheel calls `expire` at the
+    timeout.
+    """
 
     __slots__ = (
         "_address",
@@ -49,7 +54,7 @@ class ConnectRun:
         self._family = int(socket.AF_INET if request.target.address.version == 4 else socket.AF_INET6)
         self._address = encode_sockaddr(sockaddr(request.target, None))
         self._socket: SocketType | None = None
-        self._chain = 0
+        self._chain = 0  # the ring's number for the pending connect
         self.slot = NOT_SCHEDULED
 
     def begin(self, now: float) -> None:
@@ -63,6 +68,7 @@ class ConnectRun:
             self._wheel.put(self, now + self._request.timeout)
 
     def on_completion(self, number: int) -> None:
+        """Report the result of the connect. `number` is an errno, or 0 for success."""
         assert self._socket is not None
         self._wheel.take(self)
         self._socket.close()
@@ -71,9 +77,8 @@ class ConnectRun:
             self._on_finished(PASSED)
         else:
             error = classify_errno(number, "connect")
-            self._on_finished(
-                (Failed if isinstance(error, ProbeFailed) else Unknown)(error.reason, error.detail)
-            )
+            verdict_type = Failed if isinstance(error, ProbeFailed) else Unknown
+            self._on_finished(verdict_type(error.reason, error.detail))
 
     def expire(self, now: float) -> None:
         assert self._socket is not None
@@ -82,7 +87,7 @@ class ConnectRun:
         except OSError:
             is_full = OWN_DROPS.may_explain_timeout(self._request, self._socket.getsockname())
             verdict: Verdict = Unknown(Reason.LOCAL_ERROR, CONNTRACK_FULL) if is_full else TIMED_OUT
-        else:  # the completion is waiting behind others
+        else:  # connected: the completion is still queued behind others
             verdict = PASSED
         self.abort()
         self._on_finished(verdict)

@@ -1,4 +1,4 @@
-"""The non-blocking socket of a probe."""
+"""The non-blocking socket of one run of a health check. `ProbeRun` calls its operations."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from keepalive_py.probing.sockets import SockAddr
 
 __all__ = ["PENDING", "Connection", "RingConnection"]
 
-PENDING: Final[Any] = object()
+PENDING: Final[Any] = object()  # the result of an operation that has to wait
 TCP_INFO: Final = Struct("=B55xI")  # tcpi_state and tcpi_last_ack_recv of struct tcp_info, linux/tcp.h
 TCP_SYN_SENT: Final = 2
 EINPROGRESS: Final = 115
@@ -79,7 +79,7 @@ class Connection:
         self._on_progress()
 
     def connect(self, address: Any, request: bytes = b"") -> Any:
-        """Start to connect, to send `request` then; `finish_connect` is the operation to repeat."""
+        """Start to connect, and send `request` once connected. If PENDING, repeat `finish_connect`."""
         self.unsent = request
         number = self._socket.connect_ex(address)
         if number and number != EINPROGRESS:
@@ -116,11 +116,16 @@ class Connection:
         return self.flush() if self.unsent else None
 
     def time_to_connect(self) -> float | None:
-        """Return how long it took to open the connection that is still waited for; None: it is not open."""
+        """Return the seconds that a connect took whose completion is not reported yet; None if it is not
+        open.
+
+        Only a `RingConnection` can be in that state.
+        """
         return None
 
     def has_queued_bytes(self) -> bool:
-        """Return whether this host still has what was sent, as while it waits for a reply to ARP."""
+        """Return whether sent data is still queued on this host, for example while it waits for an ARP
+        reply."""
         return any(fcntl.ioctl(self._fd, termios.TIOCOUTQ, bytes(4)))
 
     def send(self, data: bytes) -> Any:
@@ -168,21 +173,28 @@ class RingConnection(Connection):
         self, reactor: Reactor, sock: SocketType, kind: int, on_progress: Callable[[], None]
     ) -> None:
         super().__init__(reactor, sock, kind, on_progress)
-        self._chain = 0  # its number while the kernel works on it
+        self._chain = 0  # the ring's number for the pending operations; 0: none are pending
         self._error = 0
         self._is_registered = False
         self._started = 0.0
         self._unread: bytes | None = None
 
     def take_over(self, chain: int, started: float, reply: bytes | None) -> None:
-        """Continue with a request that is in the ring as `chain`, or has left it, perhaps with a `reply`."""
-        self._chain, self._started, self._unread, self.readable = chain, started, reply, True
+        """Continue the request of an `ExchangeRun`.
+
+        `chain` is its number in the ring, or 0 if it has completed. `reply` is what was already received.
+        """
+        self._chain = chain
+        self._started = started
+        self._unread = reply
+        self.readable = True
         if chain:
             assert self._reactor.ring is not None
             self._reactor.ring.redirect(chain, self)
 
     def receive(self) -> Any:
-        reply, self._unread = self._unread, None
+        reply = self._unread
+        self._unread = None
         return Connection.receive(self) if reply is None else reply
 
     def close(self) -> None:
@@ -193,7 +205,7 @@ class RingConnection(Connection):
             super().close()
 
     def connect(self, address: Any, request: bytes = b"") -> Any:
-        """`address`: by `encode_sockaddr`."""
+        """Queue the connect and the request in the ring. `address` is a result of `encode_sockaddr`."""
         assert self._reactor.ring is not None
         self._started = self._reactor.clock()
         self._chain = self._reactor.ring.connect(self, self._socket, address, request)
@@ -216,6 +228,7 @@ class RingConnection(Connection):
         state, milliseconds = TCP_INFO.unpack(info)
         if state == TCP_SYN_SENT:
             return None
+        # `milliseconds` have passed since the last ACK was received.
         return max(0.0, self._reactor.clock() - milliseconds / 1000 - self._started)
 
     def wait(self) -> Any:

@@ -1,4 +1,9 @@
-"""The engine: starts the jobs that are due and reports their verdicts."""
+"""The scheduler of health checks: starts the jobs that are due and reports their verdicts.
+
+A *probe* is one run of a health check; `jobs` explains *job* and *subscription*. A *cycle* starts some due
+jobs and handles all pending events. A *round* is one call from the event loop. It works on a cycle for at
+most ROUND_TIME, and the next round continues an unfinished cycle.
+"""
 
 from __future__ import annotations
 
@@ -34,13 +39,15 @@ if TYPE_CHECKING:
 
 __all__ = ["Engine", "OnError"]
 
-WITHOUT_REPLY: Final = (Reason.REFUSED, *HOST_IS_GONE)  # so no server can have repeated a secret
+# Failures without a reply. Their detail cannot contain a secret that the server has echoed.
+WITHOUT_REPLY: Final = (Reason.REFUSED, *HOST_IS_GONE)
 ROUND_TIME: Final = 0.005  # s after which the other tasks of the event loop get their turn
 MAX_STARTS: Final = 64  # probes started in one cycle; the first of them waits 1 ms for the others
-CHILD_COST: Final = 64  # a child is started alone, because that takes long
+CHILD_COST: Final = 64  # a child process counts as this many starts, because starting it takes long
 # Intervals of a second or more end at a multiple of 50 ms, and from two seconds on at one of 100 ms. With
 # 1,000 checks a second one wake-up of the process then serves 100 instead of 10, for a third less CPU time.
-SHORT_STEP, LONG_STEP = 0.050, 0.100
+SHORT_STEP: Final = 0.050
+LONG_STEP: Final = 0.100
 ERROR_LOG_INTERVAL: Final = 60.0  # seconds
 
 OnError = Callable[[Reason, str], None]
@@ -150,17 +157,22 @@ class Engine:
 
     def _find_job(self, checker: Checker, check: CheckConfig) -> Job:
         """Return the job of an identical check, or a new one."""
-        if not self._share or checker.sharing_key is None or (key := checker.sharing_key(check)) is None:
+        if not self._share or checker.sharing_key is None:
             return Job(self, checker, check, None)
-        number = hash(key)
-        job = self._shared_jobs.get(number)
+        key = checker.sharing_key(check)
+        if key is None:
+            return Job(self, checker, check, None)
+        key_hash = hash(key)
+        job = self._shared_jobs.get(key_hash)
         if job is None:
-            job = self._shared_jobs[number] = Job(self, checker, check, number)
+            job = Job(self, checker, check, key_hash)
+            self._shared_jobs[key_hash] = job
         elif (
             job.config.KIND != check.KIND
             or checker.sharing_key(job.config) != key
             or not has_same_source(job.config, check)
         ):
+            # The hash is equal but the check differs, so it gets a job that is not shared.
             return Job(self, checker, check, None)
         return job
 
@@ -182,10 +194,14 @@ class Engine:
             self._run_in(subscription, 0.0)
 
     def repeat(self, subscription: Subscription, *, has_failed: bool) -> None:
-        """Add a run: at once if the last one `has_failed`, or after the present one if that fails. It goes
-        before routine checks. No verdict is lost, and a failure of the added run does not put off the
-        next."""
-        job, now = subscription.job, self.clock()
+        """Add an extra run of a check, ahead of routine checks.
+
+        If a run is in progress, the extra run follows only if that run fails. Otherwise it starts at once if
+        the last run `has_failed`. No verdict is lost, and a failure of the extra run does not delay the next
+        regular one.
+        """
+        job = subscription.job
+        now = self.clock()
         if job is None or subscription.suspended:
             return
         if job.running and subscription.due <= now:  # otherwise it runs for another subscription
@@ -266,7 +282,7 @@ class Engine:
         yield from self.reactor.dispatch()
 
     def run_soon(self, callback: Callable[[], None]) -> None:
-        """Call `callback` in the next round. A result from outside of the engine takes this way in."""
+        """Call `callback` in the next round. This is how results from outside enter the engine."""
         self.reactor.backlog.append(callback)
         self._set_timer()
 
@@ -288,15 +304,17 @@ class Engine:
                 job = queue.pop() if queue.has_jobs else None
                 if job is not None:
                     self._start(job)
-                elif (entry := pop_due(now)) is None:
-                    break
                 else:
-                    entry.expire(now)
+                    entry = pop_due(now)
+                    if entry is None:
+                        break
+                    entry.expire(now)  # a job calls `on_due`; other entries handle a timeout
                     job = entry if type(entry) is Job else None
                 budget -= CHILD_COST if job is not None and job.checker.child else 1
                 yield
 
     def on_due(self, job: Job) -> None:
+        """Start a job whose time has come, or queue it if too many sockets or children are in use."""
         if self._queue.is_at_limit(job):
             self._queue.put(job)
         else:
@@ -324,17 +342,23 @@ class Engine:
 
     def on_finished(self, job: Job, verdict: Verdict) -> None:
         """Report the verdict to the subscriptions that are due, and schedule the next run."""
-        statistics, started, ended = self.statistics, job.started, self.clock()
+        # This runs for every probe, so its steps are not split into further calls.
+        statistics = self.statistics
+        started = job.started
+        ended = self.clock()
         if not isinstance(verdict, Passed) and verdict.reason not in WITHOUT_REPLY and job.secrets():
             verdict = replace(verdict, detail=hide_in_reply(verdict.detail, job.secrets()))
         if job.path is not None:
             verdict = self.review(job.config, verdict, started)
+
         is_child = job.checker.child
         job.running = job.is_retry = False
         statistics.in_flight -= 1
         if is_child:
             self._queue.count_child(job, -1)
         self.reactor.timed_runs -= 1
+
+        # A failure that a pause of this node may have caused is repeated instead of reported: see `pauses`.
         if type(verdict) is Failed and self._is_due_to_pause(verdict, started):
             if job.repetitions < MAX_REPETITIONS:
                 self._repeat_after_pause(job)
@@ -346,6 +370,8 @@ class Engine:
         statistics.count(job.config.KIND, verdict, ended - started)
         if type(verdict) is Unknown and verdict.reason is not Reason.BUG:
             self._errors.report((job.config.KIND, verdict), verdict.reason, verdict.detail)
+
+        # Each subscription that accepts the verdict returns the delay until its next run.
         reports = 0
         for subscription in job.subscriptions[:]:
             if subscription.job is not job or not subscription.accepts(verdict, started):
@@ -361,6 +387,7 @@ class Engine:
                 due = round(due / step) * step
             if type(verdict) is Failed:
                 subscription.failures += 1
+                # The next run has priority while retries are left, or if `repeat` has asked for it.
                 job.is_retry |= subscription.failures <= subscription.check.retry
                 job.is_retry |= subscription.due_after_failure <= ended
                 due = min(due, subscription.due_after_failure)

@@ -1,6 +1,8 @@
-"""A probe that sends one request through io_uring, and ends if its checker recognizes a good reply.
+"""A fast path for health checks of one request and one reply, such as HTTP_GET and DNS_CHECK.
 
-It judges nothing else: at any other reply, error or timeout a `ProbeRun` continues with the same socket.
+The request goes through io_uring, without starting the checker's generator. If the checker recognizes the
+reply as a good one (`Exchange.recognize`), the run has passed. After any other reply, an error or a timeout,
+a `ProbeRun` continues with the same socket, and the generator decides.
 """
 
 from __future__ import annotations
@@ -27,7 +29,11 @@ __all__ = ["ExchangeRun"]
 
 
 class ExchangeRun:
-    """Stands in for `ProbeRun`. `successor` is the one that has taken over the present run."""
+    """The replacement of `ProbeRun` on the fast path.
+
+    `begin` starts a run. Then the ring calls `on_completion`, or the timer wheel calls `expire` at the
+    timeout. `successor` is the `ProbeRun` that has taken over the present run, if any.
+    """
 
     __slots__ = (
         "_address", "_chain", "_exchange", "_family", "_job", "_kind", "_ring", "_socket", "_source",
@@ -39,7 +45,9 @@ class ExchangeRun:
         self._ring = ring
         self._wheel = job.scheduler.reactor.wheel
         self._exchange = exchange
-        self._target, self._source, self._timeout = opening.target, opening.source, opening.timeout
+        self._target = opening.target
+        self._source = opening.source
+        self._timeout = opening.timeout
         self._kind = int(socket.SOCK_STREAM if type(opening) is Connect else socket.SOCK_DGRAM)
         self._family = int(opening.target.family)
         self._address = encode_sockaddr(sockaddr(opening.target, None))
@@ -60,7 +68,10 @@ class ExchangeRun:
             self._wheel.put(self, now + self._timeout)
 
     def on_completion(self, number: int) -> None:
-        sock, exchange, reply = self._socket, self._exchange, None
+        """Read the reply and end the run, or hand it over. `number` is an errno, or 0 for success."""
+        sock = self._socket
+        exchange = self._exchange
+        reply = None
         assert sock is not None
         self._wheel.take(self)
         self._chain = 0
@@ -72,19 +83,25 @@ class ExchangeRun:
             except OSError as error:
                 number = error.errno or 0
             else:
-                if (verdict := exchange.recognize(reply)) is not None:
+                verdict = exchange.recognize(reply)
+                if verdict is not None:
                     self._socket = None
                     self._ring.finished.append(sock)
                     return self._job.scheduler.on_finished(self._job, verdict)
         elif self._kind == socket.SOCK_DGRAM:
             return self._start_over(sock)
-        return self._hand_over(reply)[1].on_completion(number)
+        _run, connection = self._hand_over(reply)
+        return connection.on_completion(number)
 
     def expire(self, now: float) -> None:
-        self._hand_over(None)[0].expire(now)
+        run, _connection = self._hand_over(None)
+        run.expire(now)
 
     def _hand_over(self, reply: bytes | None) -> tuple[ProbeRun, RingConnection]:
-        job, sock, self._socket = self._job, self._socket, None
+        """Pass the socket, and the reply if there is one, to a new `ProbeRun`."""
+        job = self._job
+        sock = self._socket
+        self._socket = None
         assert sock is not None
         run = self.successor = ProbeRun(job.scheduler, self._finish)
         connection = RingConnection(run.reactor, sock, self._kind, run.on_progress)
@@ -93,8 +110,10 @@ class ExchangeRun:
         return run, connection
 
     def _start_over(self, sock: SocketType) -> None:
-        """Leave a datagram that did not leave this host to the generator: the ring does not tell whether
-        connect or send has failed."""
+        """Repeat the run with the generator, after a datagram could not be sent.
+
+        The ring does not report whether connect or send has failed.
+        """
         self._socket = None
         sock.close()
         self.successor = ProbeRun(self._job.scheduler, self._finish)

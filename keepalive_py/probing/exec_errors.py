@@ -17,7 +17,8 @@ MAX_LINE_BYTES: Final = 256  # that the kernel reads
 
 def cannot_execute(program: str, number: int) -> ProbeFailed:
     """Return the exception for the errno of execve(2)."""
-    interpreter, cause = _read_interpreter(program), os.strerror(number)
+    interpreter = _read_interpreter(program)
+    cause = os.strerror(number)
     if interpreter.endswith("\r"):
         cause = "its #! line ends with a carriage return (CR): convert the line ends from CRLF to LF"
     elif interpreter and not os.path.exists(interpreter):

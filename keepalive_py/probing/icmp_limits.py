@@ -1,7 +1,11 @@
-"""Whether a host could have reported a closed UDP port, and turns for the probes of one that could not.
+"""Keeps UDP_CHECK from passing only because the server's ICMP rate limit hides a closed port.
 
-Linux sends each peer six ICMP errors at once, and then one a second (icmp_ratelimit in icmp(7)). When our own
-probes have used them up, a closed port is as silent as an open one.
+Without `require_reply`, UDP_CHECK passes if no ICMP error arrives. But Linux sends each peer only six ICMP
+errors at once, and then one a second (icmp_ratelimit in icmp(7)). When our own checks have used them up, the
+host is *exhausted*, and a closed port is as silent as an open one.
+
+`ProbeRun` reports errors and timeouts here. After a timeout at an exhausted host, the checks of that host are
+*paced*: they send one at a time, when the host can answer with an error again.
 """
 
 from __future__ import annotations
@@ -16,15 +20,16 @@ from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
 __all__ = ["IcmpLimits"]
 
 REFILL_TIME: Final = 1.05  # s after an error, until the host can send the next
-MIN_ERRORS, WINDOW = 4, 7.0  # a host at its limit sends more errors within so many seconds
+MIN_ERRORS: Final = 4  # a host at its limit sends more errors than this within WINDOW
+WINDOW: Final = 7.0  # s
 MAX_ERRORS: Final = 1024  # remembered for a host
-PACED_TIME: Final = 60.0  # s after a silence in doubt
+PACED_TIME: Final = 60.0  # s for which checks are paced after a timeout at an exhausted host
 TURN_TIME: Final = 0.02  # s for the error of one probe to arrive before the next is sent
-MAX_PAUSE: Final = 3.0  # s; other kinds of checks may use each new error up
+MAX_PAUSE: Final = 3.0  # s of waiting at most: other kinds of checks may keep the host exhausted
 
 
 class Turn:
-    """A probe that waits to send."""
+    """A check that waits to send its datagram. `queue` is used as an ordered set."""
 
     def __init__(self, queue: dict[Turn, None], send: Callable[[], None]) -> None:
         self.send = send
@@ -36,7 +41,11 @@ class Turn:
 
 
 class Host:
-    """`errors` has the times at which the probes were sent that got one."""
+    """The recent ICMP errors of one server address, and its checks that wait to send.
+
+    `errors` has the send times of the datagrams that got an error. While checks wait, the host is an entry of
+    the timer wheel.
+    """
 
     def __init__(self, reactor: Reactor) -> None:
         self.errors: deque[float] = deque(maxlen=MAX_ERRORS)
@@ -44,46 +53,53 @@ class Host:
         self.paced_until = 0.0
         self.slot = NOT_SCHEDULED
         self._reactor = reactor
-        self._queues: tuple[dict[Turn, None], ...] = ({}, {})  # ports that were closed go last
+        self._open_queue: dict[Turn, None] = {}
+        self._closed_queue: dict[Turn, None] = {}  # checks of ports that were closed; they go last
         self._paused_at = 0.0
 
     def is_exhausted(self, moment: float) -> bool:
-        recent = [each for each in self.errors if moment - WINDOW < each <= moment]
+        """Return whether the host had probably reached its limit of ICMP errors at `moment`."""
+        recent = [sent_at for sent_at in self.errors if moment - WINDOW < sent_at <= moment]
         return len(recent) >= MIN_ERRORS and moment - max(recent) < REFILL_TIME
 
     def queue(self, port: int, send: Callable[[], None]) -> Turn | None:
+        """Queue a check, or return None if the host is not paced."""
         if self.slot == NOT_SCHEDULED:
-            if (now := self._reactor.clock()) >= self.paced_until:
+            now = self._reactor.clock()
+            if now >= self.paced_until:
                 return None
             self._paused_at = now
             self._reactor.wheel.put(self, now)
-        return Turn(self._queues[port in self.closed_ports], send)
+        queue = self._closed_queue if port in self.closed_ports else self._open_queue
+        return Turn(queue, send)
 
     def expire(self, now: float) -> None:
-        if not any(self._queues):
+        """Let the next check send, unless the host is exhausted and MAX_PAUSE has not passed."""
+        if not self._open_queue and not self._closed_queue:
             return
         self._reactor.wheel.put(self, now + TURN_TIME)
         if not self.is_exhausted(now):
             self._paused_at = now
         elif now - self._paused_at < MAX_PAUSE:
             return
-        turn = next(iter(self._queues[0] or self._queues[1]))
+        turn = next(iter(self._open_queue or self._closed_queue))
         turn.cancel()
         turn.send()
 
 
 class IcmpLimits:
-    """Knows only the hosts that have lately sent an error."""
+    """The state of all hosts that have recently sent an ICMP error."""
 
     def __init__(self, reactor: Reactor) -> None:
         self._reactor = reactor
         self._hosts: dict[Address, Host] = {}  # in the order of their last errors
 
     def note_error(self, target: Endpoint, sent_at: float) -> None:
+        """Record that the datagram sent at `sent_at` got an ICMP error."""
         if target.address.is_loopback:  # it has no limit
             return
-        known = self._hosts.pop(target.address, None)
-        host = self._hosts[target.address] = known or Host(self._reactor)
+        host = self._hosts.pop(target.address, None) or Host(self._reactor)
+        self._hosts[target.address] = host
         host.errors.append(sent_at)
         host.closed_ports.add(target.port)
         oldest = next(iter(self._hosts))
@@ -91,8 +107,9 @@ class IcmpLimits:
             del self._hosts[oldest]
 
     def note_silence(self, target: Endpoint, sent_at: float) -> bool:
-        """Return whether it shows an open port. If not, the probes of this host take turns from now on."""
-        if (host := self._hosts.get(target.address)) is None:
+        """Record a timeout, and return whether it shows that the port is open. If not, pace the host."""
+        host = self._hosts.get(target.address)
+        if host is None:
             return True
         if host.is_exhausted(sent_at):
             host.paced_until = self._reactor.clock() + PACED_TIME

@@ -1,4 +1,10 @@
-"""When probes run: subscriptions, the jobs that serve them, and the limits on jobs at a time."""
+"""The scheduling state of health checks, which `engine` works on.
+
+- A *probe* is one run of a health check.
+- A `Subscription` is one configured check of one real server. It receives verdicts.
+- A `Job` runs the probes. Identical checks of several real servers subscribe to the same job.
+- The `StartQueue` holds due jobs while the `Limits` on sockets or child processes are reached.
+"""
 
 from __future__ import annotations
 
@@ -44,15 +50,22 @@ Report = Callable[[Verdict, float, float], float]
 
 
 def has_same_source(one: CheckConfig, other: CheckConfig) -> bool:
-    """The identity of a check, which the saved health fixes, does not have all of its source."""
+    """Return whether two checks connect from the same source.
+
+    The identity of a check lacks parts of its source, and cannot be extended: the saved health depends on it.
+    """
     if isinstance(one, NetworkCheckConfig) and isinstance(other, NetworkCheckConfig):
         return source_of(one) == source_of(other)
     return True
 
 
 class Subscription:
-    """One check of one real server. `due`: the time of its next verdict; `failures`: those in a row.
-    `due_after_failure`: the latest time of the verdict after the next, if the next is a failure."""
+    """One check of one real server.
+
+    `due` is the time of its next verdict, `delay` its present interval, and `failures` counts failures in a
+    row. If the next verdict is a failure, the verdict after it is due no later than `due_after_failure`; see
+    `Engine.repeat`.
+    """
 
     __slots__ = ("check", "delay", "due", "due_after_failure", "failures", "job", "report", "suspended")
 
@@ -75,9 +88,10 @@ class Subscription:
         return not self.suspended and self.due <= started + TICK_TOLERANCE + early * self.delay
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether its run has kept it without a verdict for three intervals, beyond its timeout.
+        """Return whether a run that does not end has delayed the verdict by three intervals plus the timeout.
 
-        Only a run that waits for this node can: the operations on a socket and scripts have a deadline.
+        That is only possible while the run waits for this node: socket operations and scripts have a
+        deadline.
         """
         job = self.job
         if job is None or not job.running or job.checker.child or self.suspended:
@@ -90,10 +104,13 @@ class Subscription:
 
 
 class Job:
-    """A probe that is repeated for its subscriptions. The wheel holds it until it is due.
+    """A probe that is repeated for its subscriptions. Between runs, the job is an entry of a timer wheel.
 
-    `key`: the hash of the checker's `sharing_key`; None: not shared. `is_retry`: the next run
-    can confirm a failure, so it goes before routine checks. `owner`: the service for which its child counts.
+    - `key`: the hash of the checker's `sharing_key`; None if the job is not shared.
+    - `is_retry`: the next run can confirm a failure, so it goes before routine checks.
+    - `owner`: the service against whose limit the job's child process counts.
+    - `memory`: the checker's state between runs.
+    - `path`: the `service_path` of the check. With one, `Engine.review` gets each verdict first.
     """
 
     __slots__ = (
@@ -140,20 +157,27 @@ class Job:
         self._secrets: tuple[str, ...] | None = None
 
     def secrets(self) -> tuple[str, ...]:
-        """Return those of the check. They are searched once, and only if it fails."""
+        """Return the secrets in the check's configuration. They are collected at the first failure."""
         if self._secrets is None:
             self._secrets = tuple(secrets_of(self.config))
         return self._secrets
 
     def _create_run(self) -> ProbeRun | ConnectRun | ExchangeRun:
-        checker, config, reactor = self.checker, self.config, self.scheduler.reactor
-        ring, on_finished = reactor.ring, MethodType(self.scheduler.on_finished, self)
-        if ring is not None and checker.only_connects and (connect := checker.only_connects(config)):
-            return ConnectRun(reactor, ring, connect, on_finished)
+        """Choose a fast path if io_uring is in use and the checker allows it, otherwise a `ProbeRun`."""
+        checker = self.checker
+        config = self.config
+        reactor = self.scheduler.reactor
+        ring = reactor.ring
+        on_finished = MethodType(self.scheduler.on_finished, self)
+        if ring is not None and checker.only_connects:
+            connect = checker.only_connects(config)
+            if connect:
+                return ConnectRun(reactor, ring, connect, on_finished)
         if checker.memory is not None:
             self.memory = checker.memory(config)
         opening = checker.exchanges(config) if checker.exchanges else None
-        if ring is not None and opening and opening.source.interface is None:  # its index can change
+        # An ExchangeRun encodes its address once, but the index of an interface can change.
+        if ring is not None and opening and opening.source.interface is None:
             return ExchangeRun(self, ring, self.memory, opening)
         return ProbeRun(self.scheduler, on_finished)
 
@@ -193,9 +217,12 @@ class Job:
 
 @dataclass(frozen=True, slots=True)
 class Limits:
-    """`probes`: sockets at a time; `descriptors_kept_free`: for the rest of the process, out of
-    RLIMIT_NOFILE; `children`: processes of one service at a time. Jobs beyond the limits wait in the order
-    of their due times, behind retries."""
+    """The limits on probes at a time. Jobs beyond them wait in the order of their due times, behind retries.
+
+    - `probes`: open sockets.
+    - `descriptors_kept_free`: the part of RLIMIT_NOFILE that is left for the rest of the process.
+    - `children`: child processes of one service.
+    """
 
     probes: int = 50_000
     descriptors_kept_free: int = 256
@@ -211,10 +238,13 @@ class Limits:
 
 
 class StartQueue:
-    """Due jobs that the limits keep from starting. `has_jobs` is cheap, and True too long at times.
+    """Due jobs that wait for a free socket or child process.
 
-    Each service has a queue of its own for children, and they take turns. They share twice `Limits.children`,
-    and a service may have only as many as remain free. So one whose scripts hang leaves room for the others.
+    `has_jobs` is a cheap test. It can still be True for a while after the last job has left.
+
+    Each service has its own queue for child processes, and these queues are served in rotation. The services
+    share twice `Limits.children`, and a service may have only as many children as remain free. So a service
+    whose scripts hang leaves room for the others.
     """
 
     def __init__(self, limits: Limits, statistics: Statistics) -> None:
@@ -237,14 +267,20 @@ class StartQueue:
         children = self._statistics.children
         if not job.checker.child:
             return self._statistics.in_flight - children >= self._max_sockets
-        if own := self._children[job.owner]:
-            return own >= 2 * self._max_children - children
+        own_children = self._children[job.owner]
+        if own_children:
+            free = 2 * self._max_children - children
+            return own_children >= free
+        # The first child of a service may exceed the shared limit.
         return children >= MAX_CHILDREN_FACTOR * self._max_children
 
     def put(self, job: Job) -> None:
         job.queued = self.has_jobs = True
         queue = self._with_child.setdefault(job.owner, deque()) if job.checker.child else self._with_socket
-        (queue.appendleft if job.is_retry else queue.append)(job)
+        if job.is_retry:
+            queue.appendleft(job)
+        else:
+            queue.append(job)
 
     def first_due(self) -> float:
         """Return the time at which the jobs at the head of the queues were due, or infinity."""

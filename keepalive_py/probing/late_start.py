@@ -1,4 +1,8 @@
-"""The start of a script whose file has not answered at once."""
+"""Waits for the start of a script whose file system is slow or hangs.
+
+`Launcher.launch` starts each script in a thread of `system.disk` and waits briefly. If the process does not
+exist by then, it returns a `LateStart`, which polls that thread's job from the timer wheel.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +26,14 @@ MAX_POLL_INTERVAL: Final = 0.2  # s
 
 
 class HeldUp(LocalProbeError):
-    """A script has not run, because its disk does not answer."""
+    """A script has not run, because its file system hangs."""
 
 
 class LateStart:
-    """Stands for a child until its job of `disk` has started it. Its timeout begins only then.
+    """The placeholder for a child that is still being started. The script's timeout begins after the start.
 
-    If the disk stalls, the run has no result: the disk is to blame, not the server.
-    `adopt` makes a child of the job's result, and raises what `Launcher.launch` raises.
+    If the disk stalls, the run ends with `HeldUp`, which does not count against the server. `adopt` turns the
+    job's result into a `Child`, and raises what `Launcher.launch` raises.
     """
 
     def __init__(
@@ -69,6 +73,7 @@ class LateStart:
             self._reactor.set_timer(at_once=True)
 
     def expire(self, now: float) -> None:
+        """Poll the job. The timer wheel calls this."""
         if self._job.is_done:
             self._take_child()
             return
@@ -87,7 +92,8 @@ class LateStart:
                 self._child.cancel()
 
     def _abandon(self) -> None:
-        """Keep looking if the job has begun: a process that it still starts has to be ended and reaped."""
+        """Give up the start. If the job has begun, polling continues: its process must be ended and
+        reaped."""
         self.is_abandoned = True
         if self._job.withdraw():
             self._reactor.wheel.take(self)

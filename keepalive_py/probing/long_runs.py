@@ -1,4 +1,8 @@
-"""Limits the processor time of probes whose servers keep sending."""
+"""Limits the CPU time of health checks whose servers keep sending.
+
+`ProbeRun` reads in *turns* of TURN_TIME. A run whose turns add up to more than FREE_TIME is a *long run*, and
+has to pause after each further turn.
+"""
 
 from __future__ import annotations
 
@@ -13,13 +17,15 @@ MAX_TURN_COST: Final = 0.02  # s; a turn that seems longer was interrupted by th
 
 
 class LongRuns:
-    """The queue in which long runs wait after each turn. A reply that needs less than FREE_TIME never gets
-    here, so endless replies do not delay it."""
+    """The schedule that keeps all long runs together within SHARE of a processor.
+
+    A reply that needs less than FREE_TIME never waits here, so endless replies do not delay it.
+    """
 
     def __init__(self) -> None:
         self._paid_until = 0.0
 
     def next_turn(self, cost: float, now: float) -> float:
-        """Return when a run may continue whose turn of `cost` seconds has just ended."""
+        """Account for a turn of `cost` seconds that has just ended, and return when its run may continue."""
         self._paid_until = max(self._paid_until, now) + cost / SHARE
         return self._paid_until

@@ -1,9 +1,9 @@
 """Tells whether this node's own kernel has dropped the SYN of a health check.
 
 A check needs an entry of conntrack. If there is no room for one, the kernel drops the SYN silently, and the
-timeout says nothing about the server. That excuse must be narrow, or an overload of one service would keep
-the dead servers of all others in their pools. So it needs two facts: the kernel has dropped packets while
-the check waited, and conntrack cannot show that the check's own SYN has left.
+timeout says nothing about the server. Its verdict is then Unknown. This exemption must be narrow, or an
+overload of one service would keep the dead servers of all others in their pools. So it needs two facts: the
+kernel has dropped packets while the check waited, and conntrack cannot show that the check's SYN has left.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DropCounter:
 
 
 class OwnDrops:
-    """Answers for the health checks of one process. It asks the kernel once a second, and at a timeout."""
+    """The drop counters of conntrack, for all checks. They are read once a second, and at a timeout."""
 
     def __init__(self) -> None:
         self._without_entry = DropCounter()
@@ -95,9 +95,14 @@ OWN_DROPS: Final = OwnDrops()
 
 def _has_left(request: Connect, local: SockAddr) -> bool:
     """Return whether conntrack has seen a SYN of this connection leave, and early enough for an answer."""
-    if not local or not local[1]:
+    if not local:
         return False
-    source = Endpoint(ip_address(str(local[0]).partition("%")[0]), int(local[1]))
+    host = local[0]
+    port = local[1]
+    if not port:
+        return False
+    address = ip_address(str(host).partition("%")[0])  # without the scope of an IPv6 address
+    source = Endpoint(address, int(port))
     entry = conntrack.find_tcp_entry(source, request.target)
     if entry is None:
         return False

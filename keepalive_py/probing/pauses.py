@@ -1,7 +1,8 @@
-"""Times in which this process did not run, so that a check is not blamed for them.
+"""Detects times in which this process did not run, so that health checks do not fail because of them.
 
-A failure is discarded if the process has lost a second during that run, or half of the time before a timeout.
-From the third such failure in a row, it counts if the process was running for at least half of that run.
+The engine discards a failure and repeats the run if the process was paused for a second during that run, or
+for half of the time before a timeout. From the third such failure in a row, a failure counts if the process
+was running for at least half of that run.
 """
 
 from __future__ import annotations
@@ -11,8 +12,8 @@ from typing import Final
 
 __all__ = ["HEARTBEAT", "MAX_REPETITIONS", "PAUSED", "Pauses"]
 
-HEARTBEAT: Final = 0.25  # s between two looks at the clock while a check runs
-MIN_PAUSE: Final = 0.25  # s by which a look has to be late
+HEARTBEAT: Final = 0.25  # s between two calls of `look` while a check runs
+MIN_PAUSE: Final = 0.25  # s by which such a call must be late to count as a pause
 LONG_PAUSE: Final = 1.0  # s
 MAX_PAUSES: Final = 256
 MAX_REPETITIONS: Final = 2  # in a row, of a run that has failed during a pause of this node
@@ -20,14 +21,12 @@ PAUSED: Final = "this node was paused while the check ran"
 
 
 class Pauses:
-    """Notices pauses of the host or the process, and decides which failures they explain.
+    """The recent pauses of the host or the process, and the rules for which failures they explain.
 
-    1. Without this, a paused virtual machine finds all its running scripts timed out, and removes their
-       servers or gives up its addresses.
-    2. It does not cure the pause. It discards a result that says nothing about the server.
-    3. Only a run that has spanned the pause pays.
-    4. If the server has really failed, the next run finds that. On a node that is late in every run, see
-       `dominate`.
+    Without this, a virtual machine that resumes finds all its running scripts timed out, and removes their
+    servers or gives up its addresses. The pause itself is not prevented: only a result that says nothing
+    about the server is discarded, and only for a run that spanned the pause. If the server has really failed,
+    the next run finds that. For a node that is late in every run, see `dominate`.
     """
 
     def __init__(self) -> None:
@@ -45,14 +44,14 @@ class Pauses:
     def explain_failure(self, started: float, now: float, *, is_timeout: bool) -> bool:
         """Return whether pauses may have caused the failure of a run that has ended now.
 
-        A long one can cause any failure, since the script or the server has timers of its own."""
+        A long pause can cause any failure, since the script or the server has timers of its own."""
         self.look(now)
         return self._lost_since(started) >= LONG_PAUSE or (is_timeout and self.dominate(started, now))
 
     def dominate(self, started: float, now: float) -> bool:
         """Return whether pauses took more than half of a run.
 
-        Only that excuses failures in a row. Otherwise a node that is often late would keep a dead server."""
+        Repeated failures are discarded only then, or a node that is often late would keep a dead server."""
         return self._lost_since(started) > (now - started) / 2
 
     def _lost_since(self, started: float) -> float:

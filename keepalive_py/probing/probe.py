@@ -1,4 +1,9 @@
-"""One running probe: performs the operations that the generator of a checker yields."""
+"""Executes one run of a health check (a *probe*): performs the operations that the checker's generator
+yields.
+
+`ProbeRun` drives the generator. The functions at the end of the file start one kind of operation each;
+`HANDLERS` lists them. `checkers.operations` describes the operations.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +52,8 @@ from keepalive_py.system import log
 __all__ = ["ProbeContext", "ProbeRun", "StartCall", "Task"]
 
 CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
-CONNECTION: Final = "connection"  # in the text of a timeout
+# What a run waits for. These words appear in the text of a timeout.
+CONNECTION: Final = "connection"
 REPLY: Final = "answer"
 FIRST_DATAGRAM: Final = "datagram"  # a REPLY whose request may still wait for ARP
 NEIGHBOUR_TIMEOUT: Final = 5.0  # seconds; by default the kernel gives up after three requests in 3 s
@@ -72,7 +78,7 @@ class ProbeContext(Protocol):
 
 
 class Task(Protocol):
-    """An operation outside of the probe's connection. It calls `ProbeRun._on_result` once."""
+    """An operation outside of the probe's connection. It calls `ProbeRun.on_result` once."""
 
     def cancel(self) -> None: ...
 
@@ -81,13 +87,17 @@ StartCall = Callable[[Call, Callable[[Verdict], None]], Task]
 
 
 class ProbeRun:
-    """Runs one generator at a time; `on_finished` gets each verdict.
+    """The driver of a checker's generator. A job reuses it for all its runs; `on_finished` gets each verdict.
 
-    An operation either returns its result at once or PENDING. Then `_operation` is repeated when the
-    connection has made progress, or a `Task` reports its result.
+    An operation returns either its result or PENDING. After PENDING, `_operation` is repeated whenever the
+    connection has made progress, or a `Task` reports the result.
 
-    A probe with much to read gives way to the others after TURN_TIME. Once its turns have taken FREE_TIME, it
-    also rests after each of them.
+    There are three times. `deadline` is the timeout of the present operation. `_end` limits the whole run.
+    `_alarm` is when the timer wheel calls `expire`, which may be before the deadline.
+
+    A *turn* is one uninterrupted period of reading. After TURN_TIME the run goes into the reactor's backlog,
+    so that other runs can proceed. Once its turns have taken FREE_TIME in all, it also *rests* after each
+    turn: its socket's events are muted until the time that `long_runs` gives it.
     """
 
     __slots__ = (
@@ -156,13 +166,19 @@ class ProbeRun:
         completion of `connection`, or `expire`, has to follow at once."""
         opening = next(generator)
         assert isinstance(opening, (Connect, OpenDatagram))
-        self._generator, self.connection, self.target = generator, connection, opening.target
+        self._generator = generator
+        self.connection = connection
+        self.target = opening.target
         self.opening = opening
-        self._end, self.deadline = started + max_duration, started + opening.timeout
-        self._awaited, self._operation = CONNECTION, connection.finish_connect
+        self._end = started + max_duration
+        self.deadline = started + opening.timeout
+        self._awaited = CONNECTION
+        self._operation = connection.finish_connect
         if type(opening) is OpenDatagram:
-            next(generator)  # Send
-            self._awaited, self.datagram_target, self.sent_at = REPLY, opening.target, started
+            next(generator)  # skip the Send, which the ring has performed
+            self._awaited = REPLY
+            self.datagram_target = opening.target
+            self.sent_at = started
 
     def abort(self) -> None:
         """End without a verdict."""
@@ -196,7 +212,8 @@ class ProbeRun:
             try:
                 value = handler(self, operation)
             except ProbeFailed as failure:
-                resume, value = generator.throw, failure
+                resume = generator.throw
+                value = failure
             except LocalProbeError as error:
                 return self._fail_locally(error)
             except Exception as error:
@@ -221,6 +238,7 @@ class ProbeRun:
             self.context.report_bug(error)
 
     def _finish(self, verdict: Verdict) -> None:
+        """Report the verdict. With `clean_close`, first shut TLS down, whose end leads here a second time."""
         connection = self.connection
         if self._verdict is not None:  # the outcome of the TLS shutdown does not matter
             verdict = self._verdict
@@ -237,13 +255,13 @@ class ProbeRun:
             self.connection.close()
         if self.task is not None:
             self.task.cancel()
-        self.reactor.wheel.take(self)  # cheaper now than its alarm later, when no cache has it
+        self.reactor.wheel.take(self)  # cheaper than a later alarm, when this object is out of the CPU cache
         self._reset()
 
     # Events and deadlines.
 
     def on_progress(self) -> None:
-        """Take a turn, unless the probe waits for a later one."""
+        """Repeat the pending operation, unless the run is in the backlog or rests."""
         if self._operation is None or self._is_in_backlog or self._is_resting:
             return
         began = self._turn_began = self.reactor.clock()
@@ -265,6 +283,7 @@ class ProbeRun:
             self.on_progress()
 
     def _end_turn(self, began: float) -> None:
+        """Add up the time of the turns, and let a long run rest."""
         now = self.reactor.clock()
         cost = min(now - began, MAX_TURN_COST)
         self._time_used += cost
@@ -305,13 +324,13 @@ class ProbeRun:
         if isinstance(result, LocalProbeError):
             self._fail_locally(result)
         else:
-            self._run(
-                self._generator.throw if isinstance(result, Exception) else self._generator.send, result
-            )
+            resume = self._generator.throw if isinstance(result, Exception) else self._generator.send
+            self._run(resume, result)
 
     def expire(self, now: float) -> None:
         """Handle the alarm of the wheel. The deadline may have been moved since it was set."""
-        self._alarm, failure = NO_DEADLINE, ProbeFailed
+        self._alarm = NO_DEADLINE
+        failure_type = ProbeFailed
         if self._is_resting:  # what has arrived meanwhile counts, even at the deadline
             self._set_resting(False)
             self.on_progress()
@@ -321,7 +340,8 @@ class ProbeRun:
             self._extend_for_neighbour()
             assert self.datagram_target is not None
             if not self.context.icmp_limits.note_silence(self.datagram_target, self.sent_at):
-                failure = SilenceInDoubt
+                failure_type = SilenceInDoubt
+        # The steps above may have extended the deadline.
         if now < self.deadline:
             if self.deadline < self._alarm:
                 self._set_alarm()
@@ -333,7 +353,7 @@ class ProbeRun:
             if self.task is not None:
                 self.task.cancel()
                 self.task = None
-            self._run(self._generator.throw, failure(Reason.TIMEOUT, f"no {self._awaited} in time"))
+            self._run(self._generator.throw, failure_type(Reason.TIMEOUT, f"no {self._awaited} in time"))
 
     def _may_be_own_drop(self) -> bool:
         if not isinstance(self.opening, Connect):  # a raw SYN that is dropped gets an error at once
@@ -344,17 +364,25 @@ class ProbeRun:
     def _extend_for_reply(self) -> None:
         """Give the reply its own timeout if the connection is open: io_uring reports both together."""
         connection = self.connection
-        if isinstance(connection, Connection) and (seconds := connection.time_to_connect()) is not None:
+        if not isinstance(connection, Connection):
+            return
+        seconds = connection.time_to_connect()
+        if seconds is not None:
             self._awaited = REPLY
             self.deadline = min(self.deadline + seconds, self._end)
 
     def _extend_for_neighbour(self) -> None:
+        """Wait longer if the datagram has not left this host, because ARP or neighbour discovery is
+        pending."""
         self._awaited = REPLY
         if isinstance(self.connection, Connection) and self.connection.has_queued_bytes():
             self.limit_time(NEIGHBOUR_TIMEOUT)
 
     def wait_for(self, awaited: str, timeout: float, operation: Callable[[], Any] | None = None) -> Any:
-        """Wait for `operation`, or for the task if there is none."""
+        """Wait for `operation`, or for the task if there is none, and return PENDING.
+
+        A negative `timeout` (REMAINING) keeps the deadline of the previous operation.
+        """
         self._awaited = awaited
         self._operation = operation
         if timeout >= 0.0:
@@ -397,7 +425,8 @@ def _open(run: ProbeRun, kind: int, request: Connect | OpenDatagram) -> Connecti
     if run.connection is not None:
         raise LocalProbeError(Reason.BUG, "a probe has one socket")
     run.opening = request
-    target, interface = request.target, request.source.interface
+    target = request.target
+    interface = request.source.interface
     has_ring = run.reactor.ring is not None and kind == socket.SOCK_STREAM
     if target is not run.target:
         address = sockaddr(target, interface)

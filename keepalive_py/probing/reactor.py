@@ -1,4 +1,7 @@
-"""One epoll set and one deadline wheel for all probes, driven by a reader and a timer of the event loop."""
+"""The events and timers of all health checks: one epoll set and two timer wheels.
+
+The asyncio loop sees only one reader, for the epoll descriptor, and one timer, for the earliest deadline.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +34,7 @@ class Entry(Protocol):
 
 
 class Wheel:
-    """Entries by deadline, in steps of `tick` seconds. None is early; each is late by one tick at most.
+    """A timer wheel with steps of `tick` seconds. An entry never expires early, and at most one tick late.
 
     A timer for each of ten thousand probes would cost more than the probes. Here an entry is a key in the
     bucket of its tick, so that `put` and `take` are one dictionary operation each.
@@ -43,7 +46,7 @@ class Wheel:
         self.tick = tick
         self._per_second = 1.0 / tick
         self._buckets: dict[int, dict[Entry, None]] = {}
-        self._order: list[int] = []
+        self._order: list[int] = []  # a heap of the keys of `_buckets`
 
     def put(self, entry: Entry, when: float) -> None:
         """Insert an entry, or move it."""
@@ -105,10 +108,14 @@ class FdHandler(Protocol):
 
 
 class Reactor:
-    """Dispatches epoll events and holds the deadlines. `backlog`: callbacks for the next dispatch.
+    """The dispatcher of epoll events, and the owner of the timer wheels.
 
-    `wheel` has timeouts and retries. `routine` has all other starts, which wait if the process is
-    overloaded. While there are `timed_runs`, it wakes often enough to notice `pauses`."""
+    - `wheel` has timeouts and retries.
+    - `routine` has the starts of all other checks, which wait if the process is overloaded.
+    - `backlog` has callbacks for the next dispatch.
+    - `timed_runs` counts the runs in progress. While there are any, the timer fires at every HEARTBEAT, so
+      that `pauses` can notice when the process did not run.
+    """
 
     def __init__(self, clock: Callable[[], float], ring: Ring | None) -> None:
         self.clock = clock
@@ -166,12 +173,13 @@ class Reactor:
         """Handle the backlog and all events that have arrived. Yields after each, so that the caller can
         pause."""
         for _ in range(len(self.backlog)):
-            self.backlog.popleft()()
+            callback = self.backlog.popleft()
+            callback()
             yield
         if self.ring is not None:
             yield from self.ring.dispatch()
         handlers = self.handlers
-        ready = self.epoll.poll(0, len(handlers) + 1)  # with the ring
+        ready = self.epoll.poll(0, len(handlers) + 1)  # one more for the ring's descriptor
         # A descriptor may be closed, and its number reused, before its event has its turn.
         batch = [(fd, handlers[fd], events) for fd, events in ready if fd in handlers]
         for fd, handler, events in batch:
@@ -184,7 +192,8 @@ class Reactor:
         if self._loop is None:
             return
         due = self.clock() if at_once or self.backlog else self.wheel.next()
-        if (start := self.routine.next()) is not None and (due is None or start < due):
+        start = self.routine.next()
+        if start is not None and (due is None or start < due):
             due = start
         if self.timed_runs:
             beat = self.clock() + HEARTBEAT

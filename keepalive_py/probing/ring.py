@@ -1,8 +1,10 @@
-"""Connects sockets through io_uring: one system call for all probes that start together.
+"""Connects the sockets of health checks through io_uring: one system call for all that start together.
 
 A chain of entries connects a socket, sends the request and waits for the first byte of the reply. It reports
-one completion, so that most HTTP checks get their reply with a single event. epoll has the rest of a
-connection.
+one completion, so that most HTTP checks get their reply with a single event. epoll handles the rest of a
+connection. Each chain has a number, which is the `user_data` of its entries.
+
+SQ and CQ are the submission and the completion queue, and SQE and CQE their entries, as in io_uring(7).
 
 The sockets have ordinary descriptors. io_uring could also allocate its own (IOSQE_FIXED_FILE), which would
 save 5 µs more. But before Linux 6.13 it does not close them while an older entry waits, such as the one for a
@@ -27,12 +29,37 @@ from typing import Final, Protocol
 
 __all__ = ["CompletionHandler", "Ring", "open_ring"]
 
-SETUP, ENTER = 425, 426  # system calls, with the same numbers on all architectures but Alpha
-SUBMIT_ALL, COOP_TASKRUN = 1 << 7, 1 << 8  # io_uring_setup(2)
-CQ_OVERFLOW: Final = 1 << 1
-GETEVENTS: Final = 1
-NOP, POLL_ADD, ASYNC_CANCEL, CONNECT, SEND = 0, 6, 14, 16, 26
-LINK, SKIP_SUCCESS = 1 << 2, 1 << 6
+# System calls, with the same numbers on all architectures but Alpha.
+SETUP: Final = 425
+ENTER: Final = 426
+
+SUBMIT_ALL: Final = 1 << 7  # IORING_SETUP_SUBMIT_ALL
+COOP_TASKRUN: Final = 1 << 8  # IORING_SETUP_COOP_TASKRUN
+CQ_OVERFLOW: Final = 1 << 1  # IORING_SQ_CQ_OVERFLOW
+GETEVENTS: Final = 1  # IORING_ENTER_GETEVENTS
+
+# Opcodes: IORING_OP_*.
+NOP: Final = 0
+POLL_ADD: Final = 6
+ASYNC_CANCEL: Final = 14
+CONNECT: Final = 16
+SEND: Final = 26
+
+# struct io_uring_params as an array of 32-bit words: its length, and the indexes of the fields used here.
+# The fields *_AT are in `sq_off` and `cq_off`. They hold byte offsets into the mapped queues.
+PARAMETER_WORDS: Final = 30
+CQ_ENTRIES: Final = 1
+SETUP_FLAGS: Final = 2
+SQ_TAIL_AT: Final = 11
+SQ_FLAGS_AT: Final = 14
+SQ_ARRAY_AT: Final = 16
+CQ_HEAD_AT: Final = 20
+CQ_TAIL_AT: Final = 21
+CQES_AT: Final = 25
+WORD_SIZE: Final = 4  # bytes
+
+LINK: Final = 1 << 2  # IOSQE_IO_LINK: the next entry starts when this one has succeeded
+SKIP_SUCCESS: Final = 1 << 6  # IOSQE_CQE_SKIP_SUCCESS: only a failure gets a completion
 LINKED: Final = LINK | SKIP_SUCCESS
 ENTRIES: Final = 1024
 SQES_OFFSET: Final = 0x10000000
@@ -43,10 +70,12 @@ COUNTER: Final = (1 << 32) - 1  # heads and tails are unsigned 32-bit numbers th
 # The queues need acquire and release barriers (io_uring(7)), which Python does not have. These processors
 # keep the order of loads, and of stores, without them. Arm, POWER and RISC-V do not.
 ORDERED_MACHINES: Final = frozenset({"x86_64", "i386", "i486", "i586", "i686", "s390x"})
-NOT_PENDING: Final = (None, None, None, False)
+NOT_PENDING: Final = (None, None, None, False)  # the default for `Ring._pending`
 
 _libc = ctypes.CDLL(None, use_errno=True)
-_setup, _enter = _libc["syscall"], _libc["syscall"]
+# Two function objects for syscall(2), each with its own argument types.
+_setup = _libc["syscall"]
+_enter = _libc["syscall"]
 _setup.restype = _enter.restype = ctypes.c_long
 _setup.argtypes = [ctypes.c_long, ctypes.c_uint, ctypes.c_void_p]
 _enter.argtypes = [ctypes.c_long, *[ctypes.c_uint] * 4, ctypes.c_void_p, ctypes.c_size_t]
@@ -62,7 +91,8 @@ def open_ring(engine: str, warn: Callable[[str], None]) -> Ring | None:
     if engine == "epoll":
         return None
     try:
-        if (machine := os.uname().machine) not in ORDERED_MACHINES:
+        machine = os.uname().machine
+        if machine not in ORDERED_MACHINES:
             raise OSError(errno.ENOTSUP, f"its queues need memory barriers on {machine}")
         return Ring()
     except OSError as error:
@@ -76,25 +106,35 @@ class Ring:
     """The queues of io_uring. Raises OSError if the kernel has none that suits, or forbids it."""
 
     def __init__(self) -> None:
-        parameters = (ctypes.c_uint32 * 30)()  # struct io_uring_params
-        parameters[2] = SUBMIT_ALL | COOP_TASKRUN
+        parameters = (ctypes.c_uint32 * PARAMETER_WORDS)()
+        parameters[SETUP_FLAGS] = SUBMIT_ALL | COOP_TASKRUN
         self.fd: int = _setup(SETUP, ENTRIES, ctypes.addressof(parameters))
         if self.fd < 0:
             number = ctypes.get_errno()
             raise OSError(number, os.strerror(number))
-        completions, sq, cq = parameters[1], parameters[10:20], parameters[20:30]
-        self._queues = mmap.mmap(self.fd, max(sq[6] + 4 * ENTRIES, cq[5] + CQE.size * completions))
+        completions = parameters[CQ_ENTRIES]
+        sq_end = parameters[SQ_ARRAY_AT] + WORD_SIZE * ENTRIES
+        cq_end = parameters[CQES_AT] + CQE.size * completions
+        self._queues = mmap.mmap(self.fd, max(sq_end, cq_end))  # one mapping has both queues
         self._entries = mmap.mmap(self.fd, SQE.size * ENTRIES, offset=SQES_OFFSET)
         self._words = memoryview(self._queues).cast("I")
-        self._sq_tail, self._sq_flags = sq[1] // 4, sq[4] // 4
-        self._cq_head, self._cq_tail = cq[0] // 4, cq[1] // 4
-        self._completions, self._completions_mask = cq[5], completions - 1
-        for place in range(ENTRIES):
-            self._words[sq[6] // 4 + place] = place
-        # Handlers put sockets here for `dispatch` to close. In a row that makes an HTTP check 5 % cheaper.
+        # Indexes into `_words`.
+        self._sq_tail = parameters[SQ_TAIL_AT] // WORD_SIZE
+        self._sq_flags = parameters[SQ_FLAGS_AT] // WORD_SIZE
+        self._cq_head = parameters[CQ_HEAD_AT] // WORD_SIZE
+        self._cq_tail = parameters[CQ_TAIL_AT] // WORD_SIZE
+        self._completions = parameters[CQES_AT]  # the byte offset of the first CQE
+        self._completions_mask = completions - 1
+        # The SQ holds indexes of entries. Entries are used in order, so it is filled only once.
+        sq_array = parameters[SQ_ARRAY_AT] // WORD_SIZE
+        for index in range(ENTRIES):
+            self._words[sq_array + index] = index
+        # Handlers put sockets here, and `dispatch` closes them together: an HTTP check gets 5 % cheaper.
         self.finished: list[SocketType] = []
-        self._tail = self._submitted = 0
-        self._number = self._first_queued = 1
+        self._tail = 0  # counts the entries that were queued
+        self._submitted = 0  # counts those that the kernel has taken
+        self._number = 1  # of the next chain
+        self._first_queued = 1  # the number of the first chain that is not submitted
         # By user_data: who gets the completion, the memory that the kernel reads, the socket, and whether
         # the chain only connects.
         self._pending: dict[int, tuple[CompletionHandler | None, array[int], SocketType, bool]] = {}
@@ -112,21 +152,23 @@ class Ring:
 
     def connect(self, handler: CompletionHandler, sock: SocketType, address: bytes, request: bytes) -> int:
         """Connect, and with a `request` send it and wait for the reply. Returns a number for `cancel`."""
-        place = self._reserve(3 if request else 1)
-        fd, number, length = sock.fileno(), self._number, len(address)
+        offset = self._reserve(3 if request else 1)
+        fd = sock.fileno()
+        number = self._number
+        length = len(address)
         self._number = number + 1
         memory = array("B", address + request)
         start, _length = memory.buffer_info()
         self._pending[number] = (handler, memory, sock, not request)
         if request:
             CHAIN.pack_into(
-                self._entries, place,
+                self._entries, offset,
                 CONNECT, LINKED, 0, fd, length, start, 0, 0, number,
                 SEND, LINKED, 0, fd, 0, start + length, len(request), socket.MSG_WAITALL, number,
                 POLL_ADD, 0, 0, fd, 0, 0, 0, select.POLLIN, number,
             )  # fmt: skip
         else:
-            SQE.pack_into(self._entries, place, CONNECT, 0, 0, fd, length, start, 0, 0, number)
+            SQE.pack_into(self._entries, offset, CONNECT, 0, 0, fd, length, start, 0, 0, number)
         return number
 
     def redirect(self, number: int, handler: CompletionHandler | None) -> None:
@@ -144,7 +186,7 @@ class Ring:
         self.submit()
 
     def _reserve(self, count: int) -> int:
-        """Queue `count` adjacent entries, to be written by the caller. Returns their place."""
+        """Queue `count` adjacent entries, to be written by the caller. Returns their byte offset."""
         if self._tail - self._submitted > ENTRIES - 2 * count:
             self.submit()
         index = self._tail & ENTRIES - 1
@@ -172,10 +214,13 @@ class Ring:
             self.submit()
             if self._tail - self._submitted == queued:
                 self._drop_queued()
-        while (head := words[self._cq_head]) != words[self._cq_tail] or self._fetch_overflow():
-            place = self._completions + (head & self._completions_mask) * CQE.size
-            number, result, _flags = CQE.unpack_from(self._queues, place)
-            words[self._cq_head] = head + 1 & COUNTER
+        while True:
+            head = words[self._cq_head]
+            if head == words[self._cq_tail] and not self._fetch_overflow():
+                break
+            offset = self._completions + (head & self._completions_mask) * CQE.size
+            number, result, _flags = CQE.unpack_from(self._queues, offset)
+            words[self._cq_head] = (head + 1) & COUNTER
             self._complete(number, -result if result < 0 else 0)
             yield
         self._close_finished()
@@ -193,6 +238,7 @@ class Ring:
         self.finished.clear()
 
     def _complete(self, number: int, error: int) -> None:
+        """Pass the result of a chain to its handler, or close the socket if the chain was cancelled."""
         handler, _memory, sock, is_bare = self._pending.pop(number, NOT_PENDING)
         if handler is not None and sock is not None:
             # Linux 6.12 completes a connect with 0 if an ICMP error arrives while it holds the socket's lock.

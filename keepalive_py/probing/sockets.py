@@ -27,7 +27,8 @@ __all__ = [
 ]
 
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
-SO_SNDBUFFORCE, SO_RCVBUFFORCE = 32, 33  # asm-generic/socket.h
+SO_SNDBUFFORCE: Final = 32  # asm-generic/socket.h
+SO_RCVBUFFORCE: Final = 33
 SHARED_BUFFER: Final = 64 << 20  # bytes; the kernel doubles it, which is 2 kB for each of 65,535 targets
 IP_BIND_ADDRESS_NO_PORT: Final = 24  # linux/in.h; in Python's socket module from 3.12
 IP_RECVERR: Final[dict[int, tuple[int, int]]] = {  # level and option, by family
@@ -57,8 +58,11 @@ def index_of(interface: str | None) -> int:
 
 
 def make_room(sock: SocketType) -> None:
-    """Raise the limits of a socket that all targets share; they take no memory. Packets that wait for the ARP
-    reply of a dead neighbour count against one, and the errors about them against the other."""
+    """Raise the buffer limits of a socket that all targets share. The limits themselves take no memory.
+
+    Packets that wait for the ARP reply of a dead neighbour count against the send buffer, and the errors
+    about them against the receive buffer.
+    """
     for forced, option in ((SO_SNDBUFFORCE, socket.SO_SNDBUF), (SO_RCVBUFFORCE, socket.SO_RCVBUF)):
         try:
             sock.setsockopt(socket.SOL_SOCKET, forced, SHARED_BUFFER)
@@ -71,8 +75,9 @@ def encode_sockaddr(address: SockAddr) -> bytes:
     host, port, *rest = address
     if not rest:
         return SOCKADDR_IN.pack(socket.AF_INET, port.to_bytes(2, "big"), socket.inet_aton(host))
+    flow_info, scope_id = rest
     return SOCKADDR_IN6.pack(
-        socket.AF_INET6, port.to_bytes(2, "big"), rest[0], socket.inet_pton(socket.AF_INET6, host), rest[1]
+        socket.AF_INET6, port.to_bytes(2, "big"), flow_info, socket.inet_pton(socket.AF_INET6, host), scope_id
     )
 
 
@@ -97,7 +102,9 @@ def open_probe_socket(family: int, kind: int, source: Source) -> SocketType:
 
 
 def set_source(sock: SocketType, source: Source) -> None:
-    """Raises LocalProbeError, and closes the socket then."""
+    """Apply the interface, mark and address of `source`. On an error, close the socket and raise
+    LocalProbeError.
+    """
     step = "socket option"
     try:
         if source.interface is not None:
@@ -135,13 +142,13 @@ def _bind(sock: SocketType, address: Address, source: Source) -> None:
 
 
 def ask_for_relay(sock: SocketType, port: int, ticket: bytes) -> None:
-    """Have the next connection of a socket from this local port take the path of a check.
+    """Send the ticket of a check with a `service_path` to the relay, for the next connection from `port`.
 
     The ticket reaches the relay through the same queue as the packets, and so before the SYN. That needs no
     privilege. If it is lost, the relay notices."""
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM | FLAGS) as messenger:
-        for each in (sock, messenger):
-            each.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
+        for sender in (sock, messenger):
+            sender.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
         messenger.sendto(port.to_bytes(2) + ticket, ("127.0.0.1", DISCARD_PORT))
 
 

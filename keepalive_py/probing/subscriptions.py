@@ -1,4 +1,9 @@
-"""Keeps one subscription of the engine for each check of the configuration."""
+"""Keeps one subscription of the engine for each check of the configuration.
+
+The daemon calls `Probes.configure` with its services. The *phase* of a check is the offset of its runs within
+the interval, which spreads the checks over time. A server is *joining* from when it enters a pool, or returns
+to it, until its check passes.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,7 @@ OnVerdict = Callable[[CheckerState, Verdict, float, float], float]
 
 
 class Probes:
-    """The subscriptions by check.
+    """The engine's subscriptions, one for each scheduled health check.
 
     `remembered` has the due times of the checks in the previous process: a check keeps its phase over a
     restart.
@@ -136,11 +141,14 @@ class Probes:
     def find_overdue(self) -> list[CheckerState]:
         """Return the checks that have had no verdict for three intervals, because their run does not end."""
         now = self.engine.clock()
-        return [checker for checker, each in self.subscriptions.items() if each.is_overdue(now)]
+        return [
+            checker for checker, subscription in self.subscriptions.items() if subscription.is_overdue(now)
+        ]
 
     def forget_removed(self, among: Iterable[CheckerState] | None = None) -> None:
         """End the subscriptions of checks that a reload or a pool has removed, `among` these or all."""
-        for checker in list(self.subscriptions) if among is None else among:
+        candidates = list(self.subscriptions) if among is None else among
+        for checker in candidates:
             if checker.is_removed and checker in self.subscriptions:
                 self.engine.remove(self.subscriptions.pop(checker))
                 self._departing.discard(checker)

@@ -34,7 +34,10 @@ def client_context(
     files: SslFiles | None, verify: bool = False, ca_file: str | None = None
 ) -> ssl.SSLContext:
     """Return the context for a client certificate. Raises LocalProbeError if its files cannot be used."""
-    authority = (ca_file or (files.ca if files else None)) if verify else None
+    authority = None
+    if verify:
+        default_authority = files.ca if files else None
+        authority = ca_file or default_authority
     certificate = files.certificate if files else None
     if not verify and certificate is None:
         return _lenient(create_context(ciphers=CIPHERS))
@@ -51,7 +54,7 @@ def forget_contexts() -> None:
     _load_context.cache_clear()
 
 
-@lru_cache(maxsize=64)  # a context that was too late for one check serves the next
+@lru_cache(maxsize=64)  # a context that was loaded too late for one check serves the next
 def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -> ssl.SSLContext:
     files = files or SslFiles()
     disk.touch(authority, files.certificate, files.key)
@@ -81,6 +84,7 @@ def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -
 
 
 def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
+    """Make the context accept any certificate and old protocol versions."""
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
     with warnings.catch_warnings():
@@ -91,8 +95,10 @@ def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
 
 
 class TlsConnection:
-    """The client side of TLS over a `Connection`, with the same operations. It stops reading if
-    `gives_way` says so: a server can send records without end that have no data."""
+    """The client side of TLS over a `Connection`, with the same operations.
+
+    It stops reading when `gives_way` returns True, because a server can send empty records without end.
+    """
 
     __slots__ = ("_connection", "_gives_way", "_incoming", "_outgoing", "_tls", "clean_close", "limit")
 

@@ -40,9 +40,10 @@ OnResult = Callable[[ProbeFailed | None], None]
 
 
 class HalfOpenCheck:
-    """The SYN to one target, made once and sent for each run. The wheel holds it for the next transmission.
+    """The SYN to one target, encoded once and sent for each run. The timer wheel calls `expire` to resend it.
 
-    `is_valid` ends with a run without an answer: the route and with it the source address may have changed.
+    After a run without an answer, `is_valid` is False and the caller prepares a new check: the route, and
+    with it the source address, may have changed.
     """
 
     __slots__ = (
@@ -60,7 +61,8 @@ class HalfOpenCheck:
 
     def __init__(self, syn_socket: SynSocket, request: SendSyn, on_result: OnResult) -> None:
         self._socket = syn_socket
-        self._delay, self._ticket = 0.0, request.source.ticket
+        self._delay = 0.0  # until the next retransmission
+        self._ticket = request.source.ticket
         self.port = request.target.port
         self.address = sockaddr(Endpoint(request.target.address, 0), request.source.interface)
         self.is_valid = request.source.interface is None  # its index changes when it is created anew
@@ -109,8 +111,9 @@ class HalfOpenSockets:
         self._sockets: dict[tuple[Source, Address], SynSocket] = {}
 
     def prepare(self, request: SendSyn, on_result: OnResult) -> HalfOpenCheck:
-        fixed = None if request.source.is_optional else request.source.address
-        key = (replace(request.source, ticket=b""), fixed or local_address(request))
+        """Return a check on the socket for its source. Reopen that socket if its interface was recreated."""
+        bind_address = None if request.source.is_optional else request.source.address
+        key = (replace(request.source, ticket=b""), bind_address or local_address(request))
         syn_socket = self._sockets.get(key)
         if syn_socket is not None and syn_socket.index != index_of(request.source.interface):
             self._sockets.pop(key).close()
@@ -126,7 +129,7 @@ class HalfOpenSockets:
 
 
 class SynSocket:
-    """The raw socket of one source address, and a socket that reserves the port. It does not listen."""
+    """The raw socket of one source address, and a TCP socket that reserves the port without listening."""
 
     def __init__(self, reactor: Reactor, source: Source, address: Address) -> None:
         self.reactor = reactor
@@ -160,7 +163,8 @@ class SynSocket:
             except OSError:
                 return
             if self.source.address.version == 4:
-                packet = packet[(packet[0] & 15) * 4 :]
+                ip_header_length = (packet[0] & 0x0F) * 4
+                packet = packet[ip_header_length:]
             if len(packet) >= ANSWER.size:
                 self._on_segment(address[0], *ANSWER.unpack_from(packet))
 

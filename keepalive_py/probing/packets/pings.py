@@ -44,8 +44,11 @@ OnResult = Callable[[float | ProbeFailed], None]
 
 
 class PendingEcho:
-    """The request to one target, made once and sent for each run. `on_result` gets the round-trip time in
-    seconds, or the failure. With an interface it is not `is_valid` for another run: its index may change."""
+    """The echo request to one target, prepared once and sent for each run.
+
+    `on_result` gets the round-trip time in seconds, or the failure. `is_valid` says that the next run may
+    reuse this object. It is False with a source interface, whose index may change.
+    """
 
     __slots__ = ("_socket", "address", "is_valid", "on_result", "payload_size", "sent_at", "sequence")
 
@@ -109,10 +112,12 @@ class EchoSocket:
         self._socket.close()
 
     def send(self, echo: PendingEcho) -> None:
-        sequence, size = self._next_sequence(), echo.payload_size
+        sequence = self._next_sequence()
+        size = echo.payload_size
         if size not in self._encoders:
             self._encoders[size] = echo_encoder(self._family, self._identifier, payload(size))
-        packet, address = self._encoders[size](sequence), echo.address
+        packet = self._encoders[size](sequence)
+        address = echo.address
         try:
             self._socket.sendto(packet, address)
         except OSError:
@@ -122,7 +127,8 @@ class EchoSocket:
                 self._socket.sendto(packet, address)
             except OSError as error:
                 raise classify_errno(error.errno or 0, "ping") from None
-        echo.sequence, echo.sent_at = sequence, self._reactor.clock()
+        echo.sequence = sequence
+        echo.sent_at = self._reactor.clock()
         self.pending[sequence] = echo
 
     def _next_sequence(self) -> int:
@@ -193,10 +199,13 @@ def _open(family: Family, source: Source) -> tuple[SocketType, bool]:
         return open_socket(family, socket.SOCK_DGRAM, source, PROTOCOL[family]), False
     except LocalProbeError:
         sock = open_socket(family, socket.SOCK_RAW, source, PROTOCOL[family])
+    # The filters have one bit for each ICMP type, in words of 32 bits. Block all types but the echo reply.
+    word, bit = divmod(REPLY[family], 32)
+    all_but_reply = ~(1 << bit) & 0xFFFFFFFF
     if family is Family.INET:
-        sock.setsockopt(*ICMP_FILTER, struct.pack("=I", ~(1 << 0) & 0xFFFFFFFF))
+        sock.setsockopt(*ICMP_FILTER, struct.pack("=I", all_but_reply))
     else:
         blocked_types = [0xFFFFFFFF] * 8
-        blocked_types[129 >> 5] &= ~(1 << (129 & 31)) & 0xFFFFFFFF
+        blocked_types[word] = all_but_reply
         sock.setsockopt(*ICMP6_FILTER, struct.pack("=8I", *blocked_types))
     return sock, True

@@ -28,8 +28,11 @@ Result = bytes | ProbeFailed | LocalProbeError
 
 
 class RawTcpProbe:
-    """Calls `on_result` once, with the bytes of the peer or an exception. The wheel holds it for its
-    retransmissions; the time limit is up to the caller."""
+    """The connection of one run of TOA_CHECK.
+
+    It calls `on_result` once, with the received bytes or an exception. The timer wheel calls `expire` for
+    retransmissions. The caller enforces the timeout.
+    """
 
     def __init__(
         self, reactor: Reactor, request: RequestWithTcpOption, on_result: Callable[[Result], None]
@@ -93,7 +96,8 @@ class RawTcpProbe:
             self._reactor.wheel.put(self, self._client.deadline)
 
     def _check_state(self) -> None:
-        state, received = self._client.state, bytes(self._client.received[: self._request.limit])
+        state = self._client.state
+        received = bytes(self._client.received[: self._request.limit])
         is_complete = state is State.FINISHED or len(received) >= self._request.limit
         if is_complete or (state is State.RESET and received):
             self._finish(received)
