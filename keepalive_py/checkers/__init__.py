@@ -1,4 +1,8 @@
-"""The registry of checkers: one file and one line here for each kind."""
+"""The kinds of health check, such as TCP_CHECK. Each has one module, and one line in MODULES.
+
+A module declares the keywords of its block, implements the protocol, and exports both as `CHECKER`. The
+`probing` package runs the checks; `operations` describes the interface between the two.
+"""
 
 from __future__ import annotations
 
@@ -29,12 +33,12 @@ MODULES: Final = {  # in the order of docs/reference.md
     "LDAP_CHECK": "called.ldap",
     "GRPC_CHECK": "called.grpc",
 }
-# The daemon imports these with the first file that has them, and all others at its start.
+# The daemon imports these when a configuration first uses them, and all others at its start.
 ON_DEMAND: Final = ("EXPECT_CHECK", "PYTHON_CHECK", "MYSQL_CHECK", "PGSQL_CHECK", "LDAP_CHECK", "GRPC_CHECK")
 
 
 class Registry(Mapping[str, Checker]):
-    """The checkers by kind. Each is imported when it is first used: all together take a tenth of `-t`."""
+    """The checkers by kind. Each is imported at its first use: importing all takes a tenth of `-t`'s time."""
 
     def __init__(self) -> None:
         self._imported: dict[str, Checker] = {}

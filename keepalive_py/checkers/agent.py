@@ -120,12 +120,14 @@ def _read_line(config: AgentCheck) -> Generator[Operation, Any, str]:
     yield connection(config)
     if config.send:
         yield Send(encode_text(config.send.replace("\\n", "\n")), config.connect_timeout)
-    reply, timeout = b"", config.connect_timeout
+    reply = b""
+    timeout = config.connect_timeout
     while len(reply) < MAX_LINE_LENGTH and not LINE_END.search(reply):
         data = yield Receive(CHUNK_SIZE, timeout)
         if not data:
             break
-        reply, timeout = reply + data, REMAINING
+        reply += data
+        timeout = REMAINING
     line = LINE_END.split(reply, maxsplit=1)[0]
     if len(line) >= MAX_LINE_LENGTH:
         raise ProbeFailed(Reason.BAD_ANSWER, f"the reply is longer than {MAX_LINE_LENGTH - 1} bytes")
@@ -142,9 +144,10 @@ def evaluate(line: str, weight: int) -> Verdict | None:
         if word in DOWN_WORDS:
             return Failed(Reason.AGENT, reason.strip() or word)
         if word == "drain":
-            share, valid = 0, True
-        elif percent and share != 0:
-            share, valid = int(percent[1]), True
+            share = 0
+            valid = True
+        elif percent and share != 0:  # a later percentage does not undo `drain` or 0%
+            share = int(percent[1])
         valid = valid or word in UP_WORDS or bool(percent) or word.startswith(IGNORED_PREFIX)
     if not valid:
         return None
@@ -156,7 +159,9 @@ def evaluate(line: str, weight: int) -> Verdict | None:
 def _scale(weight: int, share: int) -> int:
     """Return `share` percent of `weight`: at least 1, unless one of them is 0."""
     scaled = (weight * share + 50) // 100
-    return min(max(scaled, 1) if weight and share else scaled, MAX_WEIGHT)
+    if weight and share:
+        scaled = max(scaled, 1)
+    return min(scaled, MAX_WEIGHT)
 
 
 def _no_reply(config: AgentCheck, reason: Reason, detail: str) -> Verdict:

@@ -93,7 +93,11 @@ class DnsCheck(NetworkCheckConfig):
 
 
 class NextQuery:
-    """`data` is the query of the next run. It begins with a random identifier of two bytes."""
+    """The state of a DNS_CHECK between runs; it implements `Exchange`.
+
+    `data` is the query of the next run, which begins with a random identifier of two bytes. `open` is the
+    operation that opens the socket.
+    """
 
     __slots__ = ("data", "open")
     LIMIT: ClassVar[int] = MAX_REPLY_BYTES
@@ -104,6 +108,7 @@ class NextQuery:
         self.renew()
 
     def renew(self) -> None:
+        """Give the query a new identifier."""
         self.data = IDENTIFIERS.getrandbits(16).to_bytes(2) + self.data[2:]
 
     def recognize(self, reply: bytes) -> Passed | None:
@@ -129,7 +134,8 @@ def dns_check(config: DnsCheck, memory: NextQuery) -> Probe:
         yield Send(query)
         code = None
         while code is None:
-            code = response_code((yield READ), query[:2])
+            reply = yield READ
+            code = response_code(reply, query[:2])
     except ProbeFailed as failed:
         return Failed(failed.reason, _read_error(failed))
     return Failed(Reason.BAD_ANSWER, f"read error occurred. (rcode = {code})") if code else PASSED

@@ -119,32 +119,37 @@ def expect_check(config: ExpectCheck) -> Probe:
             reply = yield from _wait_for(step, reply, config)
             continue
         reply = b""
-        yield (
-            Send(step.value.encode(), config.connect_timeout)
-            if step.keyword == "send"
-            else config.handshake()
-        )
+        if step.keyword == "send":
+            yield Send(step.value.encode(), config.connect_timeout)
+        else:
+            yield config.handshake()
     return PASSED
 
 
 def _wait_for(step: Step, reply: bytes, config: ExpectCheck) -> Generator[Operation, Any, bytes]:
     """Receive more of `reply` until it meets the expectation, and return it. Raises ProbeFailed."""
     timeout = config.connect_timeout
-    while not (reply and (yield from _is_met(step, reply))):
-        try:
-            data = (yield Receive(MAX_REPLY_BYTES, timeout)) if len(reply) < MAX_REPLY_BYTES else b""
-        except ProbeFailed as failure:
-            if not reply:
-                raise ProbeFailed(failure.reason, f"expected {step.value!r}: {failure}") from None
-            data = b""
+    while True:
+        if reply:
+            is_met = yield from _is_met(step, reply)
+            if is_met:
+                return reply
+        data = b""
+        if len(reply) < MAX_REPLY_BYTES:
+            try:
+                data = yield Receive(MAX_REPLY_BYTES, timeout)
+            except ProbeFailed as failure:
+                if not reply:  # otherwise the wrong reply is reported below
+                    raise ProbeFailed(failure.reason, f"expected {step.value!r}: {failure}") from None
         if not data:
             reason = Reason.BAD_ANSWER if reply else Reason.CLOSED
             raise ProbeFailed(reason, f"expected {step.value!r}, got {_shown(reply, config)}")
-        reply, timeout = reply + data, REMAINING
-    return reply
+        reply += data
+        timeout = REMAINING
 
 
 def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
+    """Return whether the reply matches. A slow regex search is repeated in the thread for calculations."""
     if step.keyword == "expect":
         return encode_text(step.value) in reply
     search = partial(compile_pattern(step.value, REGEX_OPTIONS).search, reply, 0, None)

@@ -67,7 +67,9 @@ class SignedWeight(Kind):
 
     def write(self, value: tuple[int, bool | None]) -> str:
         weight, reverse = value
-        return f"{weight}{'' if reverse is None else ' reverse' if reverse else ' noreverse'}"
+        if reverse is None:
+            return str(weight)
+        return f"{weight} reverse" if reverse else f"{weight} noreverse"
 
 
 class FileMessages(CheckMessages):
@@ -147,8 +149,15 @@ def value_of(content: bytes) -> int:
     if match is None:
         return 0
     sign, hexadecimal, octal, decimal = match.groups()
-    number = int(hexadecimal or octal or decimal, 16 if hexadecimal else 8 if octal else 10)
-    return max(MIN_NUMBER, min(MAX_NUMBER, -number if sign == b"-" else number))
+    if hexadecimal:
+        number = int(hexadecimal, 16)
+    elif octal:
+        number = int(octal, 8)
+    else:
+        number = int(decimal)
+    if sign == b"-":
+        number = -number
+    return max(MIN_NUMBER, min(MAX_NUMBER, number))
 
 
 def misreading(content: bytes) -> str:
@@ -171,7 +180,9 @@ def file_verdict(check: FileCheck, value: int, server_weight: int) -> Verdict:
     change = value * check.weight * (-1 if check.reverse else 1)
     if change <= MIN_NUMBER:
         return Failed(Reason.FAULT, detail)
-    return Passed(detail, weight=server_weight + min(change, MAX_NUMBER) if change else None)
+    if not change:
+        return Passed(detail)
+    return Passed(detail, weight=server_weight + min(change, MAX_NUMBER))
 
 
 CHECKER: Final = Checker("FILE_CHECK", FileCheck, None)

@@ -1,8 +1,8 @@
 """MISC_CHECK: a command exits with status 0. keepalived.conf(5).
 
 With `misc_dynamic` the statuses 2..255 are a success too, with a weight of status - 2. A command that is
-killed or exceeds `misc_timeout` is a failure. One that cannot be executed says nothing about the server,
-but as in keepalived it does not keep it out from the start.
+killed or exceeds `misc_timeout` is a failure. If the command cannot be executed, the verdict is Unknown.
+As in keepalived, that verdict still ends the initial down state of `alpha`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ class MiscMessages(CheckMessages):
     def attempt(self, event: AttemptFailed) -> Line:
         if event.last:
             return None
-        number, check = event.attempt, event.check
+        number = event.attempt
+        check = event.check
         retries = f" on retry {number}/{check.retry}" if number else f", will do {_retries(check)}"
         return self._line(event, f"{_how(event.verdict)}{retries}{_exit(event.verdict)}")
 
@@ -151,14 +152,14 @@ def _with_account(draft: Draft, script: Script) -> Script:
     if account is None:
         return script
     user, group = account
-    name = user
+    name = user  # the name that is being looked up, for the message
     try:
         accounts.account(user)
         name = group
         accounts.account(user, group)
     except LookupError:
         draft.report("unknown-account", f"`{name}` is not an account on this host", field="user")
-        draft.refused = True  # for the state of the host, so the text is not damaged
+        draft.refused = True  # not `refuse`: the cause is this host, and the file is not damaged
     return replace(script, user=user, group=group)
 
 

@@ -1,5 +1,7 @@
 """The operations that a checker requests from the probing engine.
 
+A *probe* is one run of a health check, and its *verdict* is Passed, Failed or Unknown.
+
 A checker is a generator: it yields an operation and receives the result. The engine performs the I/O and
 owns sockets, timers and limits. If an operation fails, `ProbeFailed` is thrown into the generator; a
 checker that does not catch it fails for that reason, so protocol code needs no error handling. Errors of
@@ -42,14 +44,20 @@ class ProbeFailed(Exception):
 
 
 class SilenceInDoubt(ProbeFailed):
-    """A datagram got no reply while our probes had used up the ICMP errors that its host may send."""
+    """A UDP timeout that proves nothing: our checks had used up the host's ICMP rate limit.
+
+    See `probing.icmp_limits`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Source:
-    """Local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark. With
-    `is_optional`, the kernel chooses the address while this host lacks it. With a `path`, a connection
-    shows the relay its `ticket`."""
+    """The local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark.
+
+    With `is_optional`, the kernel chooses the address while this host lacks the configured one. `path` is the
+    check's `service_path`. With a path, `ticket` is sent to the relay before each connection: see
+    `probing.sockets.ask_for_relay`.
+    """
 
     address: Address | None = None
     port: int = 0
@@ -224,14 +232,20 @@ Probe = Generator[Operation, Any, Verdict]
 
 
 class Exchange(Protocol):
-    """The memory of a probe that opens its socket, sends `data`, and receives up to `LIMIT` bytes. The engine
-    may do that much before it starts the generator."""
+    """The `memory` of a check that opens a socket, sends `data`, and receives up to `LIMIT` bytes.
+
+    The engine may perform these steps without the generator, and starts the generator only if `recognize`
+    returns None. See `probing.exchange_run`.
+    """
 
     LIMIT: ClassVar[int]
     data: bytes
 
     def recognize(self, reply: bytes) -> Passed | None:
-        """End the run as the generator would if this reply is known to pass. Otherwise change nothing."""
+        """If this reply is known to pass, update the state as the generator would, and return the verdict.
+
+        Otherwise change nothing and return None.
+        """
 
 
 @dataclass(frozen=True, slots=True)
@@ -267,7 +281,8 @@ def source_of(config: NetworkCheckConfig) -> Source:
     if config.bindto is None and config.bind_if is None and not config.fwmark and config.service_path is None:
         return ANYWHERE
     port = config.bind_port if config.bindto is not None else 0
-    path, ticket = config.service_path, b"" if config.service_path is None else config.ticket()
+    path = config.service_path
+    ticket = b"" if path is None else config.ticket()
     return Source(config.bindto, port, config.bind_if, config.fwmark, config.is_bindto_optional, path, ticket)
 
 

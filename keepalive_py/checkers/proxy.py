@@ -28,4 +28,8 @@ def proxy_keyword() -> Any:
 
 def send_proxy_header(version: int, target: Endpoint) -> Generator[Operation, Any, None]:
     """Send the header on the open connection, within the rest of its timeout."""
-    yield Send(encode_v1((yield GetSource()), target) if version == 1 else LOCAL_V2)
+    if version == 1:
+        source = yield GetSource()
+        yield Send(encode_v1(source, target))
+    else:
+        yield Send(LOCAL_V2)

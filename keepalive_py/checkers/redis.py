@@ -74,7 +74,8 @@ def read_reply(timeout: float) -> Generator[Operation, Any, bytes]:
         data = yield Receive(MAX_REPLY_BYTES, timeout)
         if not data:
             break
-        reply, timeout = reply + data, REMAINING
+        reply += data
+        timeout = REMAINING
     return reply.partition(b"\r\n")[0]
 
 

@@ -31,7 +31,7 @@ from keepalive_py.net import Address, Endpoint
 from keepalive_py.wire.smtp import Reply, ReplyReader, command
 
 CHUNK_SIZE: Final = 512
-ANY: Final = 0
+ANY: Final = 0  # as the expected reply code: every reply passes
 HOST_FIELDS: Final = ("bindto", "bind_port", "bind_if", "connect_timeout", "fwmark")
 
 
@@ -57,8 +57,7 @@ class SmtpHost:
 
     def applied_to(self, check: SmtpCheck) -> SmtpCheck:
         written = {name: getattr(self, name) for name in HOST_FIELDS if getattr(self, name) is not None}
-        address, port = check.target.address, check.target.port
-        target = Endpoint(self.connect_ip or address, self.connect_port or port)
+        target = Endpoint(self.connect_ip or check.target.address, self.connect_port or check.target.port)
         return dataclasses.replace(check, hosts=(), target=target, **written)
 
 
@@ -112,7 +111,8 @@ class SmtpCheck(NetworkCheckConfig):
 
 
 def smtp_check(config: SmtpCheck) -> Probe:
-    server, reader = f"[{config.target.address}]:{config.target.port}", ReplyReader()
+    server = f"[{config.target.address}]:{config.target.port}"
+    reader = ReplyReader()
     try:
         yield connection(config)
     except ProbeFailed as failed:

@@ -41,7 +41,9 @@ class TlsCheckConfig(NetworkCheckConfig):
         return self.tls or self.tls_verify
 
     def handshake(self) -> StartTls:
-        name = self.sni_name or (str(self.target.address) if self.tls_verify else None)
+        name = self.sni_name or None
+        if name is None and self.tls_verify:
+            name = str(self.target.address)
         return StartTls(
             self.connect_timeout, name, clean_close=True, verify=self.tls_verify, ca_file=self.tls_ca
         )

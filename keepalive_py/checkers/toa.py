@@ -70,7 +70,8 @@ class ToaCheck(NetworkCheckConfig):
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
-        layout, client = draft.values.get("layout", ""), draft.values.get("client")
+        layout = draft.values.get("layout", "")
+        client = draft.values.get("client")
         version = _layout(layout, draft.values["target"]).version
         if client is not None and client.version != version:
             name = layout or f"toa{version}"

@@ -3,6 +3,9 @@
 Without `require_reply` the check passes with any reply, or after `connect_timeout` without one, if the
 datagram has left this host and the server could have sent an error. With it a reply is required, whose length
 and first bytes have to match. An empty datagram never matches a pattern (with keepalived it does).
+
+If the server's ICMP rate limit may have hidden an error (`SilenceInDoubt`), the datagram is sent again. After
+MAX_DATAGRAMS such timeouts the verdict is Unknown.
 """
 
 from __future__ import annotations
@@ -65,7 +68,8 @@ class UdpCheck(NetworkCheckConfig):
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
-        least, most = draft.values["min_reply_length"], draft.values["max_reply_length"]
+        least = draft.values["min_reply_length"]
+        most = draft.values["max_reply_length"]
         if least > most:
             summary = f"min_reply_length {least} is above max_reply_length {most}: no reply can match"
             draft.report("bad-range", summary, field="min_reply_length")
@@ -96,12 +100,11 @@ def udp_check(config: UdpCheck) -> Probe:
 def _evaluate(reply: bytes, config: UdpCheck) -> Verdict:
     if not config.require_reply or not config.require_reply[0]:
         return PASSED
-    least, most = max(config.min_reply_length, 1), config.max_reply_length
-    if not least <= len(reply) <= most:
+    if not max(config.min_reply_length, 1) <= len(reply) <= config.max_reply_length:
         return Failed(Reason.BAD_ANSWER, "reply length mismatch")
-    return (
-        PASSED if _matches(reply, config.require_reply) else Failed(Reason.BAD_ANSWER, "reply data mismatch")
-    )
+    if not _matches(reply, config.require_reply):
+        return Failed(Reason.BAD_ANSWER, "reply data mismatch")
+    return PASSED
 
 
 def _matches(reply: bytes, pattern: Pattern) -> bool:

@@ -1,4 +1,9 @@
-"""What the checks in a worker share: the user, the options for the function, and the login."""
+"""Base classes for the checks that call a Python function in a worker process.
+
+PYTHON_CHECK calls a function of the user. The checks for databases, LDAP and gRPC call one of ours. This
+module has their common keywords: the worker's account, the function's options, and the login. The
+`python_checks` package runs the workers.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +24,8 @@ __all__ = ["CalledCheck", "DatabaseCheck", "Function", "LoginCheck", "Option", "
 
 @dataclass(frozen=True, slots=True)
 class Option:
+    """A name and a value that the function of a check receives."""
+
     name: str
     value: str | Secret
 
@@ -41,7 +48,10 @@ class RunsAs:
 
 @dataclass(frozen=True, slots=True)
 class Function:
-    """`name` is FILE:FUNCTION or MODULE:FUNCTION. A function that `is_ours` also gets a context for `tls`."""
+    """The function that a check calls.
+
+    `name` is FILE:FUNCTION or MODULE:FUNCTION. A function that `is_ours` also gets a context for `tls`.
+    """
 
     name: str
     is_ours: bool = False
@@ -54,11 +64,14 @@ class Function:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CalledCheck(TlsCheckConfig):
-    """`python_checks.vetting` sets what only the host knows: the account, the contents of the option files,
-    and the `obstacle` that keeps the check from running."""
+    """The configuration of a check that runs in a worker.
+
+    `python_checks.vetting` later sets the fields that depend on the host: the account (`runs_as`), the
+    contents of the option files (`from_files`), and the reason why the check cannot run, if any (`obstacle`).
+    """
 
     IN_WORKER: ClassVar[bool] = True
-    EXTRA: ClassVar[str] = ""  # of the distribution, with the client library
+    EXTRA: ClassVar[str] = ""  # the package extra that installs the client library
 
     user: tuple[str, str | None] | None = keyword(
         "user", Account(), default=None, on_missing=OnMissingValue.ERROR,
@@ -116,10 +129,15 @@ class LoginCheck(CalledCheck):
         return Function(f"keepalive_py.python_checks.clients.{self.EXTRA}:check", is_ours=True, tls=tls)
 
     def written_options(self) -> Iterator[Option]:
-        others = {*(each.name for each in keywords_of(CalledCheck)), "password_file"}
-        for each in keywords_of(type(self)):
-            if each.name not in others and (value := getattr(self, each.into)) != each.default:
-                yield Option(each.name, value if each.secret else str(value))
+        """Yield the keywords of the subclasses that differ from their defaults."""
+        excluded = {declared.name for declared in keywords_of(CalledCheck)}
+        excluded.add("password_file")
+        for declared in keywords_of(type(self)):
+            if declared.name in excluded:
+                continue
+            value = getattr(self, declared.into)
+            if value != declared.default:
+                yield Option(declared.name, value if declared.secret else str(value))
 
     def option_files(self) -> tuple[Option, ...]:
         return () if self.password_file is None else (Option("password", self.password_file),)

@@ -1,4 +1,5 @@
-"""PYTHON_CHECK: a function of the user decides."""
+"""PYTHON_CHECK: a Python function of the user decides whether the server is up. This file has its
+keywords."""
 
 from __future__ import annotations
 
@@ -20,6 +21,7 @@ from keepalive_py.config.schema.value_types import Text, words_of
 from keepalive_py.config.secret import Secret
 from keepalive_py.dataclasses import dataclass
 
+# /absolute/path.py:function or package.module:function
 FUNCTION: Final = re.compile(r"(/[^\0]+\.py|[^\W\d]\w*(\.[^\W\d]\w*)*(?<!\.py)):[^\W\d]\w*")
 LOOKS_SECRET: Final = re.compile(r"(?i)passw|secret|token")
 
@@ -82,7 +84,8 @@ class PythonCheck(CalledCheck):
         values = draft.values
         if not values["call"]:
             draft.refuse("check-without-function", "PYTHON_CHECK has no valid call", "the check is ignored")
-        names = [option.name for field in ("options", "secret_options", "files") for option in values[field]]
+        all_options = (*values["options"], *values["secret_options"], *values["files"])
+        names = [option.name for option in all_options]
         for name in sorted({name for name in names if names.count(name) > 1}):
             draft.report("conflict", f"the option `{name}` is set twice", "remove one of the lines")
         for option in values["options"]:

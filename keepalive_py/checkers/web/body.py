@@ -1,4 +1,8 @@
-"""The body of a response: its digest, and the search for a pattern in it, one window at a time."""
+"""Computes the digest of an HTTP response body and searches it for the url's `regex`, while it arrives.
+
+`http_get` passes each received piece to `Body.take`. A large body is searched in *windows* of WINDOW bytes,
+so that it need not be in memory as a whole.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,7 @@ if TYPE_CHECKING:
     from keepalive_py.checkers.web.http import Sequence, Url
 
 WINDOW: Final = 1 << 20  # bytes of a body that are searched before more is read
-FREE_WINDOWS: Final = 4  # the searches of further ones share a quarter of a processor with the slow ones
+FREE_WINDOWS: Final = 4  # later windows get a penalty, like slow searches: together a quarter of a processor
 CONTEXT: Final = 4096  # bytes that stay in front of the next search, for assertions that look behind
 MAX_MATCH_LENGTH: Final = 16 << 20  # bytes
 # Short searches run in the event loop, others in the thread for calculations. Only small bodies count as
@@ -44,7 +48,8 @@ class Body:
         self.url = url
         self.digest: Any = None if url.digest is None else _empty_digest().copy()
         self.kept = None if url.regex is None else bytearray()
-        self.first, self.last = url.regex_min_offset, url.regex_max_offset
+        self.first = url.regex_min_offset
+        self.last = url.regex_max_offset
         self.failure: Failed | Unknown | None = None
         self.windows = 0  # that were searched to their end
         self._limit = WINDOW
@@ -55,7 +60,9 @@ class Body:
         return self.digest is not None or self.kept is not None
 
     def take(self, piece: bytes) -> bool:
-        """Return whether to search before more is read."""
+        """Add a piece of the body. Return whether a window is full, and has to be searched before more is
+        read.
+        """
         if self.digest is not None:
             self.digest.update(piece)
         if self.kept is None:
@@ -64,22 +71,31 @@ class Body:
         return len(self.kept) >= self._limit
 
     def continue_at(self, offset: int) -> None:
+        """Drop the bytes that were searched without a result. The next search begins at `offset` of
+        `kept`."""
         assert self.kept is not None
         self.windows += 1
         dropped = max(0, min(offset, len(self.kept)) - CONTEXT)
         del self.kept[:dropped]
-        self.first, self.last = offset - dropped, None if self.last is None else self.last - dropped
+        self.first = offset - dropped
+        if self.last is not None:
+            self.last -= dropped
         self._limit = len(self.kept) + WINDOW
         if len(self.kept) > MAX_MATCH_LENGTH:
             self.end(Failed(Reason.REGEX, f"a match would be longer than {MAX_MATCH_LENGTH >> 20} MB"))
 
     def end(self, failure: Failed | Unknown | None) -> None:
-        self.kept, self.failure = None, failure
+        """End the search. `failure` is None if the body has passed."""
+        self.kept = None
+        self.failure = failure
 
 
 def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
-    """Search what is kept of the body. The time limit is for each search, so one server's response cannot use
-    up the time of others."""
+    """Search `body.kept`, and then either end the search or prepare the next window.
+
+    `is_whole`: the body is complete. The time limit applies to each search, so one server's response cannot
+    use up the time of others.
+    """
     url = body.url
     if body.kept is None or url.regex is None:
         return None
@@ -87,7 +103,7 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
         pattern = compile_pattern(url.regex, url.regex_options)
     except UnusablePattern as error:
         return body.end(Failed(Reason.REGEX, f"the pattern cannot be used: {error}"))
-    found: bool | int | None = None
+    found: bool | int | None = None  # an int is the offset at which to continue; None: not searched yet
     if len(body.kept) <= INLINE_BODY_LENGTH and not memory.timeouts:
         try:
             found = pattern.search(body.kept, body.first, body.last, INLINE_SEARCH_TIMEOUT, is_whole=is_whole)

@@ -316,7 +316,14 @@ class HttpGet(HttpCheckConfig):
 
 
 class Request:
-    """What is the same in each run for one url."""
+    """The parts of a request for one url that are the same in every run, computed once.
+
+    - `data`: the encoded request.
+    - `hello`: the TLS handshake; None for HTTP_GET.
+    - `first_read`, `next_read`: the operations that receive the response.
+    - `criteria`: the url's key in GOOD_REPLIES.
+    - `whole`: the verdict when this url completes the sequence.
+    """
 
     __slots__ = ("criteria", "data", "first_read", "hello", "next_read", "url", "whole")
 
@@ -326,9 +333,12 @@ class Request:
         host = url.virtualhost or config.virtualhost or host_of(config.target)
         self.url = url
         self.hello = hello
-        headers = [[header.text for header in each] for each in (config.headers, url.headers) if each]
+        check_headers = [header.text for header in config.headers]
+        url_headers = [header.text for header in url.headers]
         body = None if url.body is None else url.body.encode()
-        self.data = encode_get(url.path, host, config.http_protocol, *headers, method=url.method, body=body)
+        self.data = encode_get(
+            url.path, host, config.http_protocol, check_headers, url_headers, method=url.method, body=body
+        )
         self.criteria = _criteria(
             url.method,
             url.digest,
@@ -339,7 +349,8 @@ class Request:
             url.regex_min_offset,
             url.regex_max_offset,
         )
-        self.first_read, self.next_read = _read(config.connect_timeout), _read(read_timeout)
+        self.first_read = _read(config.connect_timeout)
+        self.next_read = _read(read_timeout)
         self.whole = _success(criterion(url), url.path, False)
 
 
@@ -363,14 +374,18 @@ def _criteria(*_values: object) -> object:
 
 
 class Sequence:
-    """The position in the list of urls. `timeouts`: searches in a row that took too long."""
+    """The state of a check between runs: its position in the list of urls. It implements `Exchange`.
+
+    `request` and `data` are for the next run. `timeouts` counts the regex searches in a row that took too
+    long.
+    """
 
     __slots__ = ("_position", "_repeating", "_requests", "data", "request", "timeouts")
     LIMIT: ClassVar[int] = CHUNK_SIZE
 
     def __init__(self, requests: tuple[Request, ...]) -> None:
         self._requests = requests
-        self._repeating = False
+        self._repeating = False  # the present url has failed; when it passes, the sequence restarts
         self._position = 0
         self.request = requests[0]
         self.data = self.request.data
@@ -415,12 +430,13 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
                 yield request.hello
             yield Send(request.data, config.connect_timeout)
         reply = yield request.first_read
-        if (known := memory.recognize(reply)) is not None:
-            return known
+        cached_verdict = memory.recognize(reply)
+        if cached_verdict is not None:
+            return cached_verdict
         reader = ResponseReader(url.method != "HEAD")
         body = None if url.digest is None and url.regex is None else Body(url)
         piece = reader.feed(reply)
-        is_whole = reader.complete and not reader.has_interim
+        is_cacheable = reader.complete and not reader.has_interim  # `reply` is the whole response
         unused_bytes = 0
         while True:
             if body is None or not body.is_needed:
@@ -429,7 +445,8 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
                 yield from search(body, memory, is_whole=False)
             if reader.complete or unused_bytes > MAX_UNUSED_BYTES:
                 break
-            piece = reader.feed((yield request.next_read))
+            received = yield request.next_read
+            piece = reader.feed(received)
         if reader.complete and reader.missing:
             yield Warn(config.target, f"{url.path} lacks {reader.missing} of its {reader.length} bytes")
         failed: Failed | Unknown | None = evaluate(url, reader, body)
@@ -440,7 +457,7 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
         memory.failed()
         raise
     if failed is None:
-        if is_whole:
+        if is_cacheable:
             GOOD_REPLIES.add(request.criteria, reply, with_body=body is not None or reader.length == CHUNKED)
         return memory.passed()
     memory.failed()

@@ -71,6 +71,7 @@ ESCAPES: Final = {
     r"\N": r"[^\n]",
 }
 IN_CLASS: Final = {r"\h": r" \t", r"\e": r"\x1b", r"\v": r"\n-\r"}
+# One token of a PCRE2 pattern, for `translate`.
 TOKEN: Final = re.compile(
     r"\\Q(?P<quoted>.*?)(?:\\E|\Z)"
     r"|\\x\{(?P<code>[0-9A-Fa-f]{1,8})\}"
@@ -81,8 +82,10 @@ TOKEN: Final = re.compile(
     re.DOTALL,
 )
 MAX_SIZE: Final = 200_000  # of a pattern with its repetitions written out, as `regex` compiles it
+# One item for `expanded_size`: a repetition {m,n} with m as group 1, a comment, a character class, an escape,
+# or any other character.
 ITEM: Final = r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}|\(\?#[^)]*\)|\[\^?\]?(?:\\.|[^]\\])*\]|\\.|."
-MAX_STRETCH: Final = 8  # of the time limit of a search on a busy node
+MAX_STRETCH: Final = 8  # the factor by which the time limit of a search may grow on a busy node
 
 
 class UnusablePattern(ValueError):
@@ -98,8 +101,8 @@ class Pattern:
     """A compiled pattern, shared by all checks that have it."""
 
     compiled: Any  # regex.Pattern
-    characters: bool
-    first_line: bool
+    characters: bool  # the option `utf`: search decoded text instead of bytes
+    first_line: bool  # the option `firstline`: a match must begin in the first line
 
     def search(
         self, body: bytes | bytearray, first: int, last: int | None, timeout: float, *, is_whole: bool = True
@@ -111,7 +114,8 @@ class Pattern:
         start = first
         if self.characters:
             decoder = codecs.getincrementaldecoder("utf-8")("surrogateescape")
-            text, start = decoder.decode(body, is_whole), len(decode_text(body[:first]))
+            text = decoder.decode(body, is_whole)
+            start = len(decode_text(body[:first]))
         try:
             match = self._search_within(timeout, text, start, is_partial=not is_whole)
         except (TimeoutError, MemoryError):  # `regex` uses up to 1 GB for backtracking
@@ -170,22 +174,26 @@ def compile_pattern(pattern: str, options: frozenset[str]) -> Pattern:
 
 def expanded_size(pattern: str) -> int:
     """Estimate the length of a translated pattern with the minimum of each repetition written out."""
-    groups, last = [0], 1  # the sizes of the open groups, and of what a repetition would apply to
+    group_sizes = [0]  # of the open groups, the innermost last
+    last_size = 1  # of the item that a repetition would apply to
     for item in re.finditer(ITEM, pattern):
-        if item[1] or item[0] == "+":
+        text = item[0]
+        minimum = item[1]
+        if minimum or text == "+":
             # The loop for further repetitions has one more copy.
-            copies = int("".join(item[1].split())) if item[1] else 1
-            groups[-1] += last * copies
-            last *= copies + 1
-        elif item[0] == "(":
-            groups.append(0)
-        elif item[0] == ")" and len(groups) > 1:
-            last = groups.pop() + 1
-            groups[-1] += last
-        elif not item[0].startswith("(?#"):
-            groups[-1] += 1
-            last = last if item[0].isspace() else 1  # the option `extended` skips blanks
-    return sum(groups)
+            copies = int("".join(minimum.split())) if minimum else 1
+            group_sizes[-1] += last_size * copies
+            last_size *= copies + 1
+        elif text == "(":
+            group_sizes.append(0)
+        elif text == ")" and len(group_sizes) > 1:
+            last_size = group_sizes.pop() + 1
+            group_sizes[-1] += last_size
+        elif not text.startswith("(?#"):
+            group_sizes[-1] += 1
+            if not text.isspace():  # the option `extended` skips blanks
+                last_size = 1
+    return sum(group_sizes)
 
 
 def translate(pattern: str, dollar_endonly: bool) -> str:
@@ -202,7 +210,9 @@ def translate(pattern: str, dollar_endonly: bool) -> str:
             members = -1
         else:
             parts.append(_in_class(token))
-            members += not (text == "^" and parts[-2] == "[")
+            is_negation = text == "^" and parts[-2] == "["
+            if not is_negation:
+                members += 1
     return "".join(parts)
 
 
