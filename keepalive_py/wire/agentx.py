@@ -17,10 +17,12 @@ Value = int | bytes | Oid | None
 
 HEADER_SIZE: Final = 20
 MAX_PAYLOAD: Final = 1 << 20  # SNMP messages are far smaller
-HAS_CONTEXT, NETWORK_ORDER = 0x08, 0x10
-INTERNET: Final = (1, 3, 6, 1)
+HAS_CONTEXT: Final = 0x08  # flags of the header
+NETWORK_ORDER: Final = 0x10
+INTERNET: Final = (1, 3, 6, 1)  # an OID with a prefix field begins with these numbers
 DEFAULT_PRIORITY: Final = 127
-UINT32, UINT64 = (1 << 32) - 1, (1 << 64) - 1
+UINT32: Final = (1 << 32) - 1
+UINT64: Final = (1 << 64) - 1
 
 
 class Pdu(enum.IntEnum):
@@ -113,7 +115,8 @@ class Payload:
 
     def __init__(self, header: Header, data: bytes) -> None:
         self._order = "!" if header.flags & NETWORK_ORDER else "<"
-        self._data, self._at = data, 0
+        self._data = data
+        self._at = 0  # the offset of the next field
 
     def numbers(self, layout: str) -> tuple[int, ...]:
         layout = self._order + layout
@@ -125,29 +128,37 @@ class Payload:
         return values
 
     def ranges(self) -> list[Range]:
-        found = []
+        ranges = []
         while self._at < len(self._data):
-            found.append(Range(*self._oid(), self._oid()[0]))
-        return found
+            start, includes_start = self._oid()
+            end, _ = self._oid()
+            ranges.append(Range(start, includes_start, end))
+        return ranges
 
     def variables(self) -> list[Variable]:
-        found = []
+        variables = []
         while self._at < len(self._data):
             (kind,) = self.numbers("H2x")
-            found.append(Variable(self._oid()[0], kind, self._value(kind)))
-        return found
+            oid, _ = self._oid()
+            variables.append(Variable(oid, kind, self._value(kind)))
+        return variables
 
     def _oid(self) -> tuple[Oid, bool]:
+        """Read an OID, and return it with its flag `include`."""
         count, prefix, include = self.numbers("BBBx")
         oid = self.numbers(f"{count}I")
-        return (*INTERNET, prefix, *oid) if prefix else oid, bool(include)
+        if prefix:
+            oid = (*INTERNET, prefix, *oid)
+        return oid, bool(include)
 
     def _value(self, kind: int) -> Value:
         if kind in NUMBERS:
             return self.numbers(NUMBERS[kind])[0]
         if kind in STRINGS:
-            (length,), start = self.numbers("I"), self._at
-            self.numbers(f"{length + -length % 4}x")
+            (length,) = self.numbers("I")
+            start = self._at
+            padding = -length % 4
+            self.numbers(f"{length + padding}x")  # skips the string, and checks that it is complete
             return self._data[start : start + length]
         if kind == Type.OID:
             return self._oid()[0]
@@ -198,6 +209,6 @@ def register_payload(subtree: Oid) -> bytes:
 
 
 def response(request: Header, variables: Iterable[Variable] = (), error: int = 0, index: int = 0) -> bytes:
-    """`index` is the place of the variable with the error, from 1."""
+    """`index` is the position of the variable with the error, from 1."""
     header = Header(Pdu.RESPONSE, NETWORK_ORDER, request.session, request.transaction, request.packet)
     return encode(header, struct.pack("!4xHH", error, index) + encode_variables(variables))

@@ -72,10 +72,13 @@ def check_section(data: bytes, method: Authentication, passwords: Mapping[int, b
     if length != expected or len(data) != PACKET.size + expected:
         raise WireError("wrong password" if size is None else "wrong authentication length")
     if size is None:
-        proof, received, sequence = password, data[PACKET.size + HEADER.size :], 0
+        proof = password
+        received = data[PACKET.size + HEADER.size :]
+        sequence = 0
     else:
-        proof, received = _digest(data[:-size], size, password), data[-size:]
-        sequence = SEQUENCED_HEADER.unpack_from(data, PACKET.size)[3]
+        proof = _digest(data[:-size], size, password)
+        received = data[-size:]
+        _kind, _length, _key_id, sequence = SEQUENCED_HEADER.unpack_from(data, PACKET.size)
     if not hmac.compare_digest(proof, received):
         raise WireError("wrong password")
     return Section(key_id, sequence)

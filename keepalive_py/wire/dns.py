@@ -25,8 +25,8 @@ __all__ = [
 HEADER: Final = struct.Struct("!HHHHHH")  # id, flags, then the counts of the four sections
 TAIL: Final = struct.Struct("!HH")  # type, class
 CLASS_IN: Final = 1
-QR: Final = 0x8000
-RD: Final = 0x0100
+QR: Final = 0x8000  # flag: the message is a response
+RD: Final = 0x0100  # flag: recursion desired
 MAX_LABEL_LENGTH: Final = 63
 MAX_NAME_LENGTH: Final = 255
 
@@ -94,6 +94,7 @@ def encode_query(query: Query) -> bytes:
 
 def response_code(message: bytes, identifier: bytes) -> int | None:
     """Return the code of a response to the query that began with these two bytes; None for anything else."""
-    if len(message) < HEADER.size or message[:2] != identifier or not message[2] & QR >> 8:
+    # Bytes 2 and 3 are the flags. QR is in the first, and the code is the low half of the second.
+    if len(message) < HEADER.size or message[:2] != identifier or not message[2] & (QR >> 8):
         return None
     return message[3] & 0x0F

@@ -47,7 +47,7 @@ MODES: Final = {
 METHODS: Final = {"MASQ": Forwarding.NAT} | {mode: method for method, mode in MODES.items()}
 PROXY_NUMBERS: Final = {1: "v1", 2: "v2", 17: "v1-insecure", 18: "v2-insecure"}
 HOST_NETMASK: Final = {Family.INET: MAX_UINT32, Family.INET6: 128}
-# Options that dpvs-agent 1.10.2 takes and never lists, with their names in an answer.
+# Options that dpvs-agent 1.10.2 accepts but never reports, with the names that they would have in an answer.
 UNTOLD: Final = {"proxy_protocol": "ProxyProto", "bps": "Bps", "limit_proportion": "LimitProportion"}
 MAX_SERVERS: Final = 256  # of one request
 
@@ -152,7 +152,9 @@ def merge_requests(requests: Iterable[Request]) -> Iterator[Request]:
     pending: Request | None = None
     for following in requests:
         if pending is not None and _are_mergeable(pending, following):
-            body = {"Items": [*(pending.body or {})["Items"], *(following.body or {})["Items"]]}
+            pending_servers = (pending.body or {})["Items"]
+            following_servers = (following.body or {})["Items"]
+            body = {"Items": [*pending_servers, *following_servers]}
             pending = Request(pending.method, pending.path, body, (*pending.steps, *following.steps))
             continue
         if pending is not None:
@@ -290,7 +292,7 @@ def read_servers(data: Json) -> Iterator[Destination]:
 
 
 def read_servers_with_stats(data: Json) -> Iterator[tuple[Destination, Json | None]]:
-    """Yield the same with their statistics. Servers that are listed without address are left out."""
+    """Yield the real servers with their statistics. Servers that are listed without address are left out."""
     for entry in reversed(items(data.get("RSs"))):
         try:
             spec = entry["Spec"]

@@ -18,10 +18,15 @@ __all__ = ["encode_gratuitous"]
 BROADCAST: Final = b"\xff" * 6
 ALL_NODES: Final = IPv6Address("ff02::1").packed
 ALL_NODES_HARDWARE: Final = bytes.fromhex("333300000001")  # RFC 2464 section 7
-ETH_P_ARP, ETH_P_IPV6 = b"\x08\x06", b"\x86\xdd"
+ETH_P_ARP: Final = b"\x08\x06"
+ETH_P_IPV6: Final = b"\x86\xdd"
+ICMPV6: Final = 58
+ADVERTISEMENT_LENGTH: Final = 32  # bytes of ICMPv6
+ADVERTISEMENT: Final = bytes((136, 0))  # type and code
 ARP_REQUEST: Final = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1)  # Ethernet, IPv4, lengths, request
-IPV6_HEADER: Final = struct.pack("!IHBB", 6 << 28, 32, 58, 255)  # 32 bytes of ICMPv6, hop limit 255
-ROUTER, OVERRIDE = 0x80, 0x20
+IPV6_HEADER: Final = struct.pack("!IHBB", 6 << 28, ADVERTISEMENT_LENGTH, ICMPV6, 255)  # hop limit 255
+ROUTER: Final = 0x80  # flags of the advertisement
+OVERRIDE: Final = 0x20
 TARGET_LINK_LAYER_ADDRESS: Final = b"\x02\x01"  # one unit of 8 bytes
 
 
@@ -32,9 +37,9 @@ def encode_gratuitous(address: Address, hardware_address: bytes, *, is_router: b
         target = BROADCAST + address.packed
         return BROADCAST + hardware_address + ETH_P_ARP + ARP_REQUEST + sender + target
     flags = OVERRIDE | (ROUTER if is_router else 0)
-    start, end = b"\x88\0", bytes([flags, 0, 0, 0]) + address.packed
-    end += TARGET_LINK_LAYER_ADDRESS + hardware_address
+    body = bytes([flags, 0, 0, 0]) + address.packed + TARGET_LINK_LAYER_ADDRESS + hardware_address
     addresses = address.packed + ALL_NODES
-    total = checksum(addresses + struct.pack("!II", 32, 58) + start + b"\0\0" + end)
-    message = start + struct.pack("!H", total) + end
+    pseudo_header = addresses + struct.pack("!II", ADVERTISEMENT_LENGTH, ICMPV6)
+    total = checksum(pseudo_header + ADVERTISEMENT + b"\0\0" + body)
+    message = ADVERTISEMENT + struct.pack("!H", total) + body
     return ALL_NODES_HARDWARE + hardware_address + ETH_P_IPV6 + IPV6_HEADER + addresses + message

@@ -1,13 +1,16 @@
-"""HTTP/1.0 and 1.1 for checks: one request, and the end of its response. Pure.
+"""HTTP/1.0 and 1.1 for health checks: encodes one request, and finds the status and end of its response.
+Pure.
 
-The request is the one of keepalived, byte for byte, unless it has more fields.
+The request is keepalived's, byte for byte, unless it has additional header fields.
 
-The response is read as keepalived reads it (any protocol name, a status of three digits, chunks not decoded)
-with these differences. Interim responses are skipped (RFC 9110 section 15.2), and headers may be large.
-A status line without a reason and header lines that end with
-LF alone are accepted (RFC 9112 sections 2.2 and 4). And a response ends where its framing says so (RFC 9112
-section 6.3), not only with the connection: a server that keeps the connection open does not let the check
-time out.
+The response is read as keepalived reads it (any protocol name, a status of three digits, chunks not decoded),
+with these differences:
+
+- Interim responses are skipped (RFC 9110 section 15.2), and headers may be large.
+- A status line without a reason, and header lines that end with LF alone, are accepted (RFC 9112 sections 2.2
+  and 4).
+- A response ends where its framing says so (RFC 9112 section 6.3), not only with the connection. So a server
+  that keeps the connection open does not make the check time out.
 """
 
 from __future__ import annotations
@@ -27,11 +30,8 @@ SWITCHING_PROTOCOLS: Final = 101  # the only final status below 200
 USER_AGENT: Final = "KeepAliveClient"
 # http_protocol of keepalived.conf(5): the version sent, and whether "Connection: close" is.
 PROTOCOLS: Final = {"1.0": ("1.0", False), "1.0C": ("1.0", True), "1.1": ("1.1", True)}
-METHODS_WITH_BODY: Final = (
-    "POST",
-    "PUT",
-    "PATCH",
-)  # they have a length even if it is 0 (RFC 9110 section 8.6)
+# These requests have a Content-Length even if it is 0 (RFC 9110 section 8.6).
+METHODS_WITH_BODY: Final = ("POST", "PUT", "PATCH")
 
 STATUS: Final = re.compile(rb"[^ \r\n]* ([0-9]{3})(?=[ \r\n])")
 EMPTY_LINE: Final = re.compile(rb"\n\r?\n")
@@ -40,7 +40,9 @@ CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\n]*)?\r?\n")
 CHUNK_LINE_LIMIT: Final = 4096
 LENGTH_DIGITS: Final = 18
 
-CHUNKED, UNTIL_CLOSED = -1, -2  # instead of the length of a body
+# Instead of the length of a body.
+CHUNKED: Final = -1
+UNTIL_CLOSED: Final = -2
 
 
 def encode_get(
@@ -49,10 +51,14 @@ def encode_get(
     """Encode the request. `protocol` is a key of PROTOCOLS, `host` the value of the Host field. Each of
     `more` has lines `Name: value`, which replace the earlier fields of their names."""
     version, close = PROTOCOLS[protocol]
-    fields = [f"User-Agent: {USER_AGENT}", *(["Connection: close"] if close else ()), f"Host: {host}"]
+    fields = [f"User-Agent: {USER_AGENT}"]
+    if close:
+        fields.append("Connection: close")
+    fields.append(f"Host: {host}")
     for lines in filter(None, more):
         names = set(map(_field_name, lines))
-        fields = [*(field for field in fields if _field_name(field) not in names), *lines]
+        fields = [field for field in fields if _field_name(field) not in names]
+        fields.extend(lines)
     if body is not None or method in METHODS_WITH_BODY:
         fields.append(f"Content-Length: {len(body or b'')}")
     head = "\r\n".join((f"{method} {path} HTTP/{version}", *fields, "\r\n"))
@@ -70,7 +76,10 @@ def end_of_headers(head: bytes) -> int:
 
 
 def outline(response: bytes) -> tuple[Any, ...] | None:
-    """Return the length of what follows the first headers, and all that `parse_headers` reads of them."""
+    """Return a key for all that `parse_headers` reads of a response; None if its headers are incomplete.
+
+    The key has the number of bytes after the first headers, the status line, and the framing fields.
+    """
     match = EMPTY_LINE.search(response)
     if match is None:
         return None
@@ -96,12 +105,20 @@ def parse_headers(head: bytes) -> tuple[int | None, int]:
             lengths.add(length.strip())
     # Without a length, or with an invalid or ambiguous one, the body ends with the connection.
     length = lengths.pop() if len(lengths) == 1 else b""
-    return status, int(length) if length.isdigit() and len(length) <= LENGTH_DIGITS else UNTIL_CLOSED
+    if length.isdigit() and len(length) <= LENGTH_DIGITS:
+        return status, int(length)
+    return status, UNTIL_CLOSED
 
 
 class ResponseReader:
-    """Reads a response in pieces. `status` is None until the headers are complete, and stays None if there
-    are none; `complete` says that the response has ended. Without `has_body` it is that to HEAD."""
+    """An incremental parser of one response. Pass the received pieces to `feed`.
+
+    `status` is None until the headers are complete, and stays None if there are none. `complete` says that
+    the response has ended. `has_body` is False for the response to HEAD.
+
+    The parser is a state machine, and `_framing` is the method for the next piece: first `_headers`, then
+    `_counted`, `_until_closed`, or `_chunked` followed by `_trailers`.
+    """
 
     __slots__ = (
         "_framing",
@@ -121,8 +138,8 @@ class ResponseReader:
         self.status: int | None = None
         self.complete = self.has_interim = False
         self.empty = True
-        self._head = b""
-        self._head_room = HEADER_LIMIT
+        self._head = b""  # incomplete headers, or an incomplete line of a chunked body
+        self._head_room = HEADER_LIMIT  # bytes that the headers may still take
         self.length = self._left = 0
         # Not a bound method: it would refer back to the reader, which only the garbage collector could free.
         self._framing: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
@@ -156,11 +173,14 @@ class ResponseReader:
             status, self._left = parse(head[:end])
             if status is None or not 100 <= status < 200 or status == SWITCHING_PROTOCOLS:
                 break
-            head, self.has_interim = head[end:], True
+            head = head[end:]  # skip an interim response
+            self.has_interim = True
             self._head_room -= end
         if not self._has_body:
             self._left = 0
-        self._head, self.status, self.length = b"", status, self._left
+        self._head = b""
+        self.status = status
+        self.length = self._left
         if self._left == CHUNKED:
             self._left = 0
             self._framing = ResponseReader._chunked
@@ -195,6 +215,10 @@ class ResponseReader:
         return piece[:position]
 
     def _size_line(self, piece: bytes, position: int) -> int:
+        """Read the size line of a chunk, and return the position after the bytes that were consumed.
+
+        After an invalid line, the body ends with the connection.
+        """
         end = piece.find(b"\n", position) + 1 or len(piece)
         self._head += piece[position:end]
         if not self._head.endswith(b"\n"):
@@ -208,7 +232,7 @@ class ResponseReader:
             self._framing = ResponseReader._until_closed
             return len(piece)
         self._left = int(size[1], 16) + line_end
-        if self._left == line_end:
+        if self._left == line_end:  # size 0: the last chunk
             self._left = 0
             self._framing = ResponseReader._trailers
             return end + len(self._trailers(piece[end:]))

@@ -49,11 +49,12 @@ def echo_encoder(family: Family, identifier: int, payload: bytes) -> Callable[[i
     Only that number changes the checksum (RFC 1624). The one of IPv6 stays zero: it covers addresses that
     only the kernel knows, so the kernel computes it (RFC 3542 section 3.1).
     """
-    kind, has_checksum = REQUEST[family], family is Family.INET
-    others = ~checksum(HEADER.pack(kind, 0, 0, identifier, 0) + payload) & 0xFFFF
+    kind = REQUEST[family]
+    has_checksum = family is Family.INET
+    sum_without_sequence = ~checksum(HEADER.pack(kind, 0, 0, identifier, 0) + payload) & 0xFFFF
 
     def encode(sequence: int) -> bytes:
-        total = others + sequence
+        total = sum_without_sequence + sequence
         check = ~(total + (total >> 16)) & 0xFFFF if has_checksum else 0
         return HEADER.pack(kind, 0, check, identifier, sequence) + payload
 

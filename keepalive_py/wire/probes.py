@@ -1,4 +1,7 @@
-"""The probes of the doctor as packets, and their answers as values. Pure.
+"""Encodes the test packets that the doctor sends to real servers, and decodes the answers. Pure.
+
+A *probe* is here such a packet, not a scheduled health check: a TCP segment or UDP datagram, possibly inside
+a tunnel, or a request of ARP or neighbour discovery.
 
 Standards: RFC 791, 792, 826 (ARP), 2003 and 2473 (IP in IP), 2784 (GRE), 4443, 4861, 8200, 9293;
 draft-ietf-intarea-gue.
@@ -16,22 +19,50 @@ from keepalive_py.net import Address, Endpoint
 from keepalive_py.wire import tcp
 from keepalive_py.wire.icmp import checksum
 
-ICMP, IPIP, TCP, UDP, IPV6, GRE, ICMP6 = 1, 4, 6, 17, 41, 47, 58
-ETHERTYPE: Final = {4: 0x0800, 6: 0x86DD}
+# IP protocol numbers.
+ICMP: Final = 1
+IPIP: Final = 4
+TCP: Final = 6
+UDP: Final = 17
+IPV6: Final = 41
+GRE: Final = 47
+ICMP6: Final = 58
+
+ETHERTYPE: Final = {4: 0x0800, 6: 0x86DD}  # by IP version
 ETHERTYPE_ARP: Final = 0x0806
+DONT_FRAGMENT: Final = 0x4000
+
+# Sizes of headers in bytes.
 IP_HEADER: Final = {4: 20, 6: 40}
 TCP_HEADER: Final = 20
+UDP_HEADER: Final = 8
+ICMP_HEADER: Final = 8
+GUE_HEADER: Final = 4
+GRE_HEADER: Final = 4
+GRE_HEADER_WITH_CHECKSUM: Final = 8
+
+GRE_HAS_CHECKSUM: Final = 0x80  # in the first byte
+MSS_OPTION: Final = 2  # of TCP
+NO_OPERATION: Final = 1  # a TCP option without a length
+
+# Hardware and protocol type, their lengths, operation, then hardware and IP address of sender and target.
 ARP: Final = struct.Struct(">HHBBH6s4s6s4s")
+ARP_REQUEST: Final = 1
+ARP_REPLY: Final = 2
 SOLICITED_NODE: Final = int(IPv6Address("ff02::1:ff00:0"))
-SOLICITATION, ADVERTISEMENT = 135, 136
+SOLICITATION: Final = 135  # types of ICMPv6
+ADVERTISEMENT: Final = 136
 # By the protocol, type and code of an ICMP message.
 PORT_UNREACHABLE: Final = ((ICMP, 3, 3), (ICMP6, 1, 4))
 TOO_BIG: Final = ((ICMP, 3, 4), (ICMP6, 2, 0))
 NO_PROTOCOL: Final = ((ICMP, 3, 2), (ICMP6, 4, 1))
+# By protocol and type: unreachable, time exceeded, and in IPv6 also too big and parameter problem.
 ERRORS: Final = ((ICMP, 3), (ICMP, 11), (ICMP6, 1), (ICMP6, 2), (ICMP6, 3), (ICMP6, 4))
 
 
 class Kind(enum.Enum):
+    """The outcome of a probe. The value completes a sentence about the server."""
+
     ACCEPTED = "accepts the connection"
     REFUSED = "refuses the connection"
     REJECTED = "answers with an ICMP error"
@@ -57,13 +88,14 @@ def ip_packet(source: Address, target: Address, protocol: int, payload: bytes, h
     ends = source.packed + target.packed
     if source.version == 6:
         return struct.pack(">IHBB", 6 << 28, len(payload), protocol, hops) + ends + payload
-    head = struct.pack(">BBHHHBB", 0x45, 0, 20 + len(payload), 0, 0x4000, hops, protocol)
+    head = struct.pack(">BBHHHBB", 0x45, 0, 20 + len(payload), 0, DONT_FRAGMENT, hops, protocol)
     return head + checksum(head + ends).to_bytes(2) + ends + payload
 
 
 def _summed(source: Address, target: Address, protocol: int, body: bytes, at: int, hops: int = 64) -> bytes:
     """Return a packet with the checksum of `body` and its pseudo header at offset `at` of the body."""
-    total = checksum(source.packed + target.packed + struct.pack(">II", len(body), protocol) + body) or 0xFFFF
+    pseudo_header = source.packed + target.packed + struct.pack(">II", len(body), protocol)
+    total = checksum(pseudo_header + body) or 0xFFFF
     return ip_packet(source, target, protocol, body[:at] + total.to_bytes(2) + body[at + 2 :], hops)
 
 
@@ -75,17 +107,21 @@ def segment(
 
 
 def datagram(source: Endpoint, target: Endpoint, payload: bytes = b"") -> bytes:
-    head = struct.pack(">HHHH", source.port, target.port, 8 + len(payload), 0)
-    return _summed(source.address, target.address, UDP, head + payload, 6)
+    head = struct.pack(">HHHH", source.port, target.port, UDP_HEADER + len(payload), 0)
+    return _summed(source.address, target.address, UDP, head + payload, at=6)
 
 
 def encapsulated(inner: bytes, source: Endpoint, server: Address, tunnel: Tunnel) -> bytes:
-    protocol = IPIP if inner[0] >> 4 == 4 else IPV6
+    """Wrap the IP packet `inner` in the tunnel to a real server."""
+    inner_version = inner[0] >> 4
+    protocol = IPIP if inner_version == 4 else IPV6
     if tunnel.type is TunnelType.GUE:
         return datagram(source, Endpoint(server, tunnel.port), bytes([0, protocol, 0, 0]) + inner)
     if tunnel.type is TunnelType.GRE:
-        head = struct.pack(">HH", 0x8000 if tunnel.checksum else 0, ETHERTYPE[inner[0] >> 4])
-        head += checksum(head + inner).to_bytes(2) + bytes(2) if tunnel.checksum else b""
+        flags = GRE_HAS_CHECKSUM if tunnel.checksum else 0
+        head = struct.pack(">BxH", flags, ETHERTYPE[inner_version])
+        if tunnel.checksum:
+            head += checksum(head + inner).to_bytes(2) + bytes(2)
         return ip_packet(source.address, server, GRE, head + inner)
     return ip_packet(source.address, server, protocol, inner)
 
@@ -94,9 +130,11 @@ def overhead(server: Address, tunnel: Tunnel) -> int:
     """Return the bytes that IPVS adds to each packet."""
     more = 0
     if tunnel.type is TunnelType.GUE:
-        more = 20 if tunnel.checksum & TunnelChecksum.REMCSUM else 12
+        more = UDP_HEADER + GUE_HEADER
+        if tunnel.checksum & TunnelChecksum.REMCSUM:
+            more += 8  # the GUE option for remote checksum offload
     elif tunnel.type is TunnelType.GRE:
-        more = 8 if tunnel.checksum else 4
+        more = GRE_HEADER_WITH_CHECKSUM if tunnel.checksum else GRE_HEADER
     return IP_HEADER[server.version] + more
 
 
@@ -104,25 +142,29 @@ def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, byt
     """Return the Ethernet type and the request for the link-layer address of `address`."""
     if address.version == 4:
         return ETHERTYPE_ARP, ARP.pack(
-            1, ETHERTYPE[4], 6, 4, 1, own_mac, source.packed, bytes(6), address.packed
+            1, ETHERTYPE[4], 6, 4, ARP_REQUEST, own_mac, source.packed, bytes(6), address.packed
         )
     group = IPv6Address(SOLICITED_NODE | int(address) & 0xFFFFFF)
-    body = bytes([SOLICITATION]) + bytes(7) + address.packed + b"\x01\x01" + own_mac
-    return ETHERTYPE[6], _summed(source, group, ICMP6, body, 2, hops=255)
+    source_link_layer_option = b"\x01\x01" + own_mac
+    body = bytes([SOLICITATION]) + bytes(7) + address.packed + source_link_layer_option
+    return ETHERTYPE[6], _summed(source, group, ICMP6, body, at=2, hops=255)
 
 
 def everybody(address: Address) -> bytes:
-    """Return the link-layer address at which all owners of an address get the result of `who_has`."""
+    """Return the broadcast or multicast MAC address to which the request of `who_has` is sent."""
     return b"\xff" * 6 if address.version == 4 else b"\x33\x33\xff" + address.packed[-3:]
 
 
 def claimed_address(ethertype: int, packet: bytes) -> Address | None:
     """Return the address that an ARP reply or a neighbour advertisement claims."""
     if ethertype == ETHERTYPE_ARP and len(packet) >= ARP.size:
-        fields = ARP.unpack_from(packet)
-        return ip_address(fields[6]) if fields[4] == 2 else None
-    if ethertype == ETHERTYPE[6] and len(packet) >= 64 and (packet[6], packet[40]) == (ICMP6, ADVERTISEMENT):
-        return ip_address(packet[48:64])
+        *_, operation, _sender_mac, sender, _target_mac, _target = ARP.unpack_from(packet)
+        return ip_address(sender) if operation == ARP_REPLY else None
+    if ethertype == ETHERTYPE[6] and len(packet) >= 64:
+        next_header = packet[6]
+        icmp_type = packet[IP_HEADER[6]]
+        if next_header == ICMP6 and icmp_type == ADVERTISEMENT:
+            return ip_address(packet[48:64])  # the target address
     return None
 
 
@@ -132,11 +174,10 @@ def parse_reply(packet: bytes) -> Reply | None:
         sender, receiver, protocol, body = split_packet(packet)
         if protocol == TCP:
             return _tcp_reply(sender, receiver, body)
-        return (
-            _icmp_reply(sender, (protocol, body[0], body[1]), body[8:])
-            if (protocol, body[0]) in ERRORS
-            else None
-        )
+        icmp_type, icmp_code = body[:2]
+        if (protocol, icmp_type) not in ERRORS:
+            return None
+        return _icmp_reply(sender, (protocol, icmp_type, icmp_code), body[ICMP_HEADER:])
     except (IndexError, KeyError, ValueError, struct.error):
         return None
 
@@ -144,7 +185,8 @@ def parse_reply(packet: bytes) -> Reply | None:
 def split_packet(packet: bytes) -> tuple[Address, Address, int, bytes]:
     """Return source, destination, protocol and payload. Raises IndexError, ValueError."""
     if packet[0] >> 4 == 4:
-        return ip_address(packet[12:16]), ip_address(packet[16:20]), packet[9], packet[(packet[0] & 15) * 4 :]
+        header_length = (packet[0] & 0x0F) * 4
+        return ip_address(packet[12:16]), ip_address(packet[16:20]), packet[9], packet[header_length:]
     return IPv6Address(packet[8:24]), IPv6Address(packet[24:40]), packet[6], packet[40:]
 
 
@@ -152,20 +194,33 @@ def _tcp_reply(sender: Address, receiver: Address, body: bytes) -> Reply | None:
     from_port, to_port, _, acknowledged, offset, flags, *_ = tcp.HEADER.unpack_from(body)
     if not flags & tcp.ACK or not flags & (tcp.SYN | tcp.RST):
         return None
-    options, mss = body[TCP_HEADER : (offset >> 4) * 4], 0
-    while len(options) >= 4 and options[0] and not mss:
-        mss = int.from_bytes(options[2:4]) if options[0] == 2 else 0
-        options = options[1 if options[0] == 1 else max(2, options[1]) :]
+    header_length = (offset >> 4) * 4
+    options = body[TCP_HEADER:header_length]
+    mss = 0
+    while len(options) >= 4 and options[0] and not mss:  # option 0 ends the list
+        option = options[0]
+        if option == MSS_OPTION:
+            mss = int.from_bytes(options[2:4])
+        length = 1 if option == NO_OPERATION else max(2, options[1])
+        options = options[length:]
     kind = Kind.REFUSED if flags & tcp.RST else Kind.ACCEPTED
     return Reply(kind, Endpoint(receiver, to_port), Endpoint(sender, from_port), acknowledged - 1, mss)
 
 
 def _icmp_reply(sender: Address, error: tuple[int, int, int], quoted: bytes) -> Reply | None:
+    """Decode an ICMP error from the probe that it quotes. `error` is its protocol, type and code."""
     source, target, protocol, body = split_packet(quoted)
-    is_gue = protocol == UDP and body[8:12] in (bytes([0, IPIP, 0, 0]), bytes([0, IPV6, 0, 0]))
+    is_gue = protocol == UDP and body[UDP_HEADER : UDP_HEADER + GUE_HEADER] in (
+        bytes([0, IPIP, 0, 0]),
+        bytes([0, IPV6, 0, 0]),
+    )
     is_tunnel = is_gue or protocol in (IPIP, IPV6, GRE)
     if is_tunnel:
-        start = 12 if is_gue else 0 if protocol != GRE else 8 if body[0] & 0x80 else 4
+        start = 0  # of the inner packet
+        if is_gue:
+            start = UDP_HEADER + GUE_HEADER
+        elif protocol == GRE:
+            start = GRE_HEADER_WITH_CHECKSUM if body[0] & GRE_HAS_CHECKSUM else GRE_HEADER
         source, target, protocol, body = split_packet(body[start:])
     if protocol not in (TCP, UDP):
         return None
@@ -175,5 +230,6 @@ def _icmp_reply(sender: Address, error: tuple[int, int, int], quoted: bytes) -> 
     elif protocol == UDP and error in PORT_UNREACHABLE:
         kind = Kind.REFUSED
     source_port, target_port, sequence = struct.unpack_from(">HHI", body)
-    detail = f"ICMP type {error[1]}, code {error[2]} from {sender}"
+    _, icmp_type, icmp_code = error
+    detail = f"ICMP type {icmp_type}, code {icmp_code} from {sender}"
     return Reply(kind, Endpoint(source, source_port), Endpoint(target, target_port), sequence, detail=detail)

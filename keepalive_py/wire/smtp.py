@@ -16,7 +16,7 @@ __all__ = ["MAX_REPLY_LENGTH", "Reply", "ReplyReader", "command"]
 
 # RFC 5321 section 4.5.3.1.5 allows 512 bytes per line.
 MAX_REPLY_LENGTH: Final = 16384
-CODE: Final = 3
+CODE: Final = 3  # digits of a reply code
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +54,9 @@ class ReplyReader:
 
 def _split(line: bytes) -> tuple[int, bool, str]:
     """Return the code, whether this is the last line, and the text. A line may have only the code."""
-    code, separator, text = line[:CODE], line[CODE : CODE + 1], line[CODE + 1 :]
+    code = line[:CODE]
+    separator = line[CODE : CODE + 1]
+    text = line[CODE + 1 :]
     if len(code) < CODE or not code.isdigit() or separator not in (b"", b" ", b"-"):
         raise WireError(f"not an SMTP reply: {line[:40].decode('latin-1')!r}")
     return int(code), separator != b"-", text.decode("utf-8", "replace")

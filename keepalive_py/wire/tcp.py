@@ -21,14 +21,20 @@ from keepalive_py.wire.toa import pad
 
 __all__ = ["ACK", "Client", "FIN", "PSH", "SegmentKind", "RST", "SYN", "Segment", "State", "encode", "parse"]
 
-FIN, SYN, RST, PSH, ACK = 1, 2, 4, 8, 16
+FIN: Final = 0x01
+SYN: Final = 0x02
+RST: Final = 0x04
+PSH: Final = 0x08
+ACK: Final = 0x10
 TCP: Final = 6
+# Ports, sequence and acknowledgment number, data offset, flags, window, checksum, urgent pointer.
 HEADER: Final = struct.Struct(">HHIIBBHHH")
 MODULUS: Final = 1 << 32
 MAX_DATA_SIZE: Final = 1220  # bytes of data that fit into every path (RFC 8200: 1280, less headers)
 MSS: Final = struct.pack(">BBH", 2, 4, MAX_DATA_SIZE)
 WINDOW: Final = 65535
-FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.5, 4.0  # seconds before a segment is sent again; doubled each time
+FIRST_RETRY_DELAY: Final = 0.5  # seconds before a segment is sent again; doubled each time
+MAX_RETRY_DELAY: Final = 4.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,8 +95,12 @@ class State(enum.Enum):
 
 
 class Client:
-    """A connection. The caller sends what `outgoing` holds, passes received segments to `receive`, and calls
-    `resend` when `deadline` has passed. `option` precedes all others, as from FULLNAT kernels."""
+    """The client side of one connection, without I/O.
+
+    The caller sends what `outgoing` holds, passes received segments to `receive`, and calls `resend` when
+    `deadline` has passed. `option` goes into the segments that `carriers` names, before all other options, as
+    from FULLNAT kernels. `first` is the initial sequence number.
+    """
 
     def __init__(
         self,
@@ -125,7 +135,8 @@ class Client:
     def send(self, data: bytes, now: float) -> None:
         """Send at most MAX_DATA_SIZE bytes. Can be called once."""
         self._unacknowledged = data
-        self._retry_delay, self.deadline = FIRST_RETRY_DELAY, now + FIRST_RETRY_DELAY
+        self._retry_delay = FIRST_RETRY_DELAY
+        self.deadline = now + FIRST_RETRY_DELAY
         self._push(PSH | ACK, self._option_in(SegmentKind.DATA), data)
 
     def receive(self, raw: bytes, now: float) -> None:
@@ -146,8 +157,10 @@ class Client:
         if segment.flags & RST:
             self.state = State.REFUSED
         elif segment.flags & SYN:
-            self._seq, self._ack = segment.ack, (segment.seq + 1) % MODULUS
-            self.state, self.deadline = State.OPEN, float("inf")
+            self._seq = segment.ack
+            self._ack = (segment.seq + 1) % MODULUS
+            self.state = State.OPEN
+            self.deadline = float("inf")
             self._push(ACK, self._option_in(SegmentKind.ACK))
 
     def _open(self, segment: Segment) -> None:
@@ -155,7 +168,9 @@ class Client:
             self._push(ACK, self._option_in(SegmentKind.ACK))
             return
         if self._unacknowledged and segment.ack == (self._seq + len(self._unacknowledged)) % MODULUS:
-            self._seq, self._unacknowledged, self.deadline = segment.ack, b"", float("inf")
+            self._seq = segment.ack
+            self._unacknowledged = b""
+            self.deadline = float("inf")
         is_next = segment.seq == self._ack and self.state is State.OPEN
         if is_next and (segment.payload or segment.flags & FIN):
             self.received += segment.payload

@@ -26,7 +26,8 @@ from keepalive_py.dataclasses import dataclass
 from keepalive_py.errors import WireError
 from keepalive_py.net import Address, Endpoint
 
-END_OF_OPTIONS, NO_OPERATION = 0, 1
+END_OF_OPTIONS: Final = 0
+NO_OPERATION: Final = 1
 EXPERIMENT: Final = 0xF989  # behind kind 254 this port is the mark of TCP Fast Open (RFC 7413)
 NETWORK4: Final = IPv4Address("198.18.0.0")  # RFC 2544: for tests, on no network
 NETWORK6: Final = IPv6Address("2001:db8::")  # RFC 3849: for documentation
@@ -45,7 +46,9 @@ class Layout:
     @property
     def length(self) -> int:
         """The size of the whole option in bytes."""
-        return 4 + (0 if self.magic is None else 4) + (4 if self.version == 4 else 16)
+        magic_length = 0 if self.magic is None else 4
+        address_length = 4 if self.version == 4 else 16
+        return 4 + magic_length + address_length  # kind, length and port take four bytes
 
 
 class Layouts(enum.Enum):
@@ -92,10 +95,13 @@ def options_of(raw: bytes) -> Iterator[tuple[int, bytes]]:
         if raw[offset] == NO_OPERATION:
             offset += 1
             continue
-        if offset + 1 >= len(raw) or not 2 <= raw[offset + 1] <= len(raw) - offset:
+        if offset + 1 >= len(raw):
             return
-        yield raw[offset], raw[offset + 2 : offset + raw[offset + 1]]
-        offset += raw[offset + 1]
+        length = raw[offset + 1]  # includes the two bytes of kind and length
+        if not 2 <= length <= len(raw) - offset:
+            return
+        yield raw[offset], raw[offset + 2 : offset + length]
+        offset += length
 
 
 def pad(options: bytes) -> bytes:

@@ -1,7 +1,7 @@
 """VRRP packets as values. Pure.
 
 Version 2 is RFC 3768, with the authentication of RFC 2338; version 3 is RFC 9568. Functions take and return
-the packet after the IP header, unless their name says otherwise. `decode` raises `Refused` for every packet
+the packet after the IP header, unless their name says otherwise. `decode` raises WireError for every packet
 that cannot be used at all; what depends on the receiver's settings is for the caller to check.
 """
 
@@ -28,9 +28,11 @@ GROUP_IPV4: Final = IPv4Address("224.0.0.18")
 GROUP_IPV6: Final = IPv6Address("ff02::12")
 TYPE_ADVERTISEMENT: Final = 1
 
+# Version and type, router ID, priority, number of addresses, interval (in version 2 behind the type of
+# authentication), checksum.
 HEADER: Final = struct.Struct("!BBBBHH")
 IPV4: Final = struct.Struct("!BBHHHBBH4s4s")
-AH: Final = struct.Struct("!BBHII12s")
+AH: Final = struct.Struct("!BBHII12s")  # next header, length, reserved, SPI, sequence number, integrity value
 AH_LENGTH: Final = AH.size
 ICV_LENGTH: Final = 12
 AUTHENTICATION_LENGTH: Final = 8
@@ -106,9 +108,11 @@ def decode(packet: bytes, family: int) -> Advert:
     version = first >> 4
     if version not in (2, 3):
         raise WireError(f"unknown version {version}")
-    size, kind = (4, IPv4Address) if family == 4 else (16, IPv6Address)
-    end = HEADER.size + count * size
-    if len(packet) < end + (AUTHENTICATION_LENGTH if version == 2 and family == 4 else 0):
+    size = 4 if family == 4 else 16
+    kind = IPv4Address if family == 4 else IPv6Address
+    end = HEADER.size + count * size  # of the addresses
+    password_length = AUTHENTICATION_LENGTH if version == 2 and family == 4 else 0
+    if len(packet) < end + password_length:
         raise WireError(f"packet too short ({len(packet)} bytes for {count} addresses)")
     return Advert(
         version=version,
@@ -118,7 +122,7 @@ def decode(packet: bytes, family: int) -> Advert:
         interval=timing & (0xFF if version == 2 else 0x0FFF),
         addresses=tuple(kind(packet[at : at + size]) for at in range(HEADER.size, end, size)),
         authentication=timing >> 8 if version == 2 else 0,
-        password=packet[end : end + AUTHENTICATION_LENGTH] if version == 2 and family == 4 else b"",
+        password=packet[end : end + password_length],
     )
 
 
@@ -149,7 +153,9 @@ def authentication_header(header: bytes, packet: bytes, sequence: int, password:
 def integrity_value(header: bytes, plain: bytes, packet: bytes, password: bytes) -> bytes:
     """Return the first 96 bits of HMAC-MD5 (RFC 2403). TOS, fragment and checksum count as 0; the TTL too for
     unicast, where routers change it."""
-    ttl = header[8] if header[16] >> 4 == 0xE else 0
+    is_multicast = header[16] >> 4 == 0xE  # the destination is in 224.0.0.0/4
+    ttl = header[8] if is_multicast else 0
+    # Version, TOS, length and identification, fragment, TTL, protocol, checksum, addresses.
     fixed = bytes((header[0], 0, *header[2:6], 0, 0, ttl, header[9], 0, 0, *header[12:20]))
     key = password[:AUTHENTICATION_LENGTH].ljust(AUTHENTICATION_LENGTH, b"\0")
     return hmac.digest(key, fixed + plain + packet, "md5")[:ICV_LENGTH]

@@ -50,11 +50,14 @@ def decode_trailer(data: bytes) -> Trailer:
 
 def is_valid(packet: bytes, source: Address, trailer: bytes, key: bytes) -> bool:
     """Tell whether the trailer was made with this key."""
-    start, value = trailer[:-VALUE_LENGTH], trailer[-VALUE_LENGTH:]
+    start = trailer[:-VALUE_LENGTH]
+    value = trailer[-VALUE_LENGTH:]
     return hmac.compare_digest(value, _compute(packet, source, start, key))
 
 
 def _compute(packet: bytes, source: Address, start: bytes, key: bytes) -> bytes:
-    prefix = bytes((source.version, packet[0] >> 4, packet[1], 0)) + source.packed.ljust(16, b"\0")
+    vrrp_version = packet[0] >> 4
+    router_id = packet[1]
+    prefix = bytes((source.version, vrrp_version, router_id, 0)) + source.packed.ljust(16, b"\0")
     parts = (prefix, packet[: CHECKSUM.start], b"\0\0", packet[CHECKSUM.stop :], start, bytes(VALUE_LENGTH))
     return hmac.digest(key, b"".join(parts), "sha256")[:VALUE_LENGTH]
