@@ -7,6 +7,7 @@
 | `connection_limits` | limits on the number of connections and on their time |
 | `routing`, `caller`, `tokens`, `guesses` | the resource of a request, its caller, the role that it needs |
 | `resource`, `fields`, `errors` | the declaration of resources, their parameters and errors |
-| `lanes` | the processor time of tokens |
-| `response_cache`, `json_rows` | shared responses; long lists in time slices |
+| `lanes` | limits on the CPU time that each token may use |
+| `response_cache` | responses that callers share |
+| `json_rows`, `compressed_body` | large responses: encoded in time slices, stored compressed |
 """

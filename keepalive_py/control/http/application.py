@@ -67,7 +67,7 @@ class HttpApplication:
         raise NotImplementedError
 
     def account_of(self, caller: Caller) -> Account:
-        """Return the account for the processor time of a caller's requests. This one has no limit."""
+        """Return the account for the processor time of a caller's requests. The default has no limit."""
         return Account(caller, (), ())
 
     def aiohttp_application(self) -> web.Application:
@@ -85,6 +85,7 @@ class HttpApplication:
                 check_role(route.resource, caller, self.token_hint)
                 return await account.pay_for(self.respond(request, route, caller))
             except UnknownToken as error:
+                # Slow down guessing. Meanwhile the connection counts as idle, so it can be evicted.
                 self.set_phase(request, ConnectionPhase.WAITING, HEAD_TIMEOUT)
                 await asyncio.sleep(REFUSAL_DELAY)
                 return error_response(error)
@@ -111,7 +112,7 @@ class HttpApplication:
 
 
 class Api(HttpApplication):
-    """Calls the handlers of the resources."""
+    """The control API: calls the handlers of the resources. `host` is the daemon, as the handlers see it."""
 
     def __init__(
         self,
@@ -158,6 +159,7 @@ class Api(HttpApplication):
                 if resource.method != "GET":
                     self.account_of(call.caller).charge(CHANGE_COST)
                     self.host.response_cache.clear(forgives=call.caller.operates_node)
+        # A shared response must not depend on the caller, except on the services that the caller may see.
         anonymous = dataclasses.replace(NOBODY, services=call.caller.services)
         impersonal = dataclasses.replace(call, caller=anonymous, header={})
 
@@ -217,7 +219,8 @@ async def write_response(
     response.content_length = raw.size
     await response.prepare(request)
     with contextlib.suppress(ConnectionError):  # the client left before the end
-        for chunk in raw.chunks if request.method != "HEAD" else ():
+        chunks = () if request.method == "HEAD" else raw.chunks
+        for chunk in chunks:
             await response.write(chunk)
             await asyncio.sleep(0)  # a client that reads fast must not hold up the checks
     return response
@@ -257,7 +260,9 @@ def api_error(error: web.HTTPException) -> ApiError:
 
 
 def error_response(error: ApiError) -> web.Response:
-    headers = {**COMMON_HEADERS, **({"WWW-Authenticate": "Bearer"} if error.status == 401 else {})}
+    headers = dict(COMMON_HEADERS)
+    if error.status == 401:
+        headers["WWW-Authenticate"] = "Bearer"
     return web.Response(
         body=encode_json(error.as_json()), status=error.status, content_type=JSON_TYPE, headers=headers
     )

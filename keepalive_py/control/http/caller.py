@@ -29,17 +29,21 @@ class Role(enum.IntEnum):
 
 
 class Scope(enum.Enum):
-    """What a resource is about, which decides what a caller gets that is limited to some services."""
+    """What a resource is about. It decides the response to a caller whose token is limited to some
+    services."""
 
-    SERVICES = "services"  # it gets the part for its own
-    NODE = "node"  # it is refused
+    SERVICES = "services"  # the caller gets the part about its own services
+    NODE = "node"  # the caller is refused
     NEUTRAL = "neutral"  # the response has nothing that needs a token, or is about the caller
 
 
 @dataclass(frozen=True, slots=True)
 class Caller:
-    """`name` appears in the log and in every change that the caller makes. `services` has the names of
-    the virtual servers to which it is limited, and is None without a limit."""
+    """The user or token behind a request.
+
+    `name` appears in the log and in every change that the caller makes. `services` has the names of the
+    virtual servers to which the caller is limited, and is None without a limit.
+    """
 
     name: str
     role: Role

@@ -1,4 +1,4 @@
-"""A large response that waits in little memory until its clients have read it."""
+"""Keeps a large response compressed in memory until its clients have read it."""
 
 from __future__ import annotations
 
@@ -7,7 +7,10 @@ from collections.abc import Iterator
 
 
 class CompressedBody:
-    """Iteration yields the chunks as they were appended. `size` is the sum of their lengths."""
+    """The body of a response, with each chunk compressed separately. It begins with the chunks of `parts`.
+
+    Iteration yields the chunks as they were appended. `size` is the sum of their uncompressed lengths.
+    """
 
     def __init__(self, *parts: CompressedBody) -> None:
         self._blocks: list[bytes] = [block for part in parts for block in part._blocks]

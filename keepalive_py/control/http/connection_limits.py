@@ -72,7 +72,9 @@ class ConnectionLimiter:
     def _has_room_for(self, source: bytes) -> bool:
         """Check that one source has less than a quarter of the connections. Clients of a unix socket have no
         such limit."""
-        same = [other for other in self.connections.values() if other.source == source] if source else []
+        if not source:
+            return True
+        same = [other for other in self.connections.values() if other.source == source]
         return len(same) < max(1, self.max_connections // 4) or self._evict(same)
 
     def _evict(self, connections: Iterable[Connection]) -> bool:
@@ -80,11 +82,13 @@ class ConnectionLimiter:
         idle = [connection for connection in connections if connection.is_idle()]
         if not idle:
             return False
-        self._abort(min(idle, key=lambda one: (one.phase is not ConnectionPhase.WAITING, one.phase_began)))
+        waiting = [connection for connection in idle if connection.phase is ConnectionPhase.WAITING]
+        oldest = min(waiting or idle, key=lambda connection: connection.phase_began)
+        self._abort(oldest)
         return True
 
     def _abort(self, connection: Connection) -> None:
-        """End a connection and free its place now: during a TLS handshake asyncio does not call
+        """End a connection and free its slot now: during a TLS handshake asyncio does not call
         `connection_lost` for a transport that was aborted."""
         transport = connection.transport
         assert isinstance(transport, asyncio.WriteTransport)
@@ -173,7 +177,8 @@ class Connection(asyncio.Protocol):
         self.set_phase(ConnectionPhase.WAITING, HEAD_TIMEOUT)
         self.inner = self.limiter.create_protocol()
         self.inner.connection_made(transport)
-        early, self.early_data = self.early_data, b""
+        early = self.early_data
+        self.early_data = b""
         if early:
             self.inner.data_received(early)
 

@@ -15,7 +15,7 @@ from keepalive_py.config.language.spelling import nearest
 LogFunction = Callable[[str], None]
 ErrorFunction = Callable[[str, Exception], None]  # logs an internal error and where it occurred
 
-# Codes of errors that end by themselves:
+# Codes of temporary errors:
 NODE_OUT: Final = "node-out"  # another node of the cluster is out of service
 TOO_FEW_NODES: Final = "too-few-nodes"  # too few other nodes announce an address
 
@@ -32,7 +32,9 @@ class ApiError(Exception):
 
     def as_json(self) -> dict[str, dict[str, str]]:
         body = {"code": self.code, "message": self.message}
-        return {"error": {**body, "hint": self.hint} if self.hint else body}
+        if self.hint:
+            body["hint"] = self.hint
+        return {"error": body}
 
 
 def bad_request(code: str, message: str, hint: str = "") -> ApiError:

@@ -74,7 +74,7 @@ class Field:
             raise self.error(f"has {len(value)} characters, at most {MAX_STRING_LENGTH} are allowed")
 
     def check_number(self, value: float) -> None:
-        if not abs(value) <= MAX_NUMBER:  # nor is NaN
+        if not abs(value) <= MAX_NUMBER:  # written this way to refuse NaN too
             raise self.error(f"must be a finite number of at most {MAX_NUMBER:.1e}")
         if self.least is not None and value < self.least:
             raise self.error(f"is {value}, but must be at least {self.least:g}")

@@ -63,7 +63,8 @@ class TokenAuthenticator:
 
     def _report(self) -> None:
         self._timer = None
-        counts, self._counts = self._counts, Counter()
+        counts = self._counts
+        self._counts = Counter()
         if not counts:
             return
         shown = [f"{address} ({count})" for address, count in counts.most_common(MAX_ADDRESSES_SHOWN)]
@@ -77,6 +78,6 @@ class TokenAuthenticator:
         if self._timer is not None:
             self._timer.cancel()
             self._report()
-        if self._timer is not None:
+        if self._timer is not None:  # `_report` may have started a new timer
             self._timer.cancel()
             self._timer = None

@@ -18,16 +18,24 @@ async def encode_rows(head: Mapping[str, object], name: str, rows: Rows) -> list
     """Return `{…head, "name": [rows]}` in chunks, with the former names of fields."""
     shape = aliases.LISTS.get(name, aliases.UNCHANGED)
     row_shape = shape.inner.get(name, aliases.UNCHANGED)
-    start = encode_json(shape.with_former(head))[:-1]
-    chunks, part = list[bytes](), [start + (b"," if head else b"") + encode_json(name) + b":["]
-    size, comma, time_slice = 0, b"", TimeSlice()
+    start = encode_json(shape.with_former(head))[:-1]  # without the closing brace
+    if head:
+        start += b","
+    chunks: list[bytes] = []
+    pieces = [start + encode_json(name) + b":["]  # of the next chunk
+    size = 0
+    separator = b""
+    time_slice = TimeSlice()
     for row in rows:
         text = encode_json(row_shape.with_former(row))
-        part += (comma, text)
-        comma, size = b",", size + len(text)
+        pieces += (separator, text)
+        separator = b","
+        size += len(text)
         if size > CHUNK_SIZE:
-            chunks.append(b"".join(part))
-            part, size = [], 0
+            chunks.append(b"".join(pieces))
+            pieces = []
+            size = 0
         await time_slice.checkpoint()
-    part.append(b"]}")
-    return [*chunks, b"".join(part)]
+    pieces.append(b"]}")
+    chunks.append(b"".join(pieces))
+    return chunks

@@ -1,4 +1,10 @@
-"""Shares of the processor for the callers of the API, and the charge for each of their requests."""
+"""Rate limits for the control API, in CPU time, so that its callers cannot starve the health checks.
+
+A `Lane` is one such limit, like a token bucket. It is *charged* with the CPU time of each request, and has
+*credit* again after a pause that keeps it within its share of a processor. An `Account` has the lanes that
+apply to one caller. `response_cache` creates both, and `application` passes each request through the caller's
+account.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +26,7 @@ MAX_WAIT: Final = 20.0  # seconds for which a request waits for its share
 # A handler's time counts twice: reading the request and the turns of the event loop happen outside of it, and
 # take about as long again.
 OVERHEAD_FACTOR: Final = 2
-REQUEST_COST: Final = 0.0005  # seconds that each request pays besides, also one that is refused
+REQUEST_COST: Final = 0.0005  # seconds charged in addition for every request, even a refused one
 CHANGE_COST: Final = 0.002  # seconds for writing a change into the table, which another task does
 
 T = TypeVar("T")
@@ -31,8 +37,11 @@ def over_limit(caller: Caller) -> ApiError:
 
 
 class Lane:
-    """A queue with a share of a processor. It can save up `reserve` seconds of processor time. `running` is
-    the response that it computes."""
+    """A queue of requests that may use `share` of a processor.
+
+    While idle, it saves up to `reserve` seconds of CPU time for a burst. `running` is the task that computes
+    a response in this lane.
+    """
 
     def __init__(self, share: float, reserve: float) -> None:
         self.lock = asyncio.Lock()
@@ -42,11 +51,12 @@ class Lane:
         self._paid_until = -math.inf  # in the loop's time
 
     def charge(self, seconds: float) -> None:
-        """Add the pause that this processor time calls for. Idle time before it counts."""
+        """Account for `seconds` of CPU time by extending the pause. Earlier idle time shortens the pause."""
         earliest = asyncio.get_running_loop().time() - self._reserve / self._pace.share
         self._paid_until = max(self._paid_until, earliest) + self._pace.after(seconds)
 
     def forgive(self) -> None:
+        """Cancel the remaining pause."""
         self._paid_until = min(self._paid_until, asyncio.get_running_loop().time())
 
     async def wait_for_credit(self) -> None:
@@ -65,7 +75,7 @@ class Lane:
 
 
 class Account:
-    """Where the requests of a caller wait, and which lanes pay for them."""
+    """The limits of one caller: the lanes in which its requests wait, and those that are charged for them."""
 
     def __init__(self, caller: Caller, waits_in: Sequence[Lane], charged: Sequence[Lane]) -> None:
         self._caller = caller
@@ -96,6 +106,7 @@ class Account:
 
         The time from its start to its end would include the checks that run meanwhile. A client that reads
         slowly could then use up the share of all tokens."""
+        # This loop does what `await work` would do, and measures each step between two suspensions.
         resume: Callable[[Any], Any] = work.send
         value: Any = None
         while True:

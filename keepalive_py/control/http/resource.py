@@ -66,15 +66,22 @@ Handler = Callable[[Call], Awaitable[Response]]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Resource:
-    """`path` may hold {NAMES}. `role` is the least one that is allowed; it has no default, so that no
-    resource is declared without one. `answer` describes the response, `type` is its media type, and `shape`
-    the type of its JSON (see `shapes`). If `body` is None, the request has none. Without a `scope` it refuses
-    callers that are limited to some services. With SERVICES their calls have a `host` that knows only
-    those.
+    """One method and path of the API, with its handler.
 
-    Responses to GET are shared between callers and limited for readers (see `response_cache`); their handlers
-    see only the scope of the caller. An `instant` resource is exempt: it costs at most two milliseconds for
-    any number of servers. With `fresh`, an operator gets no response that was computed before the request."""
+    - `path` may contain parameters in the form {NAME}.
+    - `role` is the lowest role that is allowed. It has no default, so that no resource is declared without
+      one.
+    - `scope` concerns callers that are limited to some services. Without a scope they are refused. With
+      SERVICES their calls have a `host` that knows only their services.
+    - `answer` describes the response, `type` is its media type, and `shape` the type of its JSON (see
+      `shapes`).
+    - `query` and `body` declare the fields of the request. If `body` is None, the request has no body.
+    - `instant`: the handler takes at most two milliseconds for any number of servers.
+    - `fresh`: an operator gets no response that was computed before the request.
+
+    Unless the resource is `instant`, responses to GET are shared between callers and rate-limited for readers
+    (see `response_cache`). Their handlers see only the scope of the caller.
+    """
 
     method: str
     path: str

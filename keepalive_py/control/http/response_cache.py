@@ -39,7 +39,10 @@ MAX_RESPONSES: Final = 8  # kept at a time; on a large balancer they have many m
 
 @dataclass(slots=True)
 class Entry:
-    """A response that is being computed, or is kept until `expires_at` (in the loop's time)."""
+    """A response that is being computed, or is kept until `expires_at` (in the loop's time).
+
+    `number` counts the computations in the order of their start.
+    """
 
     number: int
     task: asyncio.Task[RawResponse]
@@ -52,8 +55,8 @@ class ResponseCache:
     def __init__(self, processor_time: Callable[[], float] = time.process_time) -> None:
         self._processor_time = processor_time
         self._entries: dict[Hashable, Entry] = {}
-        self._started = 0
-        self._forgiven = 0  # the responses up to this number cost their readers nothing
+        self._started = 0  # the number of the latest computation
+        self._forgiven = 0  # computations up to this number are not charged to their readers
         self._sending = asyncio.Lock()
         self._lanes: dict[str, Lane] = {}
 
@@ -84,14 +87,16 @@ class ResponseCache:
         if caller.operates_node or caller.role is Role.NOBODY:
             return Account(caller, (), ())
         own = self._lane(f"requests of {caller.name}", CALLER_SHARE, REQUESTS_RESERVE)
-        requests = own, self._lane("requests", REQUESTS_SHARE, REQUESTS_RESERVE)
-        return Account(caller, requests, (*requests, *self._reader_lanes(caller)))
+        common = self._lane("requests", REQUESTS_SHARE, REQUESTS_RESERVE)
+        return Account(caller, waits_in=(own, common), charged=(own, common, *self._reader_lanes(caller)))
 
     def clear(self, *, forgives: bool = False) -> None:
         """Discard all responses after a change. Those being computed still reach their callers.
 
-        Readers have paid for the use of these responses, so an operator's change `forgives` their debts. That
-        of a team does not, or its token could end its own."""
+        `forgives` also cancels the pauses of all lanes, because readers were charged for responses that they
+        can no longer reuse. It is for changes by an operator of the node. A team's change must not set it, or
+        the team's token could cancel its own pause.
+        """
         if forgives and self._entries:
             self._forgiven = self._started
             for lane in self._lanes.values():
@@ -99,6 +104,7 @@ class ResponseCache:
         self._entries.clear()
 
     def _find(self, key: Hashable, after: int) -> Entry | None:
+        """Return the entry for `key`, unless it has expired or its number is not above `after`."""
         entry = self._entries.get(key)
         if entry is None or entry.number <= after or entry.expires_at <= asyncio.get_running_loop().time():
             return None
@@ -113,6 +119,7 @@ class ResponseCache:
         return self._lane("readers", READERS_SHARE), self._lane(f"reader {caller.name}", CALLER_SHARE)
 
     async def _start_in_turn(self, key: Hashable, caller: Caller, compute: Compute, after: int) -> Entry:
+        """Wait for credit in the caller's own lane, if it has one, and then start the computation."""
         if caller.operates_node:
             return await self._start_next(self._lane("operators", 1.0), key, compute, after)
         readers, own = self._reader_lanes(caller)
@@ -124,6 +131,7 @@ class ResponseCache:
     async def _start_next(
         self, lane: Lane, key: Hashable, compute: Compute, after: int, *charged: Lane
     ) -> Entry:
+        """Wait for credit in `lane`, and start the computation unless another request has started it."""
         async with lane.lock:
             if self._find(key, after) is None:
                 await lane.wait_for_credit()
@@ -136,7 +144,8 @@ class ResponseCache:
                 task.add_done_callback(retrieve_exception)
                 for busy in (lane, *charged):
                     busy.running = task
-                entry = self._entries[key] = Entry(self._started, task)
+                entry = Entry(self._started, task)
+                self._entries[key] = entry
             return entry
 
     async def _compute(
@@ -145,15 +154,18 @@ class ResponseCache:
         """Compute a response and charge its processor time. That is measured for the whole process, to
         include threads; it also includes the checks that ran meanwhile, so readers slow down on a busy
         processor."""
-        began, lifetime = self._processor_time(), 0.0
+        began = self._processor_time()
+        lifetime = 0.0
         try:
             response = await compute()
             cost = self._processor_time() - began
-            lifetime = max(MIN_LIFETIME, cost / CALLER_SHARE) if cost >= MIN_COST else 0.0
+            if cost >= MIN_COST:
+                lifetime = max(MIN_LIFETIME, cost / CALLER_SHARE)
             return response
         finally:
-            for lane in charged if number > self._forgiven else ():
-                lane.charge(self._processor_time() - began)
+            if number > self._forgiven:
+                for lane in charged:
+                    lane.charge(self._processor_time() - began)
             self._keep(key, lifetime)
 
     def _keep(self, key: Hashable, seconds: float) -> None:

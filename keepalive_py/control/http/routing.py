@@ -23,7 +23,7 @@ MAX_SHOWN_PATH: Final = 80  # characters
 
 @dataclass(frozen=True, slots=True)
 class Route:
-    """`path` consists of the declared path and the checked parameters only."""
+    """The resource of a request. `path` is rebuilt from the declared path and the checked parameters."""
 
     resource: Resource
     path: str
@@ -68,7 +68,7 @@ class Router:
 
 def compile_path(path: str) -> re.Pattern[str]:
     """Return the pattern of a declared path with {NAMES}."""
-    parts = re.split(r"{(\w+)}", path)
+    parts = re.split(r"{(\w+)}", path)  # literal text and names alternate
     parts[::2] = map(re.escape, parts[::2])
     parts[1::2] = [f"(?P<{name}>{SEGMENT})" for name in parts[1::2]]
     return re.compile("".join(parts))

@@ -80,9 +80,13 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
 
 
 def screened(handle: Handler) -> Handler:
-    """Refuse the heads that aiohttp would not: it limits only each field, and fails at some `Expect`."""
+    """Wrap a handler so that it refuses too large request heads and unknown values of `Expect`.
+
+    aiohttp limits only the size of each field, and fails at some values of `Expect`.
+    """
 
     async def handle_screened(request: web.BaseRequest) -> web.StreamResponse:
+        # Each field has four more bytes: ": " and CRLF.
         size = len(request.raw_path) + sum(len(name) + len(value) + 4 for name, value in request.raw_headers)
         if size > MAX_HEAD_BYTES:
             error = ApiError(431, "too-large", f"a head may have at most {MAX_HEAD_BYTES} bytes")

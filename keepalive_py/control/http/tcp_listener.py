@@ -32,7 +32,11 @@ REMEDY: Final = "correct the files or the address of the block `control`"
 
 
 class TokensFile(NamedTuple):
-    """Why a tokens file cannot be used, or "". `modified_at` tells two edits with the same mistake apart."""
+    """The result of reading a tokens file.
+
+    `mistake` says why the file cannot be used, or is "". `modified_at` distinguishes two edits with the same
+    mistake.
+    """
 
     mistake: str = ""
     modified_at: int = 0
@@ -56,7 +60,8 @@ async def inspect_tokens(path: str) -> TokensFile:
 
 
 class TcpListener:
-    """Has at most one listening socket."""
+    """The TCP listener of the API, with at most one listening socket. `block` is the configuration in
+    effect."""
 
     def __init__(self, host: Backend, internal_error: ErrorFunction) -> None:
         self.host = host
@@ -88,10 +93,11 @@ class TcpListener:
             await self._deferred.run(lambda: self._keep(block))
 
     async def reread(self, block: ControlApi) -> None:
-        """Take the present tokens and certificate. A mistake in them still counts as new afterwards."""
+        """Read tokens and certificate again. `find_new_mistakes` still reports a mistake in them as new."""
         await self._deferred.run(lambda: self._keep(block))
 
     async def _keep(self, block: ControlApi) -> None:
+        """Apply `block`. While that fails, `condition` reports a problem and retries."""
         async with self._lock:  # a cancelled change could leave a socket open
             await self.condition.pause()
         failure = Problem(
@@ -108,12 +114,16 @@ class TcpListener:
                 raise KeepaliveError(f"{describe(error)}{effect}") from None
 
     async def _change(self, block: ControlApi) -> None:
-        """Raises OSError, ssl.SSLError, BadTokens."""
+        """Load tokens and certificate, and listen anew if the address has changed.
+
+        Raises OSError, ssl.SSLError, BadTokens.
+        """
         is_listening = self.block is not None and self.block.listen == block.listen
         try:
             tokens = await disk.run(block.tokens, lambda: read_tokens(block.tokens))
-            self.authenticator.tokens = tokens  # a bad certificate or address must keep no token valid
-        finally:  # nor may bad tokens let the certificate expire
+            # Apply them at once: a bad certificate or address must not keep a removed token valid.
+            self.authenticator.tokens = tokens
+        finally:  # load a renewed certificate even if the tokens are bad
             context = await disk.run(block.tokens, lambda: read_certificate(block))
             if self.server is not None and is_listening:
                 configure_limits(self.server.limiter, block, context)
@@ -127,11 +137,14 @@ class TcpListener:
             configure_limits(api.limiter, block, context)
             started = await server.serve_tcp(api, block.listen)
             await self._stop()
-            self.server, self.authenticator = started, authenticator
+            self.server = started
+            self.authenticator = authenticator
         self.block = block
 
     async def _stop(self) -> None:
-        server, self.server, self.block = self.server, None, None
+        server = self.server
+        self.server = None
+        self.block = None
         if server is not None:
             await server.close()
             self.authenticator.close()

@@ -77,8 +77,8 @@ def read_tokens(path: str) -> Tokens:
     try:
         text = clean_text(read_secret(path, MAX_FILE_BYTES).content)
     except OSError as error:
-        is_elsewhere = error.errno in (errno.ENOENT, errno.EACCES)
-        raise (NoTokens if is_elsewhere else BadTokens)(f"{path}: {error.strerror}") from None
+        error_type = NoTokens if error.errno in (errno.ENOENT, errno.EACCES) else BadTokens
+        raise error_type(f"{path}: {error.strerror}") from None
     except UnicodeDecodeError:
         raise BadTokens(f"{path}: not UTF-8 text") from None
     lines = [(number, words_of(line)) for number, line in enumerate(text.splitlines(), 1)]

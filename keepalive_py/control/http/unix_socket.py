@@ -37,7 +37,7 @@ FindHost = Callable[[], Awaitable["Backend"]]  # raises KeepaliveError if the da
 
 
 class ControlSocketService(Component):
-    """The component. `path` None: there is no socket."""
+    """The daemon's component for the control socket. If `path` is None, there is no socket."""
 
     name = "control socket"
 
@@ -58,7 +58,10 @@ class ControlSocketService(Component):
 
 
 class ControlSocket:
-    """Without its socket the daemon runs on, and tries again."""
+    """The listening unix socket, and the HTTP server that starts with its first client.
+
+    If a step fails, its `Condition` reports a problem and retries, and the daemon keeps running.
+    """
 
     def __init__(
         self,
@@ -76,19 +79,25 @@ class ControlSocket:
         self._inode: tuple[int, int] | None = None  # device and number of the file
         self._starting: asyncio.Task[None] | None = None
         self._reading = False
-        self._opening, self._admitting, self._serving = Condition(), Condition(), Condition()
+        self._opening = Condition()  # creating the socket
+        self._admitting = Condition()  # giving the group access
+        self._serving = Condition()  # starting the HTTP server
 
     def open(self, path: str) -> None:
-        what, remedy = "cannot create the control socket", "correct the directory, or --control"
+        what = "cannot create the control socket"
+        remedy = "correct the directory, or --control"
         failure = Problem("control_not_served", what, path, remedy=remedy)
         self._opening.do(lambda: self._open(path), failure, f"Cannot create control socket {path}")
 
     def _open(self, path: str) -> None:
-        disk.call(path, lambda: disk.touch(path))  # `listen` changes the umask, so it must not come late
+        # Only test the disk in a thread: `listen` changes the umask, so it must not run later in one.
+        disk.call(path, lambda: disk.touch(path))
         self.channel = listen(path)
         status = os.stat(path)
-        self.path, self._inode = path, (status.st_dev, status.st_ino)
-        if (group := self.group) is not None:
+        self.path = path
+        self._inode = (status.st_dev, status.st_ino)
+        group = self.group
+        if group is not None:
             what = f"Cannot open control socket {path} to group {group}"
             failure = Problem("control_not_served", what, remedy="create the group, or name another")
             self._admitting.do(lambda: admit_group(path, group), failure, what)
@@ -179,7 +188,8 @@ async def load_server() -> None:
 
 async def refuse(channel: socket.socket, error: ApiError) -> bool:
     """Answer the next client without the HTTP server. Return False if it cannot be accepted."""
-    loop, body = asyncio.get_running_loop(), json.dumps(error.as_json())
+    loop = asyncio.get_running_loop()
+    body = json.dumps(error.as_json())
     fields = f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\nConnection: close"
     response = f"HTTP/1.1 {error.status} Refused\r\n{fields}\r\n\r\n{body}"
     try:
