@@ -1,4 +1,8 @@
-"""`keepalive-ctl`: inspect and control the daemon. Its subcommands are in `commands/`."""
+"""The entry point of `keepalive-ctl`, which inspects and controls the daemon.
+
+The subcommands are in `commands/`. This module imports the files that the requested command needs, builds the
+argument parser from them, runs the command, and turns errors into a message and an exit status.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +84,7 @@ FILES_OF_COMMAND = {
     **{f"config {word}": ("config.edit",) for word in EDITING_WORDS},
     **{f"announcer {word}": ("announcer.vips",) for word in ("status", "withdraw")},
 }
-# Those that import nothing that only Linux has. Elsewhere the program has no others.
+# The files that work without Linux. On other systems the program has only their commands.
 WORKSTATION_FILES = (
     *(name for name in FILES if name.startswith("config.")),
     "announcer.render",
@@ -93,7 +97,7 @@ LINUX_COMMANDS = {name for names in TASKS.values() for name in names} - {
     "ecmp",
     "completion",
 }
-# They read or change the kernel or the installed daemon, whichever control socket is named.
+# These commands read or change the kernel or the installed daemon, whichever control socket is named.
 HOST_COMMANDS = (
     "announcer",
     "clean-up",
@@ -106,7 +110,10 @@ HOST_COMMANDS = (
     "toa",
 )
 FALLBACK_ENCODING_ERRORS = "keepalive-ctl"  # name of `encode_fallback` among the codecs
-EXIT_FAILED, EXIT_NOT_ANSWERED, EXIT_INTERNAL = 1, 2, 70
+EXIT_FAILED = 1
+EXIT_NOT_ANSWERED = 2
+EXIT_INTERNAL = 70
+# Commands that only contain subcommands, with their help.
 GROUPS = {
     "config": "check, compare, edit, explain and apply configurations",
     "cluster": "show and change all nodes of a cluster",
@@ -196,7 +203,10 @@ def command_words(words: Sequence[str]) -> Sequence[str]:
 
 
 def refuse_socket_option(parser: argparse.ArgumentParser, words: Sequence[str]) -> None:
-    """Other programs call --control so. The parser would take the path behind it for the command."""
+    """Point users of `--socket`, as other programs call it, to `--control`.
+
+    The parser would take the path after `--socket` for the command.
+    """
     for word in words:
         if word == "--":
             return
@@ -219,14 +229,19 @@ def discard_output() -> None:
 
 
 def commands(word: str = "", second: str = "") -> Iterator[Command]:
-    """Return the commands of the files that have `word`, or all. Importing all of them takes longer than
-    most commands."""
+    """Yield the commands of the files that implement the command `word second`, or all if none does.
+
+    Importing all files takes longer than most commands run.
+    """
     files = FILES if IS_LINUX else WORKSTATION_FILES
     names = FILES_OF_COMMAND.get(word) or FILES_OF_COMMAND.get(f"{word} {second}") or (f"{word}.{second}",)
-    own = [each for each in files if each in names or each.rpartition(".")[2] == word.replace("-", "_")]
-    found = [command for file in own for command in commands_of(file)]
-    if any(command.name.split()[0] == word for command in found):
-        yield from found
+    module_name = word.replace("-", "_")
+    candidates: list[Command] = []
+    for file in files:
+        if file in names or file.rpartition(".")[2] == module_name:
+            candidates.extend(commands_of(file))
+    if any(command.name.split()[0] == word for command in candidates):
+        yield from candidates
     else:
         for file in files:
             yield from commands_of(file)
@@ -271,6 +286,7 @@ class Parser(argparse.ArgumentParser):
 
 
 def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser:
+    """Build the parser for a command line that begins with these words; without words, for all commands."""
     parser = Parser(
         prog="keepalive-ctl",
         description="Inspect and control keepalive-py on an LVS node, and work with its configuration.",
@@ -286,22 +302,22 @@ def argument_parser(word: str = "", second: str = "") -> argparse.ArgumentParser
     top = parser.add_subparsers(title="commands", metavar="COMMAND", required=True)
     groups: dict[str, argparse._SubParsersAction[Parser]] = {}
     for command in commands(word, second):
-        group, _, word = command.name.rpartition(" ")
-        if group in GROUPS and group not in groups:
-            outer, _, name = group.rpartition(" ")
+        group, _, name = command.name.rpartition(" ")
+        if group in GROUPS and group not in groups:  # the first command of its group
+            outer, _, group_name = group.rpartition(" ")
             parent = groups[outer] if outer else top
-            below = parent.add_parser(name, help=GROUPS[group], description=sentence(GROUPS[group]))
-            groups[group] = below.add_subparsers(metavar="COMMAND", required=True)
-        if group and group not in groups:
-            alone = top.choices[group]
-            below = alone.below[word] = Parser(
-                prog=f"{alone.prog} {word}", description=sentence(command.help)
-            )
+            group_help = GROUPS[group]
+            group_parser = parent.add_parser(group_name, help=group_help, description=sentence(group_help))
+            groups[group] = group_parser.add_subparsers(metavar="COMMAND", required=True)
+        if group and group not in groups:  # below a command that also works alone, such as `checks run`
+            outer_parser = top.choices[group]
+            command_parser = Parser(prog=f"{outer_parser.prog} {name}", description=sentence(command.help))
+            outer_parser.below[name] = command_parser
         else:
             parent = groups[group] if group else top
-            below = parent.add_parser(word, help=command.help, description=sentence(command.help))
-        command.arguments(below)
-        below.set_defaults(run=command.run, works_on_host=command.name.split()[0] in HOST_COMMANDS)
+            command_parser = parent.add_parser(name, help=command.help, description=sentence(command.help))
+        command.arguments(command_parser)
+        command_parser.set_defaults(run=command.run, works_on_host=command.name.split()[0] in HOST_COMMANDS)
     return parser
 
 
