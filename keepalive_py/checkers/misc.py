@@ -32,7 +32,7 @@ class MiscMessages(CheckMessages):
 
     def failed(self, event: CheckFailed) -> Line:
         retries = f"after {_retries(event.check)}" if event.check.retry else "with retry disabled"
-        return self._line(event, f"{_how(event.verdict)} {retries}{_exit(event.verdict)}")
+        return self._line(event, f"{_failure_word(event.verdict)} {retries}{_exit(event.verdict)}")
 
     def attempt(self, event: AttemptFailed) -> Line:
         if event.last:
@@ -40,10 +40,10 @@ class MiscMessages(CheckMessages):
         number = event.attempt
         check = event.check
         retries = f" on retry {number}/{check.retry}" if number else f", will do {_retries(check)}"
-        return self._line(event, f"{_how(event.verdict)}{retries}{_exit(event.verdict)}")
+        return self._line(event, f"{_failure_word(event.verdict)}{retries}{_exit(event.verdict)}")
 
     def mail(self, event: CheckReported) -> Line:
-        result = "succeeded" if isinstance(event.verdict, Passed) else _how(event.verdict)
+        result = "succeeded" if isinstance(event.verdict, Passed) else _failure_word(event.verdict)
         return f"=> MISC CHECK {result} on service <="
 
     @staticmethod
@@ -52,7 +52,7 @@ class MiscMessages(CheckMessages):
         return f"Misc check for [{servers}] by [{event.check.label()}] {result}."
 
 
-def _how(verdict: Failed) -> str:
+def _failure_word(verdict: Failed) -> str:
     return "timed out" if verdict.reason is Reason.TIMEOUT else "failed"
 
 

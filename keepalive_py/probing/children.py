@@ -134,7 +134,7 @@ class Launcher:
         # Do not start the script again while its previous process is stuck.
         if any((child.argv, child.environment) == (script.argv, script.environment) for child in self.stuck):
             stuck = ProbeFailed(Reason.TIMEOUT, "its last run timed out and cannot be killed")
-            raise _stall_of(script.argv[0]) or stuck
+            raise _disk_stall_error(script.argv[0]) or stuck
         program = script.argv[0]
         late: LateStart | None = None
 
@@ -276,7 +276,7 @@ def _check_executable(program: str) -> None:
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES))
 
 
-def _stall_of(program: str) -> LocalProbeError | None:
+def _disk_stall_error(program: str) -> LocalProbeError | None:
     """Return an error if access to the script's file hangs. Its timeout is then no fault of the server."""
     try:
         disk.call(program, partial(disk.touch, program))
@@ -352,7 +352,7 @@ class Child:
             on_exit = self._on_exit
             self._on_exit = None
             if on_exit is not None:
-                on_exit(_stall_of(self.argv[0]) or Exit(signal=signal.SIGKILL, timed_out=True))
+                on_exit(_disk_stall_error(self.argv[0]) or Exit(signal=signal.SIGKILL, timed_out=True))
 
     def kill(self, number: signal.Signals) -> None:
         """Send a signal to the process group. Its id cannot be reused before the child is reaped."""
@@ -372,7 +372,7 @@ class Child:
         self._launcher.running.discard(self)
         self._launcher.stuck.discard(self)
         if self._on_exit is not None:
-            stall = _stall_of(self.argv[0]) if self._is_timed_out else None
+            stall = _disk_stall_error(self.argv[0]) if self._is_timed_out else None
             self._on_exit(stall or outcome)
 
     def _name_if_wrapper_failed(self) -> str:

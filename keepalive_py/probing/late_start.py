@@ -51,7 +51,7 @@ class LateStart:
         self._on_exit: OnExit | None = on_exit
         self._child: Child | None = None
         self._interval = TICK
-        self._look_later()
+        self._schedule_poll()
 
     @property
     def is_starting(self) -> bool:
@@ -77,7 +77,7 @@ class LateStart:
         if self._job.is_done:
             self._take_child()
             return
-        self._look_later()
+        self._schedule_poll()
         if self._job.is_stalled and not self.is_abandoned:
             self._abandon()
             self._finish(HeldUp(Reason.LOCAL_ERROR, evidence_of(disk.DiskStalled(self._job.blocker))))
@@ -104,7 +104,7 @@ class LateStart:
         if on_exit is not None:
             on_exit(outcome)
 
-    def _look_later(self) -> None:
+    def _schedule_poll(self) -> None:
         self._reactor.wheel.put(self, self._reactor.clock() + self._interval)
         self._reactor.set_timer(at_once=False)
         self._interval = min(2 * self._interval, MAX_POLL_INTERVAL)

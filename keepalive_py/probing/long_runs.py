@@ -23,9 +23,9 @@ class LongRuns:
     """
 
     def __init__(self) -> None:
-        self._paid_until = 0.0
+        self._paused_until = 0.0
 
     def next_turn(self, cost: float, now: float) -> float:
         """Account for a turn of `cost` seconds that has just ended, and return when its run may continue."""
-        self._paid_until = max(self._paid_until, now) + cost / SHARE
-        return self._paid_until
+        self._paused_until = max(self._paused_until, now) + cost / SHARE
+        return self._paused_until

@@ -447,7 +447,7 @@ def _start_tls(run: ProbeRun, request: StartTls) -> Any:
     files = request.files or run.context.ssl_files
     tls = TlsConnection(run.connection, request, files, run.gives_way)
     run.connection = tls
-    return _try(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
+    return _result_or_wait(run, "end of the TLS handshake", request.timeout, tls.handshake(), tls.handshake)
 
 
 def _send(run: ProbeRun, request: Send) -> Any:
@@ -472,7 +472,7 @@ def _send_now(run: ProbeRun, request: Send) -> Any:
     if run.datagram_target is not None:
         run.sent_at = run.reactor.clock()
     result = run.connection.send(request.data)
-    return _try(run, "acceptance of our data", request.timeout, result, run.connection.flush)
+    return _result_or_wait(run, "acceptance of our data", request.timeout, result, run.connection.flush)
 
 
 def _receive(run: ProbeRun, request: Receive) -> Any:
@@ -483,7 +483,7 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     if run.has_read and run.gives_way():
         return run.wait_for(awaited, request.timeout, connection.receive)
     run.has_read = True
-    return _try(run, awaited, request.timeout, connection.receive(), connection.receive)
+    return _result_or_wait(run, awaited, request.timeout, connection.receive(), connection.receive)
 
 
 def _get_source(run: ProbeRun, request: GetSource) -> Endpoint:
@@ -492,7 +492,9 @@ def _get_source(run: ProbeRun, request: GetSource) -> Endpoint:
     return Endpoint(ip_address(host.partition("%")[0]), port)
 
 
-def _try(run: ProbeRun, awaited: str, timeout: float, result: Any, operation: Callable[[], Any]) -> Any:
+def _result_or_wait(
+    run: ProbeRun, awaited: str, timeout: float, result: Any, operation: Callable[[], Any]
+) -> Any:
     """Return `result`, or wait for `operation` if it is PENDING."""
     if result is PENDING:
         return run.wait_for(awaited, timeout, operation)

@@ -111,25 +111,25 @@ def decode_header(data: bytes) -> Header:
 class Payload:
     """Reads the fields of a message in order. The methods raise WireError."""
 
-    __slots__ = ("_at", "_data", "_order")
+    __slots__ = ("_offset", "_data", "_order")
 
     def __init__(self, header: Header, data: bytes) -> None:
         self._order = "!" if header.flags & NETWORK_ORDER else "<"
         self._data = data
-        self._at = 0  # the offset of the next field
+        self._offset = 0  # the offset of the next field
 
     def numbers(self, layout: str) -> tuple[int, ...]:
         layout = self._order + layout
         try:
-            values = struct.unpack_from(layout, self._data, self._at)
+            values = struct.unpack_from(layout, self._data, self._offset)
         except struct.error:
             raise WireError("a message ends too early") from None
-        self._at += struct.calcsize(layout)
+        self._offset += struct.calcsize(layout)
         return values
 
     def ranges(self) -> list[Range]:
         ranges = []
-        while self._at < len(self._data):
+        while self._offset < len(self._data):
             start, includes_start = self._oid()
             end, _ = self._oid()
             ranges.append(Range(start, includes_start, end))
@@ -137,7 +137,7 @@ class Payload:
 
     def variables(self) -> list[Variable]:
         variables = []
-        while self._at < len(self._data):
+        while self._offset < len(self._data):
             (kind,) = self.numbers("H2x")
             oid, _ = self._oid()
             variables.append(Variable(oid, kind, self._value(kind)))
@@ -156,7 +156,7 @@ class Payload:
             return self.numbers(NUMBERS[kind])[0]
         if kind in STRINGS:
             (length,) = self.numbers("I")
-            start = self._at
+            start = self._offset
             padding = -length % 4
             self.numbers(f"{length + padding}x")  # skips the string, and checks that it is complete
             return self._data[start : start + length]

@@ -92,7 +92,9 @@ def ip_packet(source: Address, target: Address, protocol: int, payload: bytes, h
     return head + checksum(head + ends).to_bytes(2) + ends + payload
 
 
-def _summed(source: Address, target: Address, protocol: int, body: bytes, at: int, hops: int = 64) -> bytes:
+def _checksummed_packet(
+    source: Address, target: Address, protocol: int, body: bytes, at: int, hops: int = 64
+) -> bytes:
     """Return a packet with the checksum of `body` and its pseudo header at offset `at` of the body."""
     pseudo_header = source.packed + target.packed + struct.pack(">II", len(body), protocol)
     total = checksum(pseudo_header + body) or 0xFFFF
@@ -108,7 +110,7 @@ def segment(
 
 def datagram(source: Endpoint, target: Endpoint, payload: bytes = b"") -> bytes:
     head = struct.pack(">HHHH", source.port, target.port, UDP_HEADER + len(payload), 0)
-    return _summed(source.address, target.address, UDP, head + payload, at=6)
+    return _checksummed_packet(source.address, target.address, UDP, head + payload, at=6)
 
 
 def encapsulated(inner: bytes, source: Endpoint, server: Address, tunnel: Tunnel) -> bytes:
@@ -147,7 +149,7 @@ def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, byt
     group = IPv6Address(SOLICITED_NODE | int(address) & 0xFFFFFF)
     source_link_layer_option = b"\x01\x01" + own_mac
     body = bytes([SOLICITATION]) + bytes(7) + address.packed + source_link_layer_option
-    return ETHERTYPE[6], _summed(source, group, ICMP6, body, at=2, hops=255)
+    return ETHERTYPE[6], _checksummed_packet(source, group, ICMP6, body, at=2, hops=255)
 
 
 def everybody(address: Address) -> bytes:

@@ -183,7 +183,7 @@ class Api(HttpApplication):
             async with contextlib.aclosing(stream.chunks) as chunks:
                 async for chunk in chunks:
                     await account.wait_for_credit()
-                    if not self._is_still(request, caller):
+                    if not self._is_still_authorized(request, caller):
                         break
                     await asyncio.wait_for(response.write(chunk), CHUNK_TIMEOUT)
         except ConnectionError:
@@ -193,7 +193,7 @@ class Api(HttpApplication):
                 request.transport.abort()
         return response
 
-    def _is_still(self, request: web.Request, caller: Caller) -> bool:
+    def _is_still_authorized(self, request: web.Request, caller: Caller) -> bool:
         """Check that no reload has removed the token of a stream, or changed its services."""
         if "Authorization" not in request.headers:
             return True

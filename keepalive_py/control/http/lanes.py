@@ -48,25 +48,25 @@ class Lane:
         self.running: asyncio.Task[Any] | None = None
         self._pace = Pace(Budget(share), share=share, interval=0)
         self._reserve = reserve
-        self._paid_until = -math.inf  # in the loop's time
+        self._paused_until = -math.inf  # in the loop's time
 
     def charge(self, seconds: float) -> None:
         """Account for `seconds` of CPU time by extending the pause. Earlier idle time shortens the pause."""
         earliest = asyncio.get_running_loop().time() - self._reserve / self._pace.share
-        self._paid_until = max(self._paid_until, earliest) + self._pace.after(seconds)
+        self._paused_until = max(self._paused_until, earliest) + self._pace.after(seconds)
 
     def forgive(self) -> None:
         """Cancel the remaining pause."""
-        self._paid_until = min(self._paid_until, asyncio.get_running_loop().time())
+        self._paused_until = min(self._paused_until, asyncio.get_running_loop().time())
 
     async def wait_for_credit(self) -> None:
         """Wait until no response is being computed and all pauses are over."""
         await self.wait_for_end()
         loop = asyncio.get_running_loop()
-        pause = self._paid_until - loop.time()
+        pause = self._paused_until - loop.time()
         while pause > ROUNDING:
             await asyncio.sleep(pause)
-            pause = self._paid_until - loop.time()
+            pause = self._paused_until - loop.time()
 
     async def wait_for_end(self) -> None:
         """Wait until no response is being computed, including those whose clients have left."""

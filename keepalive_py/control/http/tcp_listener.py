@@ -90,13 +90,13 @@ class TcpListener:
             await self.close()
         else:
             self._configured = await inspect_tokens(block.tokens)
-            await self._deferred.run(lambda: self._keep(block))
+            await self._deferred.run(lambda: self._apply_with_retries(block))
 
     async def reread(self, block: ControlApi) -> None:
         """Read tokens and certificate again. `find_new_mistakes` still reports a mistake in them as new."""
-        await self._deferred.run(lambda: self._keep(block))
+        await self._deferred.run(lambda: self._apply_with_retries(block))
 
-    async def _keep(self, block: ControlApi) -> None:
+    async def _apply_with_retries(self, block: ControlApi) -> None:
         """Apply `block`. While that fails, `condition` reports a problem and retries."""
         async with self._lock:  # a cancelled change could leave a socket open
             await self.condition.pause()
