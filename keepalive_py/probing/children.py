@@ -141,7 +141,7 @@ class Launcher:
         def spawn() -> Spawned:
             disk.touch(program)  # before Python 3.11.5, vfork(2) keeps all threads waiting
             if late is not None and late.is_abandoned:
-                raise LocalProbeError(Reason.LOCAL_ERROR, f"{program} has answered too late")
+                raise LocalProbeError(Reason.LOCAL_ERROR, f"reading {program} took too long")
             is_moved = script.link and not os.path.exists(program)
             target = script
             if is_moved:

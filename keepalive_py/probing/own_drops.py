@@ -20,7 +20,7 @@ from keepalive_py.kernel import conntrack
 from keepalive_py.net import Endpoint
 from keepalive_py.probing.sockets import SockAddr
 
-CONNTRACK_FULL: Final = "no connection in time, and conntrack is full, or the ports of a local address"
+CONNTRACK_FULL: Final = "no connection in time, and conntrack is full, or a local address has no free port"
 READING_AGE: Final = 0.1  # s for which one reading of the counters serves all timeouts
 BASELINE_AGE: Final = 1.0  # s for which one reading serves all checks that begin
 FIRST_RETRANSMISSION: Final = 1.0  # s after which TCP repeats a SYN

@@ -38,7 +38,7 @@ class HeaderKind(Kind):
         if not NAME.fullmatch(name) or CONTROL.search(value):
             raise BadValue("not a header", expected="a name of letters, digits and `-`, then a line of text")
         if name.lower() in RESERVED:
-            raise BadValue("not a free header", expected=RESERVED[name.lower()])
+            raise BadValue("the check sets this header itself", expected=RESERVED[name.lower()])
         return f"{name}: {value}"
 
 
