@@ -9,7 +9,7 @@
 | `fwmark`, `fwmark_table` | a `layer` around `fullnat.snat`: groups served by fwmark (`nftables_ipvs`) |
 | `nftables`, `former` | NAT and FULLNAT without IPVS; the change between the two |
 | `flows` | counts and deletes the connections of servers in conntrack |
-| `access` | lists of clients that are admitted or barred |
+| `access` | lists of clients that are admitted or denied |
 | `dpvs`, `dpvs_*` | DPVS, over the HTTP API of its agent |
 | `memory` | a table in this process, for embedding, `--dry-run` and tests |
 | `step_errors`, `hints`, `step_error_log` | what an errno means for a step, and what the operator can do |
@@ -166,7 +166,8 @@ async def _with_fwmarks(
         await with_marks.open()
     except (FeatureMissing, KernelError, OSError) as error:
         warn(f"nftables_ipvs: {error}; using one service for each address of a group")
-        what, remedy = "a group has one service for each address", "load nf_tables, and restart the daemon"
+        what = "a group has one service for each address"
+        remedy = "load nf_tables, and restart the daemon"
         problem = Problem("setting_substituted", what, "nftables_ipvs", str(error), remedy)
         keeper.current().hold(problem.where, [problem])
         return dataplane

@@ -2,6 +2,9 @@
 
 A reload that adds something impossible is refused if clients would suffer. Any other lack is one problem, and
 its component does not try. The kernel is asked at a start and at a reload, and only for what the file uses.
+
+A *forwarder* is what carries the packets: one of the dataplanes, or a kernel with the FULLNAT patches. A
+`Facility` is a part of the kernel. A *lack* is the text that says why a feature is impossible, or "".
 """
 
 from __future__ import annotations
@@ -41,11 +44,13 @@ SPLIT_PERSISTENCE: Final = (
 class Feature:
     """Something that a configuration can ask for, and that not every host can do.
 
-    `places` returns the services that use it, or "" for the whole node. `needs` has the forwarders that can
-    have it, each with what the kernel must provide. A lack is reported as a problem of this `kind`, and with
-    `harms_clients` a reload that adds the feature is refused. A feature with neither has a substitute.
-    Its lack is not reported where the feature that it `serves` is missing too. `on_dpvs` says what DPVS does
-    instead."""
+    - `places` returns the services of a configuration that use the feature, or "" for the whole node.
+    - `needs` has the forwarders that can have the feature, each with what the kernel must provide.
+    - `kind` is the kind of problem as which a lack is reported.
+    - With `harms_clients`, a reload that adds the feature is refused where it is impossible. A feature with
+      neither this nor a `kind` has a substitute.
+    - `serves` is the feature that this one supports. If both are missing, this lack is not reported.
+    - `on_dpvs` says what DPVS does instead."""
 
     name: str
     places: Callable[[Config], Iterable[str]]
@@ -262,7 +267,8 @@ class Capabilities(Component):
         return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
 
     async def review_reload(self, config: Config) -> list[Reason]:
-        """What the running configuration has already is no reason, as with errors."""
+        """Return the reasons against a reload. As with errors, a harm that the running configuration has
+        already does not count."""
         harms = await self.find_harms(config)
         known = set(await self.find_harms(self._config)) if harms else ()
         losses = [Reason(ReasonKind.HOST_LOSS, harm) for harm in harms if harm not in known]
@@ -297,7 +303,10 @@ class Capabilities(Component):
         """Return each service that this host cannot run, with the feature and what it needs."""
         harms = list(table_refusals(config, self.forwarder))
         for feature in FEATURES:
-            if feature.harms_clients and (lack := await self._find_lack(feature, config)):
+            if not feature.harms_clients:
+                continue
+            lack = await self._find_lack(feature, config)
+            if lack:
                 harms += (f"{where}: {lack}" for where in feature.places(config))
         if self.forwarder in (IPVS, PATCHED):
             harms += await _find_missing_modules(config)
@@ -335,7 +344,8 @@ class Capabilities(Component):
         for facility in feature.needs[self.forwarder]:
             if facility not in self._present:
                 namespace = config.global_defs.net_namespace_ipvs
-                if evidence := await asyncio.to_thread(find_lack, facility, namespace):
+                evidence = await asyncio.to_thread(find_lack, facility, namespace)
+                if evidence:
                     return f"{feature.name} needs {facility.value}; {evidence}"
                 if evidence is not None:
                     self._present.add(facility)

@@ -83,20 +83,18 @@ class ChangeLimits(Component):
 
     def _find_resets(self, config: Config) -> list[str]:
         """Return the servers of persistent services whose weight becomes 0."""
-        serving = {
-            (vs_name(vs), rs.endpoint)
-            for vs in self._config.virtual_servers
-            if removes_idle_servers(vs, DPVS)
-            for rs in vs.real_servers
-            if rs.weight
-        }
-        return [
-            f"{vs_name(vs)}: {rs.endpoint} gets weight 0, and {RESETS}"
-            for vs in config.virtual_servers
-            if removes_idle_servers(vs, DPVS) and not vs.expire_quiescent_conn
-            for rs in vs.real_servers
-            if not rs.weight and (vs_name(vs), rs.endpoint) in serving
-        ]
+        serving: set[tuple[str, object]] = set()
+        for vs in self._config.virtual_servers:
+            if removes_idle_servers(vs, DPVS):
+                serving.update((vs_name(vs), rs.endpoint) for rs in vs.real_servers if rs.weight)
+        resets = []
+        for vs in config.virtual_servers:
+            if not removes_idle_servers(vs, DPVS) or vs.expire_quiescent_conn:
+                continue
+            for rs in vs.real_servers:
+                if not rs.weight and (vs_name(vs), rs.endpoint) in serving:
+                    resets.append(f"{vs_name(vs)}: {rs.endpoint} gets weight 0, and {RESETS}")
+        return resets
 
 
 def _impossible_changes(table: Table, config: Config) -> Iterator[str]:

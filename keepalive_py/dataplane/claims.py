@@ -1,4 +1,7 @@
-"""What a manager changes in the table of its network namespace, and whether two managers conflict. Pure."""
+"""The part of a network namespace's table that a program manages, and whether two programs conflict. Pure.
+
+Each daemon has a `Claim`. `table_claim` publishes ours, and `table_managers` finds those of other programs.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,9 @@ __all__ = ["EVERYTHING", "Claim", "claim_of"]
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """`services` are named as in the log. `whole` is the reason why no other manager may have any, or ""."""
+    """The services that one program manages, named as in the log.
+
+    `whole` is the reason why the program needs the whole table for itself, or ""."""
 
     services: frozenset[str] = frozenset()
     whole: str = ""
@@ -29,7 +34,9 @@ class Claim:
         if not self or not other:
             return ""
         common = self.services & other.services
-        return f"both have {min(common)}" if common else self.whole or other.whole
+        if common:
+            return f"both have {min(common)}"
+        return self.whole or other.whole
 
     def encode(self) -> bytes:
         return json.dumps({"services": sorted(self.services), "whole": self.whole}).encode()
@@ -48,19 +55,25 @@ EVERYTHING: Final = Claim(whole="its services are unknown")
 
 
 def claim_of(config: Config, *, in_ipvs: bool = True) -> Claim:
-    """The tables of nftables have fixed names, so a daemon that has one needs the namespace for itself."""
-    settings, services = config.global_defs, config.virtual_servers
-    reasons = {
-        "one of them flushes the table": settings.lvs_flush
-        or settings.lvs_flush_on_stop is LvsFlushOnStop.ALL,
-        "one of them removes foreign services": reconcile_of(config.extensions).foreign_services
-        is ForeignPolicy.REMOVE,
-        "FULLNAT needs the namespace for itself": any(vs.local_address_group for vs in services),
-        "access lists need the namespace for themselves": any(
-            vs.allow_list or vs.deny_list for vs in services
-        ),
-        "nftables_ipvs needs the namespace for itself": services and settings.nftables_ipvs is not None,
-        "the nftables dataplane needs the namespace for itself": services and not in_ipvs,
-    }
-    names = frozenset(str(slot.service.key) for vs in services for slot in slots(vs, config))
-    return Claim(names, next((text for text, holds in reasons.items() if holds), ""))
+    """Return the claim of a daemon with this configuration."""
+    names = frozenset(str(slot.service.key) for vs in config.virtual_servers for slot in slots(vs, config))
+    return Claim(names, _reason_for_whole_table(config, in_ipvs=in_ipvs))
+
+
+def _reason_for_whole_table(config: Config, *, in_ipvs: bool) -> str:
+    settings = config.global_defs
+    services = config.virtual_servers
+    if settings.lvs_flush or settings.lvs_flush_on_stop is LvsFlushOnStop.ALL:
+        return "one of them flushes the table"
+    if reconcile_of(config.extensions).foreign_services is ForeignPolicy.REMOVE:
+        return "one of them removes foreign services"
+    # The tables of nftables have fixed names, so a daemon that has one needs the namespace for itself.
+    if any(vs.local_address_group for vs in services):
+        return "FULLNAT needs the namespace for itself"
+    if any(vs.allow_list or vs.deny_list for vs in services):
+        return "access lists need the namespace for themselves"
+    if services and settings.nftables_ipvs is not None:
+        return "nftables_ipvs needs the namespace for itself"
+    if services and not in_ipvs:
+        return "the nftables dataplane needs the namespace for itself"
+    return ""

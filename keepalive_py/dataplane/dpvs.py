@@ -56,7 +56,7 @@ SAVE_DELAY: Final = 0.2  # s in which changes are collected for the state direct
 
 
 class DpvsDataplane:
-    """A Dataplane. `agent` has the address of the agent, and the devices for addresses."""
+    """The `Dataplane` of DPVS. `agent` has the address of the agent, and the devices for addresses."""
 
     name = DPVS
     supports_fwmarks = False
@@ -103,8 +103,9 @@ class DpvsDataplane:
         self._network.doubt()
         is_first = bool(self._table.inherited)
         table = await self._table.read()
-        for key in self._table.written if is_first else ():
-            self._addresses.adopt(table[key])
+        if is_first:
+            for key in self._table.written:
+                self._addresses.adopt(table[key])
         self._save_soon()
         return table
 
@@ -136,12 +137,13 @@ class DpvsDataplane:
             refusals = await self._without_satisfied(refusals)
             if refusals or any(isinstance(step, DeleteService | DeleteLocalAddress) for step in steps):
                 await self._addresses.remove_unused(self._table.entries)
-        positions = {id(step): at for at, step in enumerate(steps)}
+        positions = {id(step): index for index, step in enumerate(steps)}
         return sorted(refusals, key=lambda refusal: positions[id(refusal.step)])
 
     async def _run(self, key: ServiceKey, steps: Iterable[Step]) -> list[StepError]:
         """Execute the steps on one service."""
-        requests, refusals = [], []
+        requests = []
+        refusals = []
         for step in steps:
             try:
                 if isinstance(step, AddService | EditService):
@@ -153,7 +155,9 @@ class DpvsDataplane:
         for request in wire.merge_requests(requests):
             step = request.steps[0]
             reason = await self._network.provide(step)
-            if reason := reason or await self._addresses.provide(step, self._table.entries.get(key)):
+            if not reason:
+                reason = await self._addresses.provide(step, self._table.entries.get(key))
+            if reason:
                 refusals.append(StepError(step, errno.ENODEV, reason))
             else:
                 refusals += await self._request(key, request)
@@ -161,7 +165,8 @@ class DpvsDataplane:
 
     def _check_change(self, service: Service) -> None:
         """Refuse what DPVS would accept without becoming as desired. Raises Inexpressible."""
-        table, key = self._table, service.key
+        table = self._table
+        key = service.key
         if key in table.with_unnamed:
             raise Inexpressible(f"it has IPv6 real servers, which DPVS's agent cannot list: {RECREATE}")
         has_servers = key in table.written and table.entries[key].destinations
@@ -182,7 +187,10 @@ class DpvsDataplane:
             answer = await self._client.send(request.method, request.path, request.body)
         if not answer.ok and len(request.steps) > 1:
             alone = [wire.request(step, self.agent.device) for step in request.steps]
-            return [refusal for item in alone for refusal in await self._request(key, item)]
+            refusals = []
+            for single in alone:
+                refusals += await self._request(key, single)
+            return refusals
         refusal = _refusal(request.steps[0], answer)
         if refusal is not None:
             return [refusal]

@@ -17,14 +17,16 @@ __all__ = ["DeviceAddresses"]
 
 
 class DeviceAddresses:
-    """The methods raise KernelError if the agent does not answer."""
+    """The virtual and local addresses that we have added to the devices of DPVS.
+
+    The methods raise KernelError if the agent does not answer."""
 
     def __init__(self, client: AgentClient, agent: DpvsAgent) -> None:
         self._client = client
         self._device = agent.device or wire.FIRST_DEVICE
         self._vip_device = None if agent.manual_vips else agent.vip_device or self._device
         self._ours: set[DeviceAddress] = set()
-        self._confirmed: set[DeviceAddress] = set()
+        self._confirmed: set[DeviceAddress] = set()  # added since the last reading of the table
 
     def doubt(self) -> None:
         """Add each address again when a step needs it: DPVS may have restarted."""
@@ -32,13 +34,16 @@ class DeviceAddresses:
 
     async def provide(self, step: Step, present: ServiceEntry | None) -> str:
         """Add what `step` needs, and return why that failed, or "". `present` is its service in the table."""
-        for each in self._needed(step, present):
-            if each in self._confirmed:
+        for needed in self._needed(step, present):
+            if needed in self._confirmed:
                 continue
-            if not (await self._client.send("PUT", each.path, each.body)).ok:
-                return f"DPVS did not add {each.address} to {each.device}: is it running, with this device?"
-            self._ours.add(each)
-            self._confirmed.add(each)
+            reply = await self._client.send("PUT", needed.path, needed.body)
+            if not reply.ok:
+                return (
+                    f"DPVS did not add {needed.address} to {needed.device}: is it running, with this device?"
+                )
+            self._ours.add(needed)
+            self._confirmed.add(needed)
         return ""
 
     def adopt(self, entry: ServiceEntry) -> None:
@@ -49,10 +54,12 @@ class DeviceAddresses:
         """Remove our addresses that no service of `table` has. One that DPVS keeps is tried the next time."""
         used = {key.endpoint.address for key in table if key.endpoint}
         used.update(address for entry in table.values() for address in entry.local_addresses)
-        for each in [each for each in self._ours if each.address not in used]:
-            self._confirmed.discard(each)
-            if (await self._client.send("DELETE", each.path, each.body)).ok:
-                self._ours.discard(each)
+        unused = [ours for ours in self._ours if ours.address not in used]
+        for address in unused:
+            self._confirmed.discard(address)
+            reply = await self._client.send("DELETE", address.path, address.body)
+            if reply.ok:
+                self._ours.discard(address)
 
     def _needed(self, step: Step, present: ServiceEntry | None) -> list[DeviceAddress]:
         if isinstance(step, AddLocalAddress):

@@ -20,7 +20,9 @@ from keepalive_py.wire.dpvs import Json
 __all__ = ["HUNG_UP", "AgentClient", "AgentReply"]
 
 HUNG_UP: Final = 0  # in place of a status: the agent closed the connection, as it does when a handler crashes
-OK, NO_CONTENT, NOT_FOUND = 200, 204, 404
+OK: Final = 200
+NO_CONTENT: Final = 204
+NOT_FOUND: Final = 404
 MAX_LOGGED: Final = 200  # characters of an answer
 NO_PORT: Final = "dpvs-agent has no fixed port: name its address with `agent` in dpvs { }"
 
@@ -41,13 +43,15 @@ class AgentReply(NamedTuple):
 
 
 class AgentClient:
-    """All methods raise KernelError if the agent cannot be reached, or does not answer in time."""
+    """The HTTP client of one agent.
+
+    All methods raise KernelError if the agent cannot be reached, or does not answer in time."""
 
     def __init__(self, agent: DpvsAgent) -> None:
         self._agent = agent
         self._device = agent.device or wire.FIRST_DEVICE
         self._session: aiohttp.ClientSession | None = None
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     def open(self) -> None:
         url = self._agent.agent
@@ -102,7 +106,7 @@ class AgentClient:
     async def _exchange(self, method: str, path: str, body: Json | None = None) -> AgentReply:
         assert self._session is not None, "open() comes first"
         try:
-            async with self._turn, self._session.request(method, path, json=body) as answer:
+            async with self._lock, self._session.request(method, path, json=body) as answer:
                 return AgentReply(answer.status, await answer.text(errors="replace"))
         except TimeoutError:
             raise self._unreachable(errno.ETIMEDOUT, f"no answer within {self._agent.timeout:g} s") from None

@@ -30,28 +30,27 @@ UNKNOWN: Final = "unknown"
 
 
 class DpvsTable:
-    """`entries` is the last reading with the steps since, `written` the services as they were last sent,
-    `with_unnamed` the services that have IPv6 real servers. `inherited` is what an earlier process wrote,
-    until a reading makes it part of `written`. Calls must not interleave."""
+    """What this process knows about the table of DPVS. Calls must not interleave."""
 
     def __init__(self, client: AgentClient) -> None:
         self._client = client
-        self.entries: Table = {}
-        self.written: dict[ServiceKey, Service] = {}
-        self.inherited: Untold = {}
-        self.with_unnamed: set[ServiceKey] = set()
-        self._strangers = 0  # unreadable services that were never seen
+        self.entries: Table = {}  # the last reading, with the steps since
+        self.written: dict[ServiceKey, Service] = {}  # the services as they were last sent
+        self.inherited: Untold = {}  # what an earlier process wrote, until a reading moves it into `written`
+        self.with_unnamed: set[ServiceKey] = set()  # those with IPv6 servers, which the agent cannot list
+        self._never_seen = 0  # the number of unreadable services that were never seen
 
     async def read(self) -> Table:
-        """Raises KernelError, WireError."""
+        """Read the table from the agent. Raises KernelError, WireError."""
         listed, unreadable = await self._list()
         table: Table = {}
         for key, (entry, item) in listed.items():
-            table[key] = await self._with_local(replace(entry, service=self._completed(entry.service, item)))
+            service = self._completed(entry.service, item)
+            table[key] = await self._with_local(replace(entry, service=service))
         # A service that the agent could not read is listed as null. It is taken to be as it was.
         missing = [key for key in self.entries if key not in table]
-        kept = missing if len(missing) <= unreadable - self._strangers else []
-        self._strangers = unreadable - len(kept)
+        kept = missing if len(missing) <= unreadable - self._never_seen else []
+        self._never_seen = unreadable - len(kept)
         table.update((key, self.entries[key]) for key in kept)
         self.entries = table
         self.inherited = {}
@@ -75,10 +74,8 @@ class DpvsTable:
                 self.written.pop(key, None)
                 self.with_unnamed.discard(key)
             case AddLocalAddress(_, address, interface) if entry:
-                local, interfaces = (
-                    (*entry.local_addresses, address),
-                    {**entry.interfaces, address: interface},
-                )
+                local = (*entry.local_addresses, address)
+                interfaces = {**entry.interfaces, address: interface}
                 self.entries[key] = replace(entry, local_addresses=local, interfaces=interfaces)
             case _ if entry:
                 with contextlib.suppress(KeyError):  # changed by another program: the next reading shows it
@@ -87,7 +84,8 @@ class DpvsTable:
     async def _list(self) -> tuple[dict[ServiceKey, tuple[ServiceEntry, Json]], int]:
         """Return the services that can be ours with their JSON, and the number of unreadable ones."""
         document = await self._client.table()
-        listed, unreadable = {}, wire.count_null_items(document)
+        listed = {}
+        unreadable = wire.count_null_items(document)
         for item in wire.items(document):
             try:
                 service = wire.read_service(item)
@@ -100,7 +98,9 @@ class DpvsTable:
         return listed, unreadable
 
     def _completed(self, service: Service, item: Json) -> Service:
-        if self.inherited and (options := self.inherited.get(str(service.key))):
+        """Return the service with the options that the agent does not tell, as they were written."""
+        options = self.inherited.get(str(service.key)) if self.inherited else None
+        if options:
             self.written[service.key] = replace(service, options=replace(service.options, **options))
         written = self.written.get(service.key)
         if written is None:
@@ -109,6 +109,7 @@ class DpvsTable:
         return replace(service, options=replace(service.options, **untold))
 
     async def _with_local(self, entry: ServiceEntry) -> ServiceEntry:
+        """Return the entry with its local addresses, which take a request of their own."""
         key = entry.service.key
         had_some = key in self.entries and bool(self.entries[key].local_addresses)
         methods = {server.forwarding for server in entry.destinations.values()}

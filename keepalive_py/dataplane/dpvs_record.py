@@ -25,8 +25,10 @@ Untold = dict[str, dict[str, Any]]  # the options, by the text of their service'
 
 
 class SavedOptions:
-    """Entries of another boot, agent, or choice of devices, addresses and routes are not used: their
-    services may lack addresses. Calls must not interleave."""
+    """The file with these options in the state directory. Calls must not interleave.
+
+    The file's *origin* is the boot, the agent, and the choice of devices, addresses and routes. Entries of
+    another origin are not used, because their services may lack addresses."""
 
     def __init__(self, state: StateDirectory, agent: DpvsAgent) -> None:
         self._state = state
@@ -35,8 +37,9 @@ class SavedOptions:
         self._saved: Untold | None = {}  # None: the file has another origin
 
     async def load(self) -> Untold:
-        if found := await asyncio.to_thread(self._state.load, FILE, _parse):
-            origin, services = found
+        record = await asyncio.to_thread(self._state.load, FILE, _parse)
+        if record:
+            origin, services = record
             self._saved = services if origin == self._origin else None
         return dict(self._saved or {})
 
@@ -66,12 +69,16 @@ def recorded_agent(state: StateDirectory) -> DpvsAgent | None:
 
 
 def _untold(services: Iterable[Service]) -> Untold:
-    return {str(each.key): {name: getattr(each.options, name) for name in UNTOLD} for each in services}
+    untold = {}
+    for service in services:
+        untold[str(service.key)] = {name: getattr(service.options, name) for name in UNTOLD}
+    return untold
 
 
 def _parse(saved: Json) -> tuple[object, Untold]:
     kinds = {name: type(getattr(ServiceOptions(), name)) for name in UNTOLD}
-    return saved["origin"], {
-        key: {name: typed(options[name], kind) for name, kind in kinds.items()}
-        for key, options in typed(saved["services"], dict).items()
-    }
+    origin = saved["origin"]
+    services = {}
+    for key, options in typed(saved["services"], dict).items():
+        services[key] = {name: typed(options[name], kind) for name, kind in kinds.items()}
+    return origin, services

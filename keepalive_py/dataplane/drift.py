@@ -50,7 +50,9 @@ ReportDrift = Callable[[str, str, str], None]  # reason, text, service
 
 
 class Drift:
-    """`current` are the differences of the last reading by their text, `counts` all since the start by
+    """The record of the differences that the table's writer has found.
+
+    `current` are the differences of the last reading by their text, `counts` all since the start by
     reason, `repaired` the number of those that were repaired."""
 
     def __init__(self, warn: Callable[[str], None], report: ReportDrift) -> None:
@@ -65,16 +67,21 @@ class Drift:
     def update(self, steps: Sequence[Step], *, repairing: bool) -> None:
         """Take the steps that would undo the changes that a reading found."""
         self.current = {str(step): step for step in steps}
-        before, self.unrepaired = self.unrepaired, frozenset() if repairing else frozenset(self.current)
+        before = self.unrepaired
+        self.unrepaired = frozenset() if repairing else frozenset(self.current)
         new = [step for text, step in self.current.items() if text not in before]
         if new:
             self._log(new, repairing=repairing)
         elif before and not steps:
             self.warn("IPVS table is correct again")
-        self.repaired += len(steps) if repairing else 0
-        what, remedy = "another program has changed the table", "undo that, or set `drift repair`"
-        first = () if repairing else steps[:1]
-        self._condition.set(Problem("table_drifted", what, "", f"it needs: {step}", remedy) for step in first)
+        problems = []
+        if repairing:
+            self.repaired += len(steps)
+        elif steps:
+            what = "another program has changed the table"
+            remedy = "undo that, or set `drift repair`"
+            problems.append(Problem("table_drifted", what, "", f"it needs: {steps[0]}", remedy))
+        self._condition.set(problems)
 
     def _log(self, steps: Sequence[Step], *, repairing: bool) -> None:
         action = "repairing" if repairing else "not repairing"

@@ -1,4 +1,8 @@
-"""The tracked connections of the services. The functions read the table of conntrack, and block."""
+"""Counts and deletes the connections of the services in conntrack. The functions block.
+
+A `Member` is a service's key together with the endpoint of one of its real servers. A `Path` is what all
+connections of one member have in common, so the member is looked up only once for each path.
+"""
 
 from __future__ import annotations
 
@@ -22,32 +26,40 @@ LOOKUPS_AT_ONCE: Final = 64  # their answers must fit into the queue of the sock
 QUICK_SCAN: Final = 0.1  # s of processor time; the result of a longer scan of conntrack is used again
 SCAN_SHARE: Final = 0.05  # of a processor
 SAMPLE_SIZE: Final = 10_000  # entries
-QUICK_SAMPLE, SAMPLE_SHARE = 0.03, 0.01  # the same for a sample
+QUICK_SAMPLE: Final = 0.03  # like QUICK_SCAN, for a sample
+SAMPLE_SHARE: Final = 0.01  # like SCAN_SHARE, for a sample
 
 Attempt = tuple[bytes, int, bytes, int]  # a client's address and port, and those to which it connects
 
 
 def _has(table: Table, member: Member) -> bool:
-    return member[0] in table and member[1] in table[member[0]].destinations
+    key, server = member
+    return key in table and server in table[key].destinations
 
 
 def as_in(table: Table, member: Member) -> Member:
     """Return the table's own objects for a member. Kept copies of them would take 400 bytes each."""
-    entry = table[member[0]]
-    return entry.service.key, entry.destinations[member[1]].endpoint
+    key, server = member
+    entry = table[key]
+    return entry.service.key, entry.destinations[server].endpoint
 
 
 def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
     """Count the connections of each member, by whether they are active. As in IPVS, those of UDP never
     are. With a `sample_size`, the counts of a larger table are estimates."""
-    found: Iterable[Session]
-    found, scale = sessions.sample(sample_size) if sample_size else (sessions.tracked(), 1.0)
-    paths = Counter((path_of(each), each.state) for each in found)
+    connections: Iterable[Session]
+    if sample_size:
+        connections, scale = sessions.sample(sample_size)
+    else:
+        connections = sessions.tracked()
+        scale = 1.0
+    paths = Counter((path_of(session), session.state) for session in connections)
     owners = Owners.of_table(table)
     counts = Counter[tuple[Member, bool]]()
     for (path, state), number in paths.items():
         if members := owners.members(path):
-            counts[as_in(table, members[0]), state == "ESTABLISHED"] += round(number * scale)
+            is_active = state == "ESTABLISHED"
+            counts[as_in(table, members[0]), is_active] += round(number * scale)
     return counts
 
 
@@ -62,11 +74,13 @@ class ConnectionCounts:
         self._table: Table = {}
 
     def update(self, table: Table) -> None:
-        """A count from before a change is not used: a drain would end too early."""
+        """Count again if that is due, or if the table has changed: with a count from before the change, a
+        drain would end too early."""
         if not self._pace.is_due and table == self._table:
             return
         began = time.thread_time()
-        self._counts, self._table = count(table, self._sample_size), table
+        self._counts = count(table, self._sample_size)
+        self._table = table
         cost = time.thread_time() - began
         self._pace.after(cost if cost > self._quick else 0.0)
 
@@ -93,16 +107,16 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
         members = owners.members(path)
         return bool(members) and not any(_has(table, member) for member in members)
 
-    verdicts: dict[Path, bool] = {}
+    is_stale_by_path: dict[Path, bool] = {}
     stale: list[conntrack.Flow] = []
     for view in sessions.entries(only_translated=not added):
         flow = conntrack.decode(view, 0, untranslated=True)
         if flow is None or flow.server not in addresses:
             continue
         path = path_of(flow)
-        if path not in verdicts:
-            verdicts[path] = is_stale(path)
-        if verdicts[path]:
+        if path not in is_stale_by_path:
+            is_stale_by_path[path] = is_stale(path)
+        if is_stale_by_path[path]:
             stale.append(flow)
     delete(stale)
 
@@ -154,7 +168,8 @@ def _look_up(attempts: Iterable[Attempt]) -> Iterator[memoryview]:
 
 
 def delete(flows: Iterable[conntrack.Flow]) -> None:
-    stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)
+    """Delete these entries of conntrack."""
+    stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)  # by the size of an address, and protocol
     for flow in flows:
         size = len(flow.client)
         stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))

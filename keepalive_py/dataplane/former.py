@@ -27,7 +27,7 @@ from keepalive_py.system.state_directory import StateDirectory
 
 
 class FormerDataplane(Component):
-    """The component. It acts once, when the present dataplane has the services."""
+    """The component that removes the former dataplane's services, once the present dataplane has its own."""
 
     name = "former dataplane"
 
@@ -55,14 +55,17 @@ class FormerDataplane(Component):
             self._problems = [Problem("former_dataplane", what, "", str(error), "reload to try again")]
             log.condition("former_dataplane", str(self._problems[0]))
         else:
-            self._is_due, self._owned, self._problems = False, [], []
+            self._is_due = False
+            self._owned = []
+            self._problems = []
 
     def problems(self) -> list[Problem]:
         return self._problems
 
 
 async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
-    """Its connections go on while any chain of NAT is left, as with FULLNAT."""
+    """Delete the tables of the nftables dataplane, and return their services. Open connections go on while
+    any chain of NAT is left, as with FULLNAT."""
     if not has_table(SERVICES_TABLE, namespace):
         return []
     with contextlib.closing(ServiceTable(namespace)) as table:
@@ -72,6 +75,7 @@ async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
 
 
 async def _leave_ipvs(config: Config, owned: Collection[ServiceKey]) -> list[ServiceKey]:
+    """Delete our services from IPVS, and return them."""
     namespace = config.global_defs.net_namespace_ipvs
     if not run_in(namespace, _has_ipvs_services):  # opening IPVS would load its module
         return []

@@ -54,7 +54,7 @@ class FwmarkDataplane(Layer):
         self._settings = settings
         self._namespace = namespace
         self._tables: list[FwmarkTable] = []
-        self._hulls: dict[ServiceKey, tuple[tuple[FwmarkRange, ...], int, int]] = {}
+        self._bounds_cache: dict[ServiceKey, tuple[tuple[FwmarkRange, ...], int, int]] = {}
         self._lock = asyncio.Lock()
 
     async def open(self) -> None:
@@ -80,7 +80,8 @@ class FwmarkDataplane(Layer):
         return {key: ranges for table in self._tables for key, ranges in table.marked.items()}
 
     def services_in_rules(self) -> Collection[ServiceKey]:
-        return {*self._marked, *(self.inner.services_in_rules() if isinstance(self.inner, Layer) else ())}
+        of_inner = self.inner.services_in_rules() if isinstance(self.inner, Layer) else ()
+        return {*self._marked, *of_inner}
 
     def _change(self, marked: Marked) -> None:
         for table in self._tables:
@@ -155,18 +156,22 @@ class FwmarkDataplane(Layer):
                 item for key, key_ranges in ranges.items() if key.family is family for item in key_ranges
             )
             for key, key_ranges in before.items():
-                if key.family is family and key not in ranges and added.reaches(*self._hull(key, key_ranges)):
+                if key.family is not family or key in ranges:
+                    continue
+                if added.reaches(*self._address_bounds(key, key_ranges)):
                     after[key] = tuple(item for item in key_ranges if not added.overlaps(item))
         self._change(after)
 
-    def _hull(self, key: ServiceKey, key_ranges: tuple[FwmarkRange, ...]) -> tuple[int, int]:
+    def _address_bounds(self, key: ServiceKey, key_ranges: tuple[FwmarkRange, ...]) -> tuple[int, int]:
         """Return the lowest and the highest address of a service, cached while its ranges are the same."""
-        known = self._hulls.get(key)
+        known = self._bounds_cache.get(key)
         if known is None or known[0] is not key_ranges:
             lowest = min((int(item.first) for item in key_ranges), default=0)
             highest = max((int(item.last) for item in key_ranges), default=-1)
-            known = self._hulls[key] = key_ranges, lowest, highest
-        return known[1:]
+            known = (key_ranges, lowest, highest)
+            self._bounds_cache[key] = known
+        _, lowest, highest = known
+        return lowest, highest
 
     async def unmet_requirements(self, table: Table) -> list[str]:
         return await self.inner.unmet_requirements(table)

@@ -48,12 +48,13 @@ class FwmarkTable(NamedTable):
     def __init__(self, settings: FwmarkSettings, family: Family, namespace: str | None = None) -> None:
         super().__init__(settings.table, namespace, NFPROTO[family])
         self.marked: Marked = {}
-        self._settings, self._family = settings, family
+        self._settings = settings
+        self._family = family
         self._hook = Hooks.GROUP_MARKS._replace(priority=settings.priority)
         self._protocols: set[Protocol] | None = None  # that have a map; None if it has other rules than ours
 
     def read(self) -> None:
-        """Raises KernelError if another program uses the table."""
+        """Update `marked` from the kernel. Raises KernelError if another program uses the table."""
         chains = self.lookups()
         if chains.keys() - {CHAIN}:
             hint = f"the nf_tables table {self.name} has chains of another program"
@@ -61,18 +62,23 @@ class FwmarkTable(NamedTable):
             raise KernelError("mark the addresses of groups", errno.EEXIST, hint)
         protocols = {protocol for protocol, name in MAPS.items() if name in chains.get(CHAIN, ())}
         is_ours = CHAIN in chains and len(protocols) == len(chains[CHAIN]) and self._is_at_hook()
-        found: dict[ServiceKey, list[FwmarkRange]] = {}
-        for protocol in protocols if is_ours else ():
+        if not is_ours:
+            self.marked = {}
+            self._protocols = None
+            return
+        by_service: dict[ServiceKey, list[FwmarkRange]] = {}
+        for protocol in protocols:
             for ends, mark in self.ranges(MAPS[protocol]).items():
                 first, last = (decode_endpoint(end, self._family) for end in ends)
                 marked = FwmarkRange(protocol, first.address, last.address, first.port, last.port)
-                found.setdefault(ServiceKey(self._family, fwmark=MARK.unpack(mark)[0]), []).append(marked)
-        self.marked = {key: tuple(sorted(ranges)) for key, ranges in found.items()}
-        self._protocols = protocols if is_ours else None
+                key = ServiceKey(self._family, fwmark=MARK.unpack(mark)[0])
+                by_service.setdefault(key, []).append(marked)
+        self.marked = {key: tuple(sorted(ranges)) for key, ranges in by_service.items()}
+        self._protocols = protocols
 
     def _is_at_hook(self) -> bool:
         chains = self.describe(nft.GET_CHAIN, nft.CHAIN)
-        return [objects.decode_hook(each) for each in chains] == [self._hook]
+        return [objects.decode_hook(chain) for chain in chains] == [self._hook]
 
     def change(self, desired: Marked) -> None:
         """Make the table have exactly the ranges of its family, in one transaction. A table that another
@@ -84,39 +90,43 @@ class FwmarkTable(NamedTable):
             if error.errno not in TAMPERING_ERRORS:
                 raise
             self.read()  # raises if another program uses the table now
-            self.marked, self._protocols = {}, None
+            self.marked = {}
+            self._protocols = None
             self._write(desired)
 
     def _write(self, desired: Marked) -> None:
-        before, known = self.marked, self._protocols
-        keys = [key for key in before.keys() | desired.keys() if before.get(key) != desired.get(key)]
-        protocols = {each.protocol for key in keys for each in desired.get(key, ())}.union(known or ())
+        before = self.marked
+        known = self._protocols
+        changed = [key for key in before.keys() | desired.keys() if before.get(key) != desired.get(key)]
+        protocols = set(known or ())
+        for key in changed:
+            protocols.update(marked.protocol for marked in desired.get(key, ()))
         if desired:
-            old = None if known is None else self._objects(known, before, keys)
-            self.apply(old, self._objects(protocols, desired, keys))
+            old = None if known is None else self._objects(known, before, changed)
+            self.apply(old, self._objects(protocols, desired, changed))
         elif known is not None:
             self.remove()
-        self.marked, self._protocols = desired, protocols if desired else None
+        self.marked = desired
+        self._protocols = protocols if desired else None
 
     def _objects(
         self, protocols: Collection[Protocol], marked: Marked, keys: Collection[ServiceKey]
     ) -> Objects:
         """Return the table with the ranges of these services."""
-        built, rules, has_counters = Objects(), [], self._settings.counters
-        target, flags = (
-            target_fields(self._family, with_port=True),
-            objects.SET_INTERVAL | objects.SET_CONCATENATION,
-        )
+        built = Objects()
+        rules = []
+        has_counters = self._settings.counters
+        counting = rule.COUNT if has_counters else b""
+        target = target_fields(self._family, with_port=True)
+        flags = objects.SET_INTERVAL | objects.SET_CONCATENATION
         for protocol in sorted(protocols):
             built.sets[MAPS[protocol]] = Set(target, (rule.MARK,), flags=flags, has_counters=has_counters)
             marking = rule.load(*target) + rule.look_up(MAPS[protocol]) + rule.store(rule.MARK)
-            rules.append(rule.of_protocol(protocol) + marking + rule.COUNT * has_counters + rule.RETURN)
+            rules.append(rule.of_protocol(protocol) + marking + counting + rule.RETURN)
         built.chains[CHAIN] = Chain(tuple(rules), self._hook)
         for key in keys:
-            for each in marked.get(key, ()):
-                ends = (
-                    encode_endpoint(each.first, each.first_port),
-                    encode_endpoint(each.last, each.last_port),
-                )
-                built.ranges.setdefault(MAPS[each.protocol], {})[ends] = MARK.pack(key.fwmark)
+            for span in marked.get(key, ()):
+                first = encode_endpoint(span.first, span.first_port)
+                last = encode_endpoint(span.last, span.last_port)
+                built.ranges.setdefault(MAPS[span.protocol], {})[first, last] = MARK.pack(key.fwmark)
         return built

@@ -56,7 +56,9 @@ class Counters:
 
 @dataclass(frozen=True, slots=True)
 class ServiceCounters:
-    """Without `knows_open_connections` the active, inactive and persistent connections mean nothing."""
+    """The statistics of a service and of its destinations.
+
+    Without `knows_open_connections` the active, inactive and persistent connections mean nothing."""
 
     service: Counters
     destinations: Mapping[Endpoint, Counters] = field(default_factory=dict)
@@ -117,4 +119,4 @@ class Dataplane(Protocol):
         """Start the connection synchronisation as master or backup."""
 
     async def stop_sync_daemon(self, daemon: LvsSyncDaemon, *, master: bool) -> None:
-        """Stop it."""
+        """Stop the connection synchronisation in that role."""

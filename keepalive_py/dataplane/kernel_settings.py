@@ -25,6 +25,7 @@ from keepalive_py.system.stored import Format, Json, typed
 # By default the kernel sends a connection after its third packet and then after every 50th, so quiet
 # connections are lost with their node. Now: when it is established, and every 10 s while it has packets.
 # In this order, because a threshold of 0 without a refresh period sends nothing.
+# Each has its name, the kernel's default, and our value.
 SYNC_SYSCTLS: Final = (("ipv4/vs/sync_refresh_period", "0", "10"), ("ipv4/vs/sync_threshold", "3 50", "0 0"))
 FILE: Final = Format("ipvs_settings.json", 1)
 ANY_DAEMON: Final = LvsSyncDaemon("lo")  # the kernel stops a daemon by its role alone
@@ -35,8 +36,10 @@ NO_SYNC: Final = Problem(
 
 
 class KernelSettings(Component):
-    """The component. A setting that the kernel refuses is a problem, and services go on without it. The state
-    directory has what we replaced, for a process that continues with the table."""
+    """The component that applies `lvs_timeouts` and `lvs_sync_daemon`.
+
+    A setting that the kernel refuses is a problem, and services go on without it. The state directory has the
+    values that we replaced, for a process that continues with the table."""
 
     name = "kernel settings"
 
@@ -53,7 +56,8 @@ class KernelSettings(Component):
         self._has_inherited_daemon = False
         self._is_master: dict[str, bool] = {}  # by VRRP instance
         self._sysctls = sysctls.SysctlKeeper(save=self._save)
-        self._timeouts, self._syncing = Condition(), Condition()
+        self._timeouts = Condition()
+        self._syncing = Condition()
 
     async def configure(self, config: Config) -> None:
         self._load()
@@ -72,9 +76,11 @@ class KernelSettings(Component):
         """Restore the timeouts and stop the sync daemons, unless the table stays."""
         await self._timeouts.end()
         await self._syncing.end()
-        for undo in () if keep_table else (self._set_timeouts, self._set_sync_daemon):
+        if not keep_table:
             with log_refusals():
-                await undo(None)
+                await self._set_timeouts(None)
+            with log_refusals():
+                await self._set_sync_daemon(None)
         self._sysctls.close()
 
     async def undo_recorded(self) -> None:
@@ -86,7 +92,8 @@ class KernelSettings(Component):
     def _load(self) -> None:
         if self._saved is None:
             record = self._state.load(FILE, _parse) or Record()
-            self.original_timeouts, self._sysctls.originals = record.timeouts, dict(record.sysctls)
+            self.original_timeouts = record.timeouts
+            self._sysctls.originals = dict(record.sysctls)
             self._has_inherited_daemon = record.has_sync_daemon
             self._saved = self._originals()
 
@@ -100,19 +107,22 @@ class KernelSettings(Component):
         }
 
     def _save(self) -> None:
-        before, self._saved = self._saved, self._originals()
+        before = self._saved
+        self._saved = self._originals()
         if before not in (None, self._saved):
             self._state.save(FILE, {"boot_id": boot_id(), **self._saved})
 
     async def _set_timeouts(self, wanted: LvsTimeouts | None) -> None:
-        """Give those that are not configured their original values."""
+        """Set the configured timeouts, and give the others their original values."""
         original = self.original_timeouts
         if wanted is not None:
             present = await self.dataplane.timeouts()
-            original = self.original_timeouts = original or present
+            original = original or present
+            self.original_timeouts = original
             given = {name: value for name, value in dataclasses.asdict(wanted).items() if value}
             others = present if wanted == self._timeouts_in_force else original
-            if (values := dataclasses.replace(others, **given)) != present:
+            values = dataclasses.replace(others, **given)
+            if values != present:
                 await self.dataplane.set_timeouts(values)
         elif original is not None:
             await self.dataplane.set_timeouts(original)
@@ -132,18 +142,21 @@ class KernelSettings(Component):
         if former is not None and former != daemon:
             for master in (True, False):
                 await self.dataplane.stop_sync_daemon(former, master=master)
-        self.sync_daemon, self._has_inherited_daemon = daemon, False
+        self.sync_daemon = daemon
+        self._has_inherited_daemon = False
         if self.dataplane.name == IPVS:
             self._sysctls.require(self._sync_sysctls if daemon else dict)
             self._sysctls.watch()
         self._save()
-        if daemon is not None:
-            roles = [True, False]
-            if daemon.instance is not None:
-                roles = [self._is_master.get(daemon.instance, False)]
-                await self.dataplane.stop_sync_daemon(daemon, master=not roles[0])
-            for master in roles:
-                await self.dataplane.start_sync_daemon(daemon, master=master)
+        if daemon is None:
+            return
+        if daemon.instance is None:
+            await self.dataplane.start_sync_daemon(daemon, master=True)
+            await self.dataplane.start_sync_daemon(daemon, master=False)
+        else:
+            is_master = self._is_master.get(daemon.instance, False)
+            await self.dataplane.stop_sync_daemon(daemon, master=not is_master)
+            await self.dataplane.start_sync_daemon(daemon, master=is_master)
 
     def _sync_sysctls(self) -> dict[str, str]:
         """Replace the kernel's defaults. Values that an operator has set stay."""
@@ -153,6 +166,8 @@ class KernelSettings(Component):
 
 
 class Record(NamedTuple):
+    """What an earlier process has changed since the boot, with the original values."""
+
     timeouts: LvsTimeouts | None = None
     sysctls: tuple[tuple[str, str], ...] = ()
     has_sync_daemon: bool = False
@@ -183,18 +198,20 @@ def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:
     """Return the sync daemon of `global_defs`, whose id is by default that of the virtual router, or that of
     an instance with the old keyword, whose id is 0."""
     daemon = config.global_defs.lvs_sync_daemon
-    for instance in config.vrrp_instances.values() if daemon is None else ():
-        if instance.sync_daemon_interface is not None:
-            return LvsSyncDaemon(instance.sync_daemon_interface, instance.name)
-    router = None if daemon is None else config.vrrp_instances.get(daemon.instance or "")
-    if daemon is None or router is None or daemon.syncid:
+    if daemon is None:
+        for instance in config.vrrp_instances.values():
+            if instance.sync_daemon_interface is not None:
+                return LvsSyncDaemon(instance.sync_daemon_interface, instance.name)
+        return None
+    router = config.vrrp_instances.get(daemon.instance or "")
+    if router is None or daemon.syncid:
         return daemon
     return dataclasses.replace(daemon, syncid=router.virtual_router_id)
 
 
 @contextlib.contextmanager
 def log_refusals() -> Iterator[None]:
-    """For a step of a start or a stop, which is not repeated."""
+    """Log an error of the body, and go on. This is for a step of a start or a stop, which is not repeated."""
     try:
         yield
     except (KeepaliveError, OSError) as error:

@@ -40,6 +40,7 @@ from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 5.0  # s
+NO_GENERATION: Final = -1  # unlike each generation of the kernel's ruleset, so that the next search runs
 FAILURE: Final = Problem(
     "leftover_rules", "cannot remove nftables rules that are not configured", remedy="see `nft list tables`"
 )
@@ -65,17 +66,20 @@ def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
 
 
 class Leftovers(Component):
-    """The component. Without `balances`, as with --vrrp, the tables are those of another daemon."""
+    """The component that removes these rules and tables, whenever the kernel's ruleset has changed.
+
+    Without `balances`, as with --vrrp, it does nothing: the tables are those of another daemon."""
 
     name = "leftovers"
 
     def __init__(self, writer: TableWriter, keeper: TableKeeper, *, balances: bool) -> None:
-        self._writer, self._condition = writer, Condition()
+        self._writer = writer
+        self._condition = Condition()
         self._is_active = balances and snat_layer(writer.dataplane) is not None
         keeper.on_foreign_change.append(self._condition.wake)
         self._config = Config()
         self._unneeded: set[str] = set()
-        self._generation = -1  # of the kernel's tables at the last search
+        self._generation = NO_GENERATION  # of the kernel's tables at the last search
 
     async def prepare(self, config: Config) -> None:
         await self._condition.pause()
@@ -86,7 +90,8 @@ class Leftovers(Component):
         if self._is_active:
             in_ipvs = self._writer.dataplane.name == IPVS
             self._unneeded = await asyncio.to_thread(_unneeded, config, in_ipvs=in_ipvs)
-            self._config, self._generation = config, -1
+            self._config = config
+            self._generation = NO_GENERATION
             every = CHECK_INTERVAL if config.virtual_servers else None
             await self._condition.keep(self._remove, FAILURE, every=every)
 
@@ -97,17 +102,18 @@ class Leftovers(Component):
         await self._condition.end()
 
     def _claim_services(self) -> bool:
-        """Unlike IPVS, the table of the nftables dataplane has no services of others. Return whether the
-        writer has to remove any."""
+        """Mark all services of the nftables dataplane as ours: unlike IPVS, its table has no services of
+        other programs. Return whether the writer has to remove any."""
         mirror = self._writer.mirror
         unknown = mirror.entries.keys() - mirror.owned if self._writer.dataplane.name == NFTABLES else ()
         mirror.owned.update(dict.fromkeys(unknown))
         return bool(unknown)
 
     async def _remove(self) -> None:
-        writer, namespace = self._writer, self._config.global_defs.net_namespace_ipvs
+        writer = self._writer
+        namespace = self._config.global_defs.net_namespace_ipvs
         generation = nft_inventory.generation(namespace)
-        if generation in (None, self._generation) or await self._may_be_anothers():
+        if generation in (None, self._generation) or await self._may_belong_to_other_daemon():
             return
         await writer.wait_synced()
         if self._claim_services():
@@ -115,37 +121,44 @@ class Leftovers(Component):
             await writer.wait_synced()
         async with writer.paused():
             ruled = writer.dataplane.services_in_rules() if isinstance(writer.dataplane, Layer) else ()
-            if gone := set(ruled).difference(writer.mirror.entries, writer.mirror.owned):
+            gone = set(ruled).difference(writer.mirror.entries, writer.mirror.owned)
+            if gone:  # they have rules, but are neither in the table nor configured
                 await writer.dataplane.apply([DeleteService(key) for key in gone])
         tables = await asyncio.to_thread(self._find_tables)
         # Not in the thread, which would go on while a reload begins to use one of them.
-        for table in sorted(tables, key=lambda each: each.name == ACCESS_TABLE):
+        access_table_last = sorted(tables, key=lambda table: table.name == ACCESS_TABLE)
+        for table in access_table_last:
             if not self._is_in_use(table):
                 nft_inventory.remove([table], namespace)
                 log.info(f"Removed the nftables table {table}, which the configuration does not need")
-        self._generation = -1 if tables or generation is None else generation
+        self._generation = NO_GENERATION if tables or generation is None else generation
 
-    async def _may_be_anothers(self) -> bool:
-        """A daemon with virtual servers has no other beside it that uses nftables: see `claims`."""
+    async def _may_belong_to_other_daemon(self) -> bool:
+        """Return whether the tables may be those of another daemon. A daemon with virtual servers has no
+        other beside it that uses nftables: see `claims`."""
         settings = self._config.global_defs
-        return not self._config.virtual_servers and bool(
-            settings.instance
-            or await asyncio.to_thread(find_conflicts, EVERYTHING, settings.net_namespace_ipvs, only=OURS)
-        )
+        if self._config.virtual_servers:
+            return False
+        if settings.instance:
+            return True
+        others = await asyncio.to_thread(find_conflicts, EVERYTHING, settings.net_namespace_ipvs, only=OURS)
+        return bool(others)
 
     def _find_tables(self) -> list[OwnTable]:
         settings = self._config.global_defs
         namespace = settings.net_namespace_ipvs
-        tables = [each for each in nft_inventory.named(namespace) if each.name in self._unneeded]
-        if self._generation == -1:  # this reads the chains of the host's tables
+        tables = [table for table in nft_inventory.named(namespace) if table.name in self._unneeded]
+        if self._generation == NO_GENERATION:  # this reads the chains of the host's tables
             in_use = settings.nftables_ipvs if self._writer.dataplane.supports_fwmarks else None
-            tables += (each for each in nft_inventory.signed(GROUPS_CHAINS, namespace) if each.name != in_use)
+            of_groups = nft_inventory.signed(GROUPS_CHAINS, namespace)
+            tables += (table for table in of_groups if table.name != in_use)
         return tables
 
     def _is_in_use(self, table: OwnTable) -> bool:
-        """The lists stay as long as a service of theirs that is not ours."""
+        """The access lists stay as long as they guard an existing service that is not ours."""
         if table.name != ACCESS_TABLE:
             return False
-        mirror, namespace = self._writer.mirror, self._config.global_defs.net_namespace_ipvs
+        mirror = self._writer.mirror
+        namespace = self._config.global_defs.net_namespace_ipvs
         others = access.guarded_services(namespace).difference(mirror.owned)
         return bool(access.existing(others, mirror.present, namespace))

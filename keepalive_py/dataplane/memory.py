@@ -47,7 +47,9 @@ SCHEDULERS: Final = frozenset(
     ("rr", "wrr", "lc", "wlc", "lblc", "lblcr", "dh", "sh", "sed", "nq", "fo", "ovf", "mh", "twos", "none")
 )
 ENGINES: Final = frozenset(("sip",))
-MAX_SCHEDULER_LENGTH, MAX_ENGINE_LENGTH = 15, 16  # the kernel's netlink policy
+# The limits of the kernel's netlink policy.
+MAX_SCHEDULER_LENGTH: Final = 15
+MAX_ENGINE_LENGTH: Final = 16
 DEFAULT_TIMEOUTS: Final = LvsTimeouts(tcp=900, tcpfin=120, udp=300)
 NO_COUNTERS: Final = Counters()
 MIN_HISTORY: Final = 50_000  # steps that are kept at least
@@ -201,7 +203,8 @@ class MemoryDataplane:
         self._entries.clear()
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:
-        counters, time_slice = dict[ServiceKey, ServiceCounters](), TimeSlice()
+        counters: dict[ServiceKey, ServiceCounters] = {}
+        time_slice = TimeSlice()
         for key, entry in list(self._entries.items()):
             known = entry.destination_counters
             destinations = {
@@ -290,8 +293,10 @@ class MemoryDataplane:
         entry = self._entries.get(service.key)
         if _is_out_of_range(service):
             return errno.EINVAL
-        if new == (entry is not None):
-            return errno.EEXIST if new else errno.ESRCH
+        if new and entry is not None:
+            return errno.EEXIST
+        if not new and entry is None:
+            return errno.ESRCH
         if service.scheduler not in self._schedulers:
             return errno.ENOENT
         if service.persistence_engine and service.persistence_engine not in self._engines:
@@ -337,7 +342,8 @@ def _is_out_of_range(service: Service) -> bool:
 def _can_be_destination(address: Address) -> bool:
     """Return whether the kernel takes the address for unicast. It accepts more if the address is its own."""
     if isinstance(address, IPv4Address):
-        return 0 < (number := int(address)) < MAX_UINT32 and number >> 28 != MULTICAST_BITS
+        number = int(address)
+        return 0 < number < MAX_UINT32 and number >> 28 != MULTICAST_BITS
     return not (
         address.is_multicast or address.is_unspecified or address.is_link_local or address.ipv4_mapped
     )

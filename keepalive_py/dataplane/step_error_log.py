@@ -58,7 +58,8 @@ TEXTS: Final[Mapping[tuple[type[Step], int], str]] = {
 
 def step_error_line(refusal: StepError) -> str:
     """Return `IPVS cmd NAME(NUMBER) error: TEXT(ERRNO) (SERVICE -> DESTINATION)`, and the hint."""
-    step, number = refusal.step, refusal.errno
+    step = refusal.step
+    number = refusal.errno
     text = TEXTS.get((type(step), number)) or os.strerror(number)
     line = f"IPVS cmd {COMMANDS[type(step)]} error: {text}({number}) ({describe_target(step)})"
     return f"{line}: {refusal.hint}" if refusal.hint else line
@@ -110,7 +111,7 @@ class StepErrorLog:
     def __init__(self, warn: Callable[[str], None]) -> None:
         self.warn = warn
         self.on_error: Callable[[str, str], None] = lambda reason, text: None
-        self.logged: dict[tuple[Step, int], StepError] = {}
+        self.logged: dict[tuple[Step, int], StepError] = {}  # by the step and its errno
         self._refused_in_pass: set[tuple[Step, int]] = set()  # since `begin_pass`
 
     def first_new(self, known: Collection[tuple[Step, int]]) -> str:
@@ -118,7 +119,10 @@ class StepErrorLog:
         servers, which are refused because of it."""
         new = [entry for entry in self.logged if entry not in known]
         new.sort(key=lambda entry: (not isinstance(entry[0], AddService | EditService), str(entry[0])))
-        return f"{new[0][0]}: {os.strerror(new[0][1])}" if new else ""
+        if not new:
+            return ""
+        step, number = new[0]
+        return f"{step}: {os.strerror(number)}"
 
     def begin_pass(self) -> None:
         """Begin a comparison of the whole table, in which all missing steps are tried."""

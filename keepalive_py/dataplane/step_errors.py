@@ -27,7 +27,10 @@ from keepalive_py.plan.steps import (
 )
 from keepalive_py.plan.table import ServiceKey
 
-DAEMON_PORT, DAEMON_TTL, DAEMON_GROUP = 8848, 1, IPv4Address("224.0.0.81")
+# The kernel's defaults for a sync daemon.
+DAEMON_PORT = 8848
+DAEMON_TTL = 1
+DAEMON_GROUP = IPv4Address("224.0.0.81")
 
 # Errors after which the table is as desired.
 _AS_WANTED = {

@@ -26,7 +26,7 @@ FILE: Final = Format("ipvs_switches.json", 1)
 
 
 class IpvsSwitches:
-    """`errors` has the reason for each switch that cannot be changed."""
+    """The switches that this daemon has turned on. `errors` says for each why it cannot be changed."""
 
     def __init__(self, state: StateDirectory) -> None:
         self.namespace: str | None = None

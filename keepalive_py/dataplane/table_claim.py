@@ -1,4 +1,7 @@
-"""The claim of the daemon to its part of the table of its network namespace."""
+"""Tells other daemons which services of the network namespace's table this daemon manages (its `Claim`).
+
+A start or a reload is refused if the claim would conflict with another program's.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,9 @@ from keepalive_py.system.conditions import Condition
 
 
 class TableClaim(Component):
-    """`dataplane` is its name. Only those of the kernel have a table that others could share."""
+    """The component that publishes the claim, through a `TableMark`.
+
+    `dataplane` is the name of the dataplane. Only IPVS and nftables have a table that others could share."""
 
     name: ClassVar[str] = "table claim"
 
@@ -31,9 +36,10 @@ class TableClaim(Component):
     async def start(self, config: Config) -> None:
         """Raises TableManaged if another daemon with a conflicting claim started at the same moment."""
         await self.configure(config)
-        if self._claim and (
-            conflicts := await asyncio.to_thread(find_conflicts, self._claim, self._namespace, only=OURS)
-        ):
+        if not self._claim:
+            return
+        conflicts = await asyncio.to_thread(find_conflicts, self._claim, self._namespace, only=OURS)
+        if conflicts:
             raise TableManaged(conflicts)
 
     async def _claim_of(self, config: Config) -> Claim:
@@ -57,7 +63,7 @@ class TableClaim(Component):
             self.give_up()
         elif self._mark is None:
             what = "Cannot mark the IPVS table as managed by this daemon"
-            remedy = "start no second daemon until the cause is mended"
+            remedy = "start no second daemon until the cause is fixed"
             self._condition.do(self._set_mark, Problem("table_not_claimed", what, remedy=remedy), what)
 
     def _set_mark(self) -> None:
@@ -72,7 +78,7 @@ class TableClaim(Component):
             if others:
                 log.event(f"The IPVS table stays: {' and '.join(map(str, others))} manages it")
             return bool(others)
-        return True
+        return True  # the search has failed, and `log.guard` has logged why
 
     def give_up(self) -> None:
         self._condition.forget()

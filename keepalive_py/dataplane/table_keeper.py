@@ -34,7 +34,9 @@ FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired
 
 
 class TableKeeper:
-    """Runs while it has a table. Each owner reports the failures of its own.
+    """The reconciler of our tables: a loop that calls the repair function of each, while there is any.
+
+    The owner of a table reports the failures of its repair.
 
     `wait_written` returns when the dataplane has got the changes that are pending."""
 
@@ -97,7 +99,10 @@ class TableKeeper:
         for name in TABLES:
             if self.is_restoring_services and name in AFTER_SERVICES:
                 continue
-            if name in self._repairs and (now := time.monotonic()) >= self._due.get(name, 0):
+            if name not in self._repairs:
+                continue
+            now = time.monotonic()
+            if now >= self._due.get(name, 0):
                 repair, every = self._repairs[name]
                 self._due[name] = now + every - INTERVAL
                 await repair()
@@ -161,7 +166,7 @@ class KeptTable:
             return work(self.kernel)
 
     async def close(self, *, keep_table: bool) -> None:
-        """An owned table never stays."""
+        """Close the table, and remove it unless `keep_table`. A table that our socket owns never stays."""
         self._keeper.drop(self._name)
         table = self.kernel
         self.kernel = None

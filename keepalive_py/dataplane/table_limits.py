@@ -1,4 +1,8 @@
-"""The services and servers that a forwarder can never have in its table."""
+"""Finds the services and servers that a forwarder can never have in its table. Pure.
+
+A *forwarder* is one of the dataplanes, or a kernel with the FULLNAT patches. `capabilities` asks here before
+a reload. A `Slot` is one service of a virtual server; a group has several.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +32,7 @@ def table_refusals(config: Config, forwarder: str) -> Iterator[str]:
     for vs in config.virtual_servers:
         samples = _samples(vs)
         for slot in slots(vs, config):
-            for server in (None, *_servers_in(slot, samples, forwarder)):
+            for server in (None, *_servers_in(slot, samples, forwarder)):  # None: the service itself
                 if reason := _refusal(forwarder, slot.service, server):
                     yield f"{slot.service.key}: {reason}"
 
@@ -51,17 +55,20 @@ def _samples(vs: VirtualServer) -> list[Destination]:
     """Return one server of each kind: those with the same family and settings get the same verdict."""
     # Neighbours are mostly alike, and comparing them is quicker than hashing each.
     kinds = {kind: list(alike)[-1].endpoint for kind, alike in groupby(vs.real_servers, _kind_of)}
-    if (sorry := vs.sorry_server) is not None:
-        kinds[sorry.endpoint.address.version, (sorry.forwarding, 1, 0, 0, sorry.tunnel)] = sorry.endpoint
+    sorry = vs.sorry_server
+    if sorry is not None:
+        sorry_settings = (sorry.forwarding, 1, 0, 0, sorry.tunnel)  # weight 1, and no thresholds
+        kinds[sorry.endpoint.address.version, sorry_settings] = sorry.endpoint
     return [Destination(endpoint, *settings) for (_, settings), endpoint in kinds.items()]
 
 
 def _kind_of(rs: RealServer) -> tuple[int, tuple[Forwarding, int, int, int, Tunnel]]:
+    """Return the IP version, and the arguments of `Destination` that follow the endpoint."""
     return rs.endpoint.address.version, (rs.forwarding, rs.weight, rs.uthreshold, rs.lthreshold, rs.tunnel)
 
 
 def _refusal(forwarder: str, service: Service, server: Destination | None) -> str:
-    """Judge the server, or without one the service."""
+    """Return why the forwarder refuses the server, or without a server the service; "" if it does not."""
     if forwarder == NFTABLES:
         return destination_refusal(server, {}) if server else service_refusal(service)
     try:

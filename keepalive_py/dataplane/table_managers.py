@@ -69,9 +69,12 @@ class TableManaged(ConflictError):
     def __init__(self, conflicts: Mapping[Manager, str]) -> None:
         names = " and ".join(map(str, conflicts))
         first, reason = next(iter(conflicts.items()))
-        hint = {KEEPALIVED: "to take over from it, run `keepalive-ctl takeover`", OURS: "stop it first"}.get(
-            first.name, f"to take over, end it with `kill -KILL {first.pid}`, which keeps the table"
-        )
+        if first.name == KEEPALIVED:
+            hint = "to take over from it, run `keepalive-ctl takeover`"
+        elif first.name == OURS:
+            hint = "stop it first"
+        else:
+            hint = f"to take over, end it with `kill -KILL {first.pid}`, which keeps the table"
         verb = "manages" if len(conflicts) == 1 else "manage"
         super().__init__(f"{names} {verb} the IPVS table of this network namespace: {hint} ({reason})")
 
@@ -136,13 +139,19 @@ def find_conflicts(
         conflicts = {}
         marks = _find_managers()
         claims = {manager: _ask(mark) for manager, mark in marks.items() if mark}
-        known = [each.services for each in (own or Claim(), *claims.values())]
+        known = [published.services for published in (own or Claim(), *claims.values())]
         for manager, mark in marks.items():
-            if only in ("", manager.name):
-                other = claims[manager] if mark else Claim(_services_in_table().difference(*known))
-                # Another program may add its services a moment later.
-                if reason := claim.conflict_with(other) or ("" if mark else claim.whole):
-                    conflicts[manager] = reason
+            if only not in ("", manager.name):
+                continue
+            if mark:
+                reason = claim.conflict_with(claims[manager])
+            else:
+                # Another program may have any service that none of our daemons has, and it may add its
+                # services a moment later.
+                other = Claim(_services_in_table().difference(*known))
+                reason = claim.conflict_with(other) or claim.whole
+            if reason:
+                conflicts[manager] = reason
         return conflicts
 
     return namespaces.run_in(namespace, find) if claim else {}
@@ -153,14 +162,15 @@ def _find_managers() -> dict[Manager, str]:
     managers = {}
     listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
     for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
-        if (pid := find_listener(f"\0{name}")) not in (None, os.getpid()):
+        pid = find_listener(f"\0{name}")
+        if pid not in (None, os.getpid()):
             managers[Manager(OURS, pid or 0)] = f"\0{name}"
     sockets = (namespaces.thread_net() / "netlink").stat()
     for process in processes():
         with contextlib.suppress(OSError):  # the process has ended
-            if (
-                process.name in OTHERS or (process.name == KEEPALIVED and process.is_checker())
-            ) and os.path.samestat(os.stat(f"/proc/{process.pid}/net/netlink"), sockets):
+            is_manager = process.name in OTHERS or (process.name == KEEPALIVED and process.is_checker())
+            # The same file means the same network namespace.
+            if is_manager and os.path.samestat(os.stat(f"/proc/{process.pid}/net/netlink"), sockets):
                 managers[Manager(process.name, process.main_pid)] = ""
     return managers
 
@@ -231,15 +241,21 @@ def read_process(pid: int) -> Process | None:
     try:
         name = Path(f"/proc/{pid}/comm").read_text(errors="replace")
         words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
-        # keepalived changes the one, ldirectord the other.
+        # Both names are tried, because keepalived changes the one, and ldirectord the other.
         names = {os.path.basename(words[0]), *name.split()[:1]} & {KEEPALIVED, *OTHERS}
         if not names or identity.catches_our_signal(pid):
             return None
         text = Path(f"/proc/{pid}/status").read_text(errors="replace")
     except OSError:
         return None
-    status = {key: value.split() for key, _, value in (line.partition(":") for line in text.splitlines())}
-    if status["State"][0] == "T" or not is_trusted(int(status["Uid"][1])):
+    status = {}
+    for line in text.splitlines():
+        key, _, value = line.partition(":")
+        status[key] = value.split()
+    if status["State"][0] == "T":  # stopped
+        return None
+    effective_uid = int(status["Uid"][1])
+    if not is_trusted(effective_uid):
         return None
     inner = int(status.get("NSpid", [str(pid)])[-1])  # from Linux 4.1 on
     return Process(names.pop(), pid, int(status["PPid"][0]), inner, tuple(words[1:-1]))

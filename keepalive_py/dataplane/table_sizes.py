@@ -28,15 +28,17 @@ from keepalive_py.sessions import kernel as sessions
 from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 30.0  # s
-LIMIT, BUCKETS = "net/netfilter/nf_conntrack_max", "net/netfilter/nf_conntrack_buckets"
-GROWTH_FACTOR, ESTIMATION = "net/ipv4/vs/conn_lfactor", "net/ipv4/vs/run_estimation"
+LIMIT: Final = "net/netfilter/nf_conntrack_max"
+BUCKETS: Final = "net/netfilter/nf_conntrack_buckets"
+GROWTH_FACTOR: Final = "net/ipv4/vs/conn_lfactor"
+ESTIMATION: Final = "net/ipv4/vs/run_estimation"
 TABLE_BITS: Final = Path("/sys/module/ip_vs/parameters/conn_tab_bits")
 MAX_LOAD: Final = 2  # sessions for each bucket
 
 
 @dataclass(frozen=True, slots=True)
 class Sizes:
-    """0: the kernel has no such table."""
+    """The use and the size of the table of IPVS, and of conntrack's. 0: the kernel has no such table."""
 
     ipvs_sessions: int = 0
     ipvs_buckets: int = 0
@@ -79,10 +81,13 @@ def find_problems(sizes: Sizes, expected: int, forwarder: str = IPVS) -> Iterato
 
 def read_sizes(*, in_ipvs: bool) -> Sizes:
     """Blocks. Raises KeepaliveError, OSError."""
-    count = buckets = 0
+    count = 0
+    buckets = 0
     if in_ipvs:
         buckets = _most_ipvs_buckets()
-        total = int((thread_net() / "ip_vs_stats").read_text().splitlines()[2].split()[0], 16)
+        # Two lines of headings precede the totals, which begin with all connections so far, in hex.
+        totals = (thread_net() / "ip_vs_stats").read_text().splitlines()[2]
+        total = int(totals.split()[0], 16)
         if total > MAX_LOAD * buckets:  # otherwise the servers need not be read
             count = sessions.services().connections.total()
     return Sizes(count, buckets, *sessions.conntrack_entries(), int(read_sysctl(BUCKETS) or 0))
@@ -112,7 +117,9 @@ def find_stopped_counters() -> Iterator[Problem]:
 
 
 class TableSizes(Component):
-    """The component. `dataplane` is what `forwarder_of` returns."""
+    """The component that enlarges the tables, and reports those that are too small.
+
+    `dataplane` is what `forwarder_of` returns."""
 
     name = "table sizes"
 
@@ -122,14 +129,15 @@ class TableSizes(Component):
 
     async def configure(self, config: Config) -> None:
         what = "cannot read the sizes of the connection tables"
-        check, failure = partial(self._check, config), Problem("diagnosis_failed", what)
+        check = partial(self._check, config)
+        failure = Problem("diagnosis_failed", what)
         if self._dataplane not in (IPVS, NFTABLES, PATCHED) or not config.virtual_servers:
             await self._condition.end()
         elif config.global_defs.expected_sessions:
             await self._condition.keep(check, failure, every=CHECK_INTERVAL)
         else:
             await self._condition.pause()
-            # The reload may have mended the problems.
+            # The reload may have fixed the problems.
             self._condition.start(check, failure, every=CHECK_INTERVAL, is_due=bool(self._condition.problems))
 
     async def close(self, *, keep_table: bool) -> None:

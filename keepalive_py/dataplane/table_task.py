@@ -1,5 +1,4 @@
-"""The writer of the IPVS table as a task: from the table that is adopted at the start to the one that is
-left."""
+"""Starts and stops the task of the `TableWriter`: adopts the kernel's table first, and clears it last."""
 
 from __future__ import annotations
 
@@ -21,6 +20,8 @@ MAX_NAMED: Final = 5  # services in a log line
 
 
 class TableTask:
+    """The asyncio task that runs a `TableWriter`."""
+
     def __init__(self, writer: TableWriter) -> None:
         self._writer = writer
         self._task: asyncio.Task[None] | None = None

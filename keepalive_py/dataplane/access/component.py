@@ -1,4 +1,8 @@
-"""Keeps the access lists in the kernel, as a part of the daemon. The work is done in a thread."""
+"""Keeps the access lists in the kernel, as a part of the daemon. The work is done in a thread.
+
+A service whose list cannot be installed gets no servers (`withheld`), so that no denied client is served.
+Names call a denied client *barred*, and a service with a list *guarded*.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 T = TypeVar("T")
 
-CHECK_INTERVAL: Final = 0.5  # s between two looks for connections of barred clients
+CHECK_INTERVAL: Final = 0.5  # s between two looks for connections of denied clients
 SLOPPY_TCP: Final = "net/ipv4/vs/sloppy_tcp"  # with it, any segment opens a connection in IPVS
 UNKNOWN: Final = Problem(
     "access_list_unprotected", "the state of the access lists is unknown", remedy="see the log"
@@ -43,7 +47,9 @@ UNKNOWN: Final = Problem(
 
 
 class AccessLists(Component):
-    """The component. `marks` returns the firewall marks of groups."""
+    """The component that writes and repairs the table of the access lists.
+
+    `marks` returns the firewall marks of groups."""
 
     name = "access lists"
 
@@ -54,13 +60,16 @@ class AccessLists(Component):
         capabilities: Capabilities,
         keeper: TableKeeper,
     ) -> None:
-        self._capabilities, self._keeper = capabilities, keeper
-        self._writer, self._marks, self._dataplane = writer, marks, writer.dataplane.name
+        self._capabilities = capabilities
+        self._keeper = keeper
+        self._writer = writer
+        self._marks = marks
+        self._dataplane = writer.dataplane.name
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
         self._lists = Objects()
         self._barred: BarredConnections | None = None
-        self._every_packet = True  # is looked up, not only those that can open a connection
+        self._every_packet = True  # the rules look up all packets, not only those that can open a connection
         self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
         self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
@@ -68,11 +77,12 @@ class AccessLists(Component):
         self._pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
-        self._has_failed = False  # the last repair
+        self._has_failed = False  # whether the last repair has failed
         self._error = ""  # why no list is in force
-        self._unserved: list[tuple[Config, VirtualServer]] = []
-        self._refused: dict[str, int] = {}
-        if isinstance(layer := snat_layer(writer.dataplane), NftablesDataplane):
+        self._unserved: list[tuple[Config, VirtualServer]] = []  # their lists are not in force
+        self._refused: dict[str, int] = {}  # the dropped packets, by service
+        layer = snat_layer(writer.dataplane)
+        if isinstance(layer, NftablesDataplane):
             layer.before_each_change(self._restore)
 
     async def prepare(self, config: Config) -> None:
@@ -105,7 +115,8 @@ class AccessLists(Component):
     async def close(self, *, keep_table: bool) -> None:
         self._keeper.drop(ACCESS_TABLE)
         await self._condition.end()
-        if (tables := self._tables) is not None:
+        tables = self._tables
+        if tables is not None:
             self._tables = None
             with contextlib.closing(tables):
                 await self._in_thread(tables.repair if keep_table else lambda: self._remove(tables))
@@ -116,9 +127,11 @@ class AccessLists(Component):
             tables.write(Objects())
 
     async def refresh(self) -> None:
-        if (tables := self._tables) is not None and not self._lock.locked():
+        tables = self._tables
+        if tables is not None and not self._lock.locked():
             with contextlib.suppress(KeepaliveError, OSError):
-                self._refused = {str(key): n for key, n in (await self._in_thread(tables.refused)).items()}
+                refused = await self._in_thread(tables.refused)
+                self._refused = {str(key): packets for key, packets in refused.items()}
 
     def status(self) -> Mapping[str, Any]:
         """Return the refused packets of each service that has a list."""
@@ -135,7 +148,8 @@ class AccessLists(Component):
 
     @property
     def _lack(self) -> str:
-        """The first part holds even if the capabilities have not taken the configuration."""
+        """Why this host cannot have access lists, or "". The forwarder's lack is known even if the
+        capabilities have not taken the configuration."""
         return self._capabilities.lack_of_forwarder(ACCESS_LISTS) or self._capabilities.lack(ACCESS_LISTS)
 
     @property
@@ -150,12 +164,14 @@ class AccessLists(Component):
         return existing(keys, self._writer.mirror.present, self._namespace)
 
     def _leaving(self) -> set[ServiceKey]:
+        """Return the services that have a list in the kernel, but are no longer configured."""
         return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
 
     def _restore(self) -> bool:
-        """After a flush or a load, write the lists before their services. Return whether another one in
-        between would leave a service open."""
-        if (tables := self._tables) is None or not self._lists.chains or self._error:
+        """After a flush or a load of the ruleset, write the lists before their services. Return whether
+        another flush or load between these two writes would leave a service open."""
+        tables = self._tables
+        if tables is None or not self._lists.chains or self._error:
             return False
         if tables.is_replaced():
             with self._lock:
@@ -185,6 +201,7 @@ class AccessLists(Component):
         return self._find_problems()
 
     async def _update(self, work: Callable[[bool], None], *, is_changing: bool = False) -> None:
+        """Run `_write` or `_review` in a thread, and withhold the services whose lists are not in force."""
         error = self._lack
         if self._is_possible and (self._tables or self._policies.config.virtual_servers):
             try:
@@ -193,7 +210,9 @@ class AccessLists(Component):
                 error = str(cause) or repr(cause)
         if work == self._review and error == self._error:
             return
-        self._error, config, before = error, self._policies.config, self._unserved
+        self._error = error
+        config = self._policies.config
+        before = self._unserved
         unserved = [(config, vs) for vs, policy in self._policies.guarded if error or policy.fault]
         # Until the table has followed, it has the services of the former configuration.
         self._unserved = [*before, *unserved] if is_changing else unserved
@@ -207,12 +226,15 @@ class AccessLists(Component):
             self._tables.repair()
 
     def _review(self, is_changing: bool) -> None:
-        if (every_packet := self._needs_every_packet()) != self._every_packet:
+        """Switch the rules between looking up every packet, and only those that can open a connection."""
+        every_packet = self._needs_every_packet()
+        if every_packet != self._every_packet:
             self._every_packet = every_packet
             self._write_lists()
 
     def _needs_every_packet(self) -> bool:
-        """Without an owner, a flush can let barred clients in at any time."""
+        """Return whether a denied client may have a connection. If the table has no owner, a flush can let
+        such clients in at any time."""
         barred = self._barred
         if barred is None or self._tables is None or not self._tables.is_owned:
             return True
@@ -230,18 +252,19 @@ class AccessLists(Component):
 
     def _write(self, is_changing: bool) -> None:
         source = self._policies  # once: a reload may replace it while this thread works
-        config, guarded, in_ipvs = source.config, source.guarded, self._dataplane == IPVS
         if self._tables is None:
-            if not guarded and not has_table(ACCESS_TABLE, self._namespace):
+            if not source.guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
             self._tables = AccessTables(self._namespace, self._keeper.watch)
-        self._configured = policies = source.by_service(in_ipvs=in_ipvs)
+        policies = source.by_service(in_ipvs=self._dataplane == IPVS)
+        self._configured = policies
         self._lingering = self._leaving() if is_changing else self._existing(self._leaving())
         policies = policies | dict.fromkeys(self._lingering, rules.CLOSED)
-        self._clients = rules.ClientSets(config, self._clients)
+        self._clients = rules.ClientSets(source.config, self._clients)
         lists = rules.table(policies, self._clients)
         if lists != self._lists or self._error:
-            self._lists, self._every_packet = lists, True
+            self._lists = lists
+            self._every_packet = True
             self._barred = BarredConnections(policies, self._clients)
         self._write_lists()
 
@@ -260,19 +283,19 @@ class AccessLists(Component):
         for vs, policy in self._policies.guarded:
             if cause := policy.fault or self._error:
                 where = str(next(slots(vs, self._policies.config)).service.key)
-                remedy = (
-                    "correct the list"
-                    if policy.fault
-                    else "mend that and reload, or take the list off the service"
-                )
+                if policy.fault:
+                    remedy = "correct the list"
+                else:
+                    remedy = "fix the cause and reload, or take the list off the service"
                 yield Problem("access_list_missing", what, where, cause, remedy, Severity.CRITICAL)
-        for key in sorted(map(str, self._lingering)) if self._dataplane == IPVS else ():
+        if self._dataplane == IPVS:
             what = "the service is closed: it had an access list, and is no longer configured"
-            yield Problem(
-                "access_list_left", what, key, "the kernel still has it", "delete it, or configure it"
-            )
+            remedy = "delete it, or configure it"
+            for key in sorted(map(str, self._lingering)):
+                yield Problem("access_list_left", what, key, "the kernel still has it", remedy)
         is_exposed = self._dataplane == IPVS and self._tables and not self._tables.is_owned
         if self._policies.guarded and is_exposed and not self._error:
-            what, evidence = "a firewall reload lifts the access lists for a moment", "tables have no owners"
+            what = "a firewall reload lifts the access lists for a moment"
+            evidence = "tables have no owners"
             remedy = "use Linux 5.13 or newer, without nftables_unowned"
             yield Problem("access_list_unprotected", what, "", evidence, remedy)

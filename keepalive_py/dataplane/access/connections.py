@@ -1,4 +1,8 @@
-"""Whether a barred client still has a connection from before its ban. The calls block."""
+"""Finds out whether a denied (*barred*) client still has a connection from before its ban. The calls block.
+
+While one may exist, `component` has the rules look up every packet, and not only those that open a
+connection.
+"""
 
 from __future__ import annotations
 
@@ -25,11 +29,14 @@ SHARE: Final = 0.01  # of a processor
 
 
 class BarredConnections:
-    """Made when the lists change. No new such connection can begin, so once there is none the search ends."""
+    """The search for such connections after one change of the lists.
+
+    No new one can begin, so the search ends once there is none."""
 
     def __init__(self, policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> None:
         self.may_exist = True
-        self._policies, self._clients = policies, clients
+        self._policies = policies
+        self._clients = clients
         self._began = time.monotonic()
         self._pace = Pace(FOLLOW_UP, share=SHARE, interval=MIN_PAUSE)
 
@@ -66,10 +73,11 @@ class BarredConnections:
             if key.endpoint is None and policy != OPEN:
                 by_mark[key.family].add(policy)
         test_of: Callable[[Policy, Family], Callable[[bytes], bool]] = cache(self._clients.barring)
-        for each in connections:
-            family = Family.INET if len(each.client) == LENGTH[Family.INET] else Family.INET6
-            keys = owners.by_address(each)
+        for connection in connections:
+            client = connection.client
+            family = Family.INET if len(client) == LENGTH[Family.INET] else Family.INET6
+            keys = owners.by_address(connection)
             own = self._policies[keys[0]] if keys else OPEN
-            if any(test_of(policy, family)(each.client) for policy in (own, *by_mark[family])):
+            if any(test_of(policy, family)(client) for policy in (own, *by_mark[family])):
                 return True
         return False

@@ -1,4 +1,8 @@
-"""Which lists a service has, and whom they bar. Pure."""
+"""Finds which access lists a service has, and which clients they deny. Pure.
+
+A deny list wins over an allow list. If a service has allow lists, a client must be in one of them. A list
+without entries has no effect.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ from keepalive_py.plan.table import ServiceKey
 
 
 class Policy(NamedTuple):
-    """The names of the lists that have an effect. `fault`: why they cannot be installed."""
+    """The names of one service's lists that have an effect. `fault` says why they cannot be installed."""
 
     allow: tuple[str, ...] = ()
     deny: tuple[str, ...] = ()
@@ -24,7 +28,8 @@ class Policy(NamedTuple):
     def join(self, other: Policy) -> Policy:
         if fault := self.fault or other.fault:
             return Policy(fault=fault)
-        allow, deny = dict.fromkeys(self.allow + other.allow), dict.fromkeys(self.deny + other.deny)
+        allow = dict.fromkeys(self.allow + other.allow)
+        deny = dict.fromkeys(self.deny + other.deny)
         return Policy(tuple(allow), tuple(deny))
 
 
@@ -33,22 +38,27 @@ Span = tuple[int, int]  # the number of the first address, and that behind the l
 
 
 class Policies:
-    """`guarded` has the virtual servers with a list."""
+    """The policies of one configuration. `guarded` has the virtual servers with a list."""
 
     def __init__(self, config: Config) -> None:
         self.config = config
         self._faults: dict[tuple[str, str], str] = {}
-        named = (vs for vs in config.virtual_servers if (vs.allow_list, vs.deny_list) != (None, None))
-        self.guarded = [(vs, policy) for vs in named if (policy := self.of(vs)) != OPEN]
+        self.guarded: list[tuple[VirtualServer, Policy]] = []
+        for vs in config.virtual_servers:
+            if vs.allow_list is None and vs.deny_list is None:
+                continue
+            policy = self.of(vs)
+            if policy != OPEN:
+                self.guarded.append((vs, policy))
 
     def of(self, vs: VirtualServer) -> Policy:
         names: dict[str, tuple[str, ...]] = {ALLOW: (), DENY: ()}
-        for block, name, found in self._lists(vs):
+        for block, name, access_list in self._lists(vs):
             if (block, name) not in self._faults:
-                self._faults[block, name] = _fault(f"{block} {name}", found)
+                self._faults[block, name] = _fault(f"{block} {name}", access_list)
             if fault := self._faults[block, name]:
                 return Policy(fault=fault)
-            if found and found.entries:
+            if access_list and access_list.entries:
                 names[block] += (name,)
         return Policy(names[ALLOW], names[DENY])
 
@@ -58,29 +68,39 @@ class Policies:
 
     def by_service(self, *, in_ipvs: bool) -> dict[ServiceKey, Policy]:
         """Return all services. One that virtual servers share has the lists of them all."""
-        found: dict[ServiceKey, Policy] = {}
-        for vs, policy in (*self.guarded, *((vs, OPEN) for vs in self.config.virtual_servers)):
+        policies: dict[ServiceKey, Policy] = {}
+        all_as_open = ((vs, OPEN) for vs in self.config.virtual_servers)
+        for vs, policy in (*self.guarded, *all_as_open):
             for slot in slots(vs, self.config):
                 key = slot.service.key
-                found[key] = found[key].join(policy) if key in found else policy
-        # IPVS gives a persistent service of FTP the connections to the other ports of its address, too.
-        for vs, policy in self.guarded if in_ipvs else ():
-            for slot in slots(vs, self.config) if vs.persistence_timeout else ():
-                end = slot.service.key.endpoint
-                if end and end.port == FTP_PORT and vs.protocol is Protocol.TCP:
-                    found.setdefault(ServiceKey(end.family, vs.protocol, Endpoint(end.address, 0)), policy)
-        return found
+                policies[key] = policies[key].join(policy) if key in policies else policy
+        if in_ipvs:
+            self._add_other_ports_of_ftp(policies)
+        return policies
+
+    def _add_other_ports_of_ftp(self, policies: dict[ServiceKey, Policy]) -> None:
+        """IPVS gives a persistent service of FTP the connections to the other ports of its address, too."""
+        for vs, policy in self.guarded:
+            if not vs.persistence_timeout:
+                continue
+            for slot in slots(vs, self.config):
+                endpoint = slot.service.key.endpoint
+                if endpoint and endpoint.port == FTP_PORT and vs.protocol is Protocol.TCP:
+                    all_ports = ServiceKey(endpoint.family, vs.protocol, Endpoint(endpoint.address, 0))
+                    policies.setdefault(all_ports, policy)
 
     def barring(self, vs: VirtualServer, client: Address) -> str:
-        """Return what bars a client, or ""."""
-        allowing = []
-        for block, name, found in self._lists(vs):
-            if found and found.entries:
-                entry = next((e for e in found.entries if not isinstance(e, str) and client in e), None)
-                if entry is not None:
+        """Return why the lists deny a client, or "" if they admit it."""
+        allow_lists = []
+        for block, name, access_list in self._lists(vs):
+            if not access_list or not access_list.entries:
+                continue
+            for entry in access_list.entries:
+                if not isinstance(entry, str) and client in entry:
                     return f"{block} {name} has {entry}" if block == DENY else ""
-                allowing += [name] if block == ALLOW else []
-        return "; ".join(f"{ALLOW} {name} does not have {client}" for name in allowing)
+            if block == ALLOW:
+                allow_lists.append(name)
+        return "; ".join(f"{ALLOW} {name} does not have {client}" for name in allow_lists)
 
     def admitted(self, policy: Policy, family: Family) -> list[Span]:
         """Return the clients that are served, in ascending order."""
@@ -92,9 +112,9 @@ class Policies:
         return without(allowed if policy.allow or policy.fault else [everybody], denied)
 
 
-def spans(found: AccessList, family: Family) -> list[Span]:
-    ranges = (each for each in found.entries if not isinstance(each, str))
-    return [(int(each.first), int(each.last) + 1) for each in ranges if family_of(each.first) is family]
+def spans(access_list: AccessList, family: Family) -> list[Span]:
+    ranges = (entry for entry in access_list.entries if not isinstance(entry, str))
+    return [(int(entry.first), int(entry.last) + 1) for entry in ranges if family_of(entry.first) is family]
 
 
 def joined(parts: Iterable[Span]) -> list[Span]:
@@ -102,27 +122,36 @@ def joined(parts: Iterable[Span]) -> list[Span]:
     result: list[Span] = []
     for first, end in sorted(parts):
         if result and first <= result[-1][1]:
-            result[-1] = result[-1][0], max(result[-1][1], end)
+            previous_first, previous_end = result[-1]
+            result[-1] = (previous_first, max(previous_end, end))
         else:
             result.append((first, end))
     return result
 
 
 def without(whole: Iterable[Span], holes: Sequence[Span]) -> list[Span]:
-    """Both are as `joined` returns them."""
+    """Return the parts of `whole` outside of `holes`. Both must be as `joined` returns them."""
     rest = []
     for start, end in whole:
-        first, index = start, bisect(holes, start, key=lambda hole: hole[1])
-        while index < len(holes) and holes[index][0] < end:
-            rest.append((first, holes[index][0]))
-            first, index = holes[index][1], index + 1
+        first = start
+        index = bisect(holes, start, key=lambda hole: hole[1])  # the first hole that ends after `start`
+        while index < len(holes):
+            hole_first, hole_end = holes[index]
+            if hole_first >= end:
+                break
+            rest.append((first, hole_first))
+            first = hole_end
+            index += 1
         rest.append((first, end))
     return [(first, end) for first, end in rest if first < end]
 
 
-def _fault(title: str, found: AccessList | None) -> str:
-    if found is None:
+def _fault(title: str, access_list: AccessList | None) -> str:
+    if access_list is None:
         return f"there is no {title}"
-    if found.loss:
-        return f"{title} was not read whole: {found.loss}"
-    return next((f"{title} has the line `{each}`" for each in found.entries if isinstance(each, str)), "")
+    if access_list.loss:
+        return f"{title} was not read whole: {access_list.loss}"
+    for entry in access_list.entries:
+        if isinstance(entry, str):  # a line that is no address or range
+            return f"{title} has the line `{entry}`"
+    return ""

@@ -37,7 +37,9 @@ from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
 CLIENT_SETS: Final = ("clients", "ranges")  # the beginnings of their names
-GUARDED, REFUSED = "guarded_", "refused_"  # before the name of a kind
+# The name of a `Kind` of service follows these prefixes.
+GUARDED: Final = "guarded_"  # a map from the services to the chains of their lists
+REFUSED: Final = "refused_"  # a set that counts the dropped packets of each service
 CLOSED: Final = Policy(fault="the service leaves")
 PASS_WITHOUT_SYN: Final = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(0, rule.SYN) + rule.ACCEPT
 PASS_TRACKED: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT
@@ -63,19 +65,23 @@ class ClientSets:
 
     def __init__(self, config: Config, before: ClientSets | None = None) -> None:
         self._lists = {True: config.allow_lists, False: config.deny_lists}
-        known = before._made.items() if before else ()
-        self._made: dict[tuple[bool, str, Family], tuple[AccessList, Objects]] = {
-            key: made for key, made in known if self._lists[key[0]].get(key[1]) == made[0]
-        }
+        # By whether the list allows, its name, and the family: the list, and the sets that were made of it.
+        self._made: dict[tuple[bool, str, Family], tuple[AccessList, Objects]] = {}
+        if before:
+            for (allows, name, family), (access_list, sets) in before._made.items():
+                if self._lists[allows].get(name) == access_list:
+                    self._made[allows, name, family] = (access_list, sets)
 
     def of(self, name: str, family: Family, *, allows: bool) -> Objects:
-        if (key := (allows, name, family)) not in self._made:
-            found = self._lists[allows][name]
-            self._made[key] = found, _client_sets(found, family)
-        return self._made[key][1]
+        key = (allows, name, family)
+        if key not in self._made:
+            access_list = self._lists[allows][name]
+            self._made[key] = (access_list, _client_sets(access_list, family))
+        _, sets = self._made[key]
+        return sets
 
     def barring(self, policy: Policy, family: Family) -> Callable[[bytes], bool]:
-        """Return a test of a packed address, with the result of the policy's rules."""
+        """Return a function that tells whether the policy's rules deny a packed address."""
         if policy.fault:
             return lambda client: True
         denying = [_member_test(self.of(name, family, allows=False)) for name in policy.deny]
@@ -89,20 +95,24 @@ class ClientSets:
 
 
 def _member_test(sets: Objects) -> Callable[[bytes], bool]:
-    by_flags = {each.flags: sets.elements[name] for name, each in sets.sets.items()}
-    single, bounds = by_flags.get(0, {}), list(by_flags.get(objects.SET_INTERVAL, ()))
+    by_flags = {declared.flags: sets.elements[name] for name, declared in sets.sets.items()}
+    single = by_flags.get(0, {})
+    bounds = list(by_flags.get(objects.SET_INTERVAL, ()))
+    # Starts and ends alternate, so an address inside an interval follows an odd number of bounds.
     return lambda client: client in single or bisect(bounds, client) % 2 == 1
 
 
-def _client_sets(found: AccessList, family: Family) -> Objects:
-    size, version = LENGTH[family], int(DIGIT[family])
-    lines = sorted(spans(found, family))
+def _client_sets(access_list: AccessList, family: Family) -> Objects:
+    """Return the sets of one list: one for its single addresses, and one for its intervals."""
+    size = LENGTH[family]
+    version = int(DIGIT[family])
+    lines = sorted(spans(access_list, family))
     single: Elements = {first.to_bytes(size): MEMBER for first, end in lines if end - first == 1}
     bounds: Elements = {}
     # The kernel refuses intervals that overlap.
     for first, end in joined((first, end) for first, end in lines if end - first > 1):
         bounds[first.to_bytes(size)] = MEMBER
-        if end < 1 << 8 * size:
+        if end < 1 << (8 * size):  # an interval up to the last address has no end
             bounds[end.to_bytes(size)] = objects.INTERVAL_END
     built = Objects()
     for word, elements, flags in zip(CLIENT_SETS, (single, bounds), (0, objects.SET_INTERVAL), strict=True):
@@ -122,10 +132,14 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects
     """Return the table for all services, without base chains; it is empty if none has a list."""
     built = Objects()
     chains: dict[tuple[Kind, Policy], str] = {}
-    whole = {k.endpoint.address for k, p in policies.items() if p != OPEN and k.endpoint and not has_port(k)}
+    guarded_addresses = {  # with a list for all their ports
+        key.endpoint.address
+        for key, policy in policies.items()
+        if policy != OPEN and key.endpoint and not has_port(key)
+    }
     for key, policy in policies.items():
         # A service without a list has to be exempt from that of a service for all ports.
-        if policy != OPEN or (key.endpoint and has_port(key) and key.endpoint.address in whole):
+        if policy != OPEN or (key.endpoint and has_port(key) and key.endpoint.address in guarded_addresses):
             kind = kind_of(key)
             if (kind, policy) not in chains:
                 rules = tuple(_checks(built, kind, policy, clients))
@@ -141,24 +155,27 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects
 
 
 def hooked(lists: Objects, at: Mapping[str, Chain]) -> Objects:
-    """Return the result of `table` with the `entrances`."""
-    kinds, chains = _kinds(lists), dict(lists.chains)
-    for name, (first, hook) in at.items() if kinds else ():
-        assert hook is not None
-        chains[name] = Chain((*first, *(each for kind in kinds for each in _dispatch(kind, hook))), hook)
+    """Return the result of `table` with the base chains `at`, which come from `entrances`."""
+    kinds = _kinds(lists)
+    chains = dict(lists.chains)
+    if kinds:
+        for name, (first_rules, hook) in at.items():
+            assert hook is not None
+            rules = list(first_rules)
+            for kind in kinds:
+                rules += _dispatch(kind, hook)
+            chains[name] = Chain(tuple(rules), hook)
     return replace(lists, chains=chains)
 
 
 def closed(lists: Objects) -> Objects:
-    """Return a table without its sets of clients, which bars everybody in their place."""
-    return Objects(
-        {
-            name: Chain((rule.DROP,)) if name.startswith("lists_") else each
-            for name, each in lists.chains.items()
-        },
-        {name: each for name, each in lists.sets.items() if not name.startswith(CLIENT_SETS)},
-        {name: each for name, each in lists.elements.items() if not name.startswith(CLIENT_SETS)},
-    )
+    """Return the table without its sets of clients. It denies every client of a service with a list."""
+    chains = {}
+    for name, chain in lists.chains.items():
+        chains[name] = Chain((rule.DROP,)) if name.startswith("lists_") else chain
+    sets = {name: declared for name, declared in lists.sets.items() if not name.startswith(CLIENT_SETS)}
+    elements = {name: keys for name, keys in lists.elements.items() if not name.startswith(CLIENT_SETS)}
+    return Objects(chains, sets, elements)
 
 
 def _kinds(lists: Objects) -> list[Kind]:
@@ -184,8 +201,7 @@ def _checks(built: Objects, kind: Kind, policy: Policy, clients: ClientSets) -> 
             sets = clients.of(name, kind.family, allows=verdict is rule.ACCEPT)
             built.sets.update(sets.sets)
             built.elements.update(sets.elements)
-            for each in sets.sets:
-                yield (
-                    rule.only(kind.family) + rule.load(rule.SOURCE[kind.family]) + rule.is_in(each) + verdict
-                )
+            for set_name in sets.sets:
+                is_listed = rule.load(rule.SOURCE[kind.family]) + rule.is_in(set_name)
+                yield rule.only(kind.family) + is_listed + verdict
     yield refuse if policy.fault or policy.allow else rule.ACCEPT

@@ -22,16 +22,19 @@ from keepalive_py.plan.table import ServiceKey
 
 
 class AccessTables:
-    """`is_owned`: a firewall reload leaves the lists in force. See `TableKeeper` for `watch`."""
+    """The two tables of the access lists: the main one, and its owned copy.
+
+    With `is_owned`, a firewall reload leaves the lists in force. See `TableKeeper` for `watch`."""
 
     def __init__(self, namespace: str | None, watch: Callable[[NamedTable, str | None], None]) -> None:
         self.is_owned = False
         self._namespace = namespace
-        self._main, self._copy = _Table(ACCESS_TABLE, namespace), _Table(ACCESS_COPY, namespace)
+        self._main = _Table(ACCESS_TABLE, namespace)
+        self._copy = _Table(ACCESS_COPY, namespace)
         self._in_use: list[_Table] = []
         self._wanted = Objects()
         self._written: tuple[Objects, bool] | None = None  # the arguments of the last `write`
-        self._compared: ChangeCount | None = None  # before the last comparison
+        self._compared: ChangeCount | None = None  # the foreign changes before the last comparison
         watch(self._main, namespace)
         watch(self._copy, namespace)
 
@@ -43,9 +46,15 @@ class AccessTables:
         if self._in_use and self._written == (wanted, may_own) and not self.may_differ():
             return
         self._written = None
-        self._wanted, self._compared = wanted, None
+        self._wanted = wanted
+        self._compared = None
         self.is_owned = bool(wanted.chains and may_own and (self._copy.owner_flags or self._copy.own()))
-        self._in_use = [self._copy] * self.is_owned + [self._main] * bool(wanted.chains)
+        if self.is_owned:
+            self._in_use = [self._copy, self._main]
+        elif wanted.chains:
+            self._in_use = [self._main]
+        else:
+            self._in_use = []
         for table in self._in_use:
             table.write(wanted)
         for table in (self._main, self._copy):
@@ -76,9 +85,13 @@ class AccessTables:
         packets = Counter[ServiceKey]()
         for kind in KINDS.values():
             guarded = self._wanted.elements.get(GUARDED + kind.name)
-            for table in self._in_use if guarded else ():
+            if not guarded:
+                continue
+            for table in self._in_use:
                 counters = table.counters(REFUSED + kind.name)
-                packets.update({kind.decode(key): counters.get(key, (0,))[0] for key in guarded or ()})
+                for key in guarded:
+                    dropped, _ = counters.get(key, (0, 0))
+                    packets[kind.decode(key)] += dropped
         return packets
 
 
@@ -101,6 +114,8 @@ def _keys(name: str, prefix: str, namespace: str | None) -> set[ServiceKey]:
 
 
 class _Table(NamedTable):
+    """One of the two tables. A large set of clients is filled in parts, before any rule uses it."""
+
     needs = "Linux 5.10 with nf_tables (CONFIG_NF_TABLES_INET)"
 
     def __init__(self, name: str, namespace: str | None) -> None:
@@ -110,23 +125,25 @@ class _Table(NamedTable):
 
     def write(self, wanted: Objects) -> None:
         """Fill the new sets of clients, then change all else."""
-        found = self.listing(without_elements=CLIENT_SETS)
-        if not found.can_become(wanted) or found.is_loaded:
+        listing = self.listing(without_elements=CLIENT_SETS)
+        if not listing.can_become(wanted) or listing.is_loaded:
             self._replace(wanted)
-            found = self.listing(without_elements=CLIENT_SETS)
-        self._filled &= found.sets.keys()
+            listing = self.listing(without_elements=CLIENT_SETS)
+        self._filled &= listing.sets.keys()
+        # `rest` is what the last transaction writes, and `old` what the kernel has before it.
         rest = Objects(wanted.chains, wanted.sets, dict(wanted.elements))
-        old = Objects(sets=dict.fromkeys(found.sets, Set(())))
-        for name in [name for name in wanted.sets if name.startswith(CLIENT_SETS)]:
+        old = Objects(sets=dict.fromkeys(listing.sets, Set(())))
+        client_sets = [name for name in wanted.sets if name.startswith(CLIENT_SETS)]
+        for name in client_sets:
             part = Objects(sets={name: wanted.sets[name]}, elements={name: rest.elements.pop(name)})
             if name not in self._filled:
                 self.transact_in_parts(singly(self.codec.changes(Objects(), part)))
                 self._filled.add(name)
             old.sets[name] = wanted.sets[name]
-        for name, digests in found.chains.items():
+        for name, digests in listing.chains.items():
             chain = wanted.chains.get(name, Chain(()))
             old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
-        old.elements = found.sets
+        old.elements = listing.sets
         self.apply(old, rest)
         self.written = self._handle
 

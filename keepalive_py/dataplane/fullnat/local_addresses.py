@@ -77,7 +77,9 @@ def addresses_in_use(among: Collection[Address]) -> set[Address]:
 
 
 class LocalAddresses(Component):
-    """The component. It is idle while no configuration has a local address with an interface.
+    """The component that puts the local addresses on their interfaces, through a `LocalAddressTask`.
+
+    It is idle while no configuration has a local address with an interface.
 
     `dataplane` is the name of the dataplane, `directory` the state directory, or ""."""
 
@@ -136,10 +138,11 @@ class LocalAddresses(Component):
     def status(self) -> dict[str, Any]:
         """Return the addresses, and those that are removed when their sessions have ended."""
         task = self.task
-        bound, leaving = (task.configured, task.leaving) if task is not None else ({}, {})
+        if task is None:
+            return {"bound": {}, "leaving": {}}
         return {
-            "bound": {str(address): name for address, name in bound.items()},
-            "leaving": {str(address): name for address, name in leaving.items()},
+            "bound": {str(address): name for address, name in task.configured.items()},
+            "leaving": {str(address): name for address, name in task.leaving.items()},
         }
 
     def warn_once(self, text: str) -> None:

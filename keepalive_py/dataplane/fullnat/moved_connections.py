@@ -21,11 +21,12 @@ def recounted(
     result = dict(counters)
     for key in counters.keys() & table.keys():
         servers = dict(counters[key].destinations)
-        for endpoint in servers.keys() & table[key].destinations.keys() if key.endpoint else ():
-            if table[key].destinations[endpoint].forwarding is Forwarding.NAT:
-                active, inactive = counts.of((key, endpoint))
-                servers[endpoint] = replace(
-                    servers[endpoint], active_connections=active, inactive_connections=inactive
-                )
+        if key.endpoint:  # not a service by firewall mark
+            for endpoint in servers.keys() & table[key].destinations.keys():
+                if table[key].destinations[endpoint].forwarding is Forwarding.NAT:
+                    active, inactive = counts.of((key, endpoint))
+                    servers[endpoint] = replace(
+                        servers[endpoint], active_connections=active, inactive_connections=inactive
+                    )
         result[key] = replace(counters[key], destinations=servers)
     return result

@@ -1,5 +1,7 @@
-"""Flows of UDP that began before their FULLNAT service on IPVS. conntrack has them without a translation,
-and keeps them so while they have packets."""
+"""Deletes the UDP flows that began before their FULLNAT service was added to IPVS.
+
+Conntrack has such a flow without a translation, and keeps it so for as long as it has packets.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +17,7 @@ from keepalive_py.system.tasks import start_task
 
 
 class OlderFlows:
-    """Deletes them in the background: a million connections take seconds to read."""
+    """The background task that deletes these flows. A million connections take seconds to read."""
 
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
@@ -23,7 +25,7 @@ class OlderFlows:
         self._task: asyncio.Task[None] | None = None
 
     def delete(self, services: Iterable[ServiceKey] = ()) -> None:
-        """Also repeats what has failed."""
+        """Start to delete the older flows of these services, and of those for which that has failed."""
         self._due.update(services)
         if self._due and (self._task is None or self._task.done()):
             self._task = start_task(self._run(), "older flows")
@@ -34,7 +36,8 @@ class OlderFlows:
 
     async def _run(self) -> None:
         while self._due:
-            due, self._due = self._due, set()
+            due = self._due
+            self._due = set()
             try:
                 await asyncio.to_thread(run_in, self._namespace, partial(delete_stale, {}, (), due))
             except (KeepaliveError, OSError):

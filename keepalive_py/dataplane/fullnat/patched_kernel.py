@@ -33,12 +33,15 @@ def forwarder_of(dataplane: Dataplane) -> str:
 
 
 def toa_switched_off(where: str = "") -> Problem:
-    what, name = "the servers do not get the client's address", dotted(SENDS_TOA)
+    what = "the servers do not get the client's address"
+    name = dotted(SENDS_TOA)
     return Problem("toa_not_inserted", what, where, f"{name}=0", f"sysctl -w {name}=1")
 
 
 class PatchedKernel(Component):
-    """The component. It is idle on other kernels, and reads a setting only if the configuration needs it."""
+    """The component that reports these settings.
+
+    It is idle on other kernels, and reads a setting only if the configuration needs it."""
 
     name = "patched kernel"
 
@@ -72,5 +75,6 @@ def _udp_beside_tcp(config: Config) -> list[ServiceKey]:
 
 
 def _udp_dropped(key: ServiceKey) -> Problem:
-    what, name = "the kernel drops UDP to an address that has a TCP service", dotted(DROPS_UDP)
+    what = "the kernel drops UDP to an address that has a TCP service"
+    name = dotted(DROPS_UDP)
     return Problem("udp_dropped", what, str(key), f"{name}=1", f"sysctl -w {name}=0", Severity.CRITICAL)

@@ -61,7 +61,7 @@ class Combined(NamedTuple):
 
 
 class SnatDataplane(Layer):
-    """A Dataplane: `inner`, which has NAT, with local addresses."""
+    """A Dataplane that adds source NAT from local addresses to the dataplane `inner`, which has only NAT."""
 
     supports_fwmarks = False
     batch_size = BATCH_SIZE
@@ -230,7 +230,8 @@ class SnatDataplane(Layer):
         refusals = list(self._check(steps))
         refused = {id(refusal.step) for refusal in refusals}
         accepted = [step for step in steps if id(step) not in refused]
-        if not (pools := self._contents.pools_after(accepted, added)):
+        pools = self._contents.pools_after(accepted, added)
+        if not pools:
             return refusals
         try:
             await self._change(pools)
@@ -290,7 +291,7 @@ class SnatDataplane(Layer):
 
 
 class FullnatSnatDataplane(SnatDataplane):
-    """A Dataplane. `namespace` is the network namespace (None: that of this process)."""
+    """The Dataplane `ipvs`, with FULLNAT. `namespace` is the network namespace (None: this process's)."""
 
     name = IPVS
 
@@ -298,7 +299,8 @@ class FullnatSnatDataplane(SnatDataplane):
         self._ipvs = IpvsDataplane(namespace=namespace, mainline=TRANSLATED)
         super().__init__(self._ipvs, FullnatSysctls(namespace), namespace)
         self._older_flows = OlderFlows(namespace)
-        self._counts, self._estimates = ConnectionCounts(), ConnectionCounts(is_exact=False)
+        self._counts = ConnectionCounts()
+        self._estimates = ConnectionCounts(is_exact=False)
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
         added = {step.key for step in steps if isinstance(step, AddDestination)} - self._fullnat_services
@@ -341,10 +343,10 @@ class FullnatSnatDataplane(SnatDataplane):
 def _batches(steps: Sequence[Step], size: int) -> Iterator[Sequence[Step]]:
     """Yield about `size` steps at a time. Consecutive steps on one service stay together."""
     start = 0
-    for at in range(size, len(steps)):
-        if at - start >= size and service_of(steps[at]) != service_of(steps[at - 1]):
-            yield steps[start:at]
-            start = at
+    for index in range(size, len(steps)):
+        if index - start >= size and service_of(steps[index]) != service_of(steps[index - 1]):
+            yield steps[start:index]
+            start = index
     if start < len(steps):
         yield steps[start:]
 

@@ -91,18 +91,21 @@ class SnatTable(NamedTable):
             return await self._read()
         changes = self.foreign_changes()
         if self._last_reading is None or self._last_reading[0] != changes:
-            self._last_reading = changes, await self._read()
-        return self._last_reading[1]
+            self._last_reading = (changes, await self._read())
+        _, contents = self._last_reading
+        return contents
 
     async def _read(self) -> Contents:
-        chains, time_slice = self.lookups(), TimeSlice()
+        chains = self.lookups()  # for each chain, the maps in which its rules look up
+        time_slice = TimeSlice()
         maps = chains.pop(SOURCE, [])
         contents = Contents(frozenset(MAPS[name] for name in maps if name in MAPS))
         if len(contents.kinds) != len(maps) or not contents.kinds >= USUAL:
             return Contents()
         for kind in contents.kinds:
             for raw, (pool, _) in self.elements(kind.name).items():
-                if kind_of(key := kind.decode(raw)) is not kind:  # port 0 in a map of ports matches no packet
+                key = kind.decode(raw)
+                if kind_of(key) is not kind:  # port 0 in a map of ports matches no packet
                     return Contents()
                 contents.services[key] = str(pool)
                 await time_slice.checkpoint()
@@ -141,30 +144,34 @@ def changed(
     """Return the contents after a change, and the objects that it concerns before and after it."""
     kinds = before.kinds.union(USUAL, (kind_of(key) for key in desired if desired[key]))
     after = Contents(kinds, dict(before.services), dict(before.snat_pools))
-    old, new = _frame(before.kinds) if before.kinds else Objects(), _frame(kinds)
+    old = _frame(before.kinds) if before.kinds else Objects()
+    new = _frame(kinds)
     for key, addresses in desired.items():
         kind = kind_of(key)
-        if name := after.services.pop(key, ""):
-            old.elements.setdefault(kind.name, {})[kind.encode(key)] = name, ""
+        former_pool = after.services.pop(key, "")
+        if former_pool:
+            old.elements.setdefault(kind.name, {})[kind.encode(key)] = (former_pool, "")
         if addresses:
-            name = after.services[key] = pool_name(addresses)
-            new.elements.setdefault(kind.name, {})[kind.encode(key)] = name, ""
+            name = pool_name(addresses)
+            after.services[key] = name
+            new.elements.setdefault(kind.name, {})[kind.encode(key)] = (name, "")
             if after.snat_pools.get(name) != addresses:
                 if name in after.snat_pools:  # another program has changed its rule
                     old.chains[name] = Chain(())
                 after.snat_pools[name] = addresses
                 new.add(_pool(name, addresses))
-    for name in after.snat_pools.keys() - after.services.values():
+    unused_pools = after.snat_pools.keys() - after.services.values()
+    for name in unused_pools:
         del after.snat_pools[name]
         old.chains[name] = Chain(())
     return after, old, new
 
 
 def _frame(kinds: Collection[Kind]) -> Objects:
+    """Return the base chain, and the empty maps of these kinds of service."""
+    used = [kind for kind in KINDS.values() if kind in kinds]
     # A connection that has an address and a mark of services is known by its address.
-    used = sorted(
-        filter(kinds.__contains__, KINDS.values()), key=lambda kind: (kind not in USUAL, not kind.with_port)
-    )
+    used.sort(key=lambda kind: (kind not in USUAL, not kind.with_port))
     rules = (
         rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.dispatch(kind.name)
         for kind in used
@@ -182,11 +189,12 @@ def pool_name(addresses: tuple[Address, ...]) -> str:
 def _pool(name: str, addresses: tuple[Address, ...]) -> Objects:
     family = family_of(addresses[0])
     choice = rule.next_number(len(addresses), 0, is_random=True) + rule.look_up(name)
-    return Objects(
-        {name: Chain((choice + rule.translate_source(family),))},
-        {name: Set((SLOT,), (rule.SOURCE[family],), flags=objects.SET_ANONYMOUS | objects.SET_CONSTANT)},
-        {name: {NUMBER.pack(slot): (address.packed, "") for slot, address in enumerate(addresses)}},
-    )
+    chain = Chain((choice + rule.translate_source(family),))
+    address_map = Set((SLOT,), (rule.SOURCE[family],), flags=objects.SET_ANONYMOUS | objects.SET_CONSTANT)
+    elements: objects.Elements = {
+        NUMBER.pack(slot): (address.packed, "") for slot, address in enumerate(addresses)
+    }
+    return Objects({name: chain}, {name: address_map}, {name: elements})
 
 
 def pool_addresses(elements: objects.Elements) -> tuple[Address, ...]:

@@ -89,14 +89,14 @@ class FullnatSysctls:
             return errno.EOPNOTSUPP, NO_CONNTRACK
         self.keeper.switch_on(CONNTRACK.removeprefix("net/"))
         self.keeper.watch()
-        return next(
-            ((error.errno or errno.EIO, _hint(CONNTRACK)) for error in self.keeper.errors.values()), None
-        )
+        for error in self.keeper.errors.values():
+            return error.errno or errno.EIO, _hint(CONNTRACK)
+        return None
 
     def restore(self) -> None:
         """Undo `enable_tracking`, if it changed the setting."""
         if not self.keeper.is_idle:
-            self.keeper.switch_on()
+            self.keeper.switch_on()  # without names: no setting is required any more
 
     def _read(self, name: str) -> str:
         return run_in(self._namespace, lambda: read_sysctl(name))
