@@ -1,5 +1,17 @@
 """Watch what the clients of each server get: observe_clients, redispatch and check_via_service.
 
+The table `keepalive_py_clients` counts handshakes, and keeps a set of the servers with an unanswered SYN. The
+daemon polls only that set, 20 times a second. It reads all counters every 2 s or less often, for the
+displays. To move the waiting clients of an ejected server, it deletes their conntrack entries, and has IPVS
+schedule their next SYN anew. The kernel drops a server's refusals only while the daemon's heartbeat arrives
+on loopback. A reload that changes an observed service or a global setting ends all probes.
+
+The table `keepalive_py_relay` queues the packets of checks and probes of DR and TUN servers to the daemon.
+The daemon gives them the virtual address and the tunnel's header, and restores the answers. The rules
+recognize these packets by the priority of their socket, because any user may set that. Before a check
+connects, it sends its port and a digest of its `service_path` through the same queue. The relay reviews each
+result: a run of which no packet has passed the relay is `Unknown`.
+
 | module | content |
 |---|---|
 | `targets` | the servers as packets name them; pure |
@@ -10,6 +22,7 @@
 | `detector` | decides which servers to probe, eject and readmit; pure |
 | `answers` | when each host last answered a probe, and how fast; pure |
 | `watch` | feeds the detector, and carries out what it decides |
+| `waiting_clients` | deletes the conntrack entries of the clients that wait for an ejected server |
 | `totals` | the numbers of all servers, and the SYNs that reach none; pure |
 | `component` | all of these as a part of the daemon |
 | `relay`, `relay_flows` | take checks and probes to the virtual address of a DR or TUN server |

@@ -1,4 +1,10 @@
-"""observe_clients and redispatch, as a part of the daemon."""
+"""The daemon's component for `observe_clients` and `redispatch`.
+
+It runs three loops: one keeps the rules in the kernel, one polls for the detector (`watch`), and one reads
+all counters (`totals`). With `redispatch` the rules hold a server's refusals back, so that its clients try
+again and get another server. A server is *released* if its refusals pass at once, and *alone* if there is no
+other server for its clients.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +40,12 @@ READ_SHARE: Final = 0.004  # of a processor, for reading all counters
 UNOBSERVED: Final = Problem(
     "clients_unobserved",
     "observe_clients or redispatch does not work; the checks go on",
-    remedy="mend the cause, or remove the keywords",
+    remedy="fix the cause, or remove the keywords",
 )
 STUCK: Final = Problem(
     "clients_fail",
     "clients fail at a server that cannot be ejected, because too few others serve",
-    remedy="mend the server, or drain it",
+    remedy="fix the server, or drain it",
     severity=Severity.CRITICAL,
 )
 
@@ -84,7 +90,8 @@ class Observer(Component):
         if not services or self._capabilities.lack(OBSERVING):
             await self.release(keep_table=False)
             return
-        if (has_rules := not self._capabilities.lack(HANDSHAKE_RULES)) != self._has_rules:
+        has_rules = not self._capabilities.lack(HANDSHAKE_RULES)
+        if has_rules != self._has_rules:  # this needs the other kind of source
             await self.release(keep_table=False)
             self._source = self._create_source()
             self._has_rules = has_rules
@@ -154,25 +161,23 @@ class Observer(Component):
 
     def _ejections(self) -> Iterator[Problem]:
         what = "the server is ejected, because its clients fail"
-        remedy = "mend the server; it returns by itself"
+        remedy = "fix the server; it returns by itself"
         for service in self._watch.members.services:
             if not service.ejected:
                 continue
             for server in service.servers:
                 if server.ejection is not None:
                     yield Problem(
-                        "server_ejected", what, _place(service, server), str(server.ejection), remedy
+                        "server_ejected", what, _location(service, server), str(server.ejection), remedy
                     )
 
     def _find_alone(self) -> set[ServerState]:
         """Return the servers with redispatch for whose clients there is no other, and none may return."""
-        return {
-            server
-            for service in self._watch.members.services
-            if service.usable == 1 and service.vs.redispatch and not service.ejected
-            for server in service.servers
-            if server.is_usable
-        }
+        alone: set[ServerState] = set()
+        for service in self._watch.members.services:
+            if service.usable == 1 and service.vs.redispatch and not service.ejected:
+                alone.update(server for server in service.servers if server.is_usable)
+        return alone
 
     async def _keep_rules(self) -> list[Problem]:
         members = self._watch.members
@@ -184,7 +189,7 @@ class Observer(Component):
             self._released = _released(members, alone)
         await self._source.keep(self._config, members, self._released)
         return self._unobservable + [
-            replace(STUCK, where=_place(service, server), evidence=reason.value)
+            replace(STUCK, where=_location(service, server), evidence=reason.value)
             for service, server, reason in stuck
         ]
 
@@ -227,7 +232,7 @@ def _find_unobservable(config: Config) -> list[Problem]:
     ]
 
 
-def _place(service: ServiceState, server: ServerState) -> str:
+def _location(service: ServiceState, server: ServerState) -> str:
     return server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
 
 
@@ -237,7 +242,12 @@ def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes
     if len(plain) == len(members.services):
         return set()
     passing = alone.union(*(service.servers for service in plain))
-    names = (name for server in passing if server.service for name in names_of(server.service, server.rs))
-    return {
-        (way, name) for way, name in names if passing.issuperset(members.by_way.get(way, {}).get(name, ()))
-    }
+    released = set()
+    for server in passing:
+        if not server.service:
+            continue
+        for way, name in names_of(server.service, server.rs):
+            same_server_in_all_services = members.by_way.get(way, {}).get(name, ())
+            if passing.issuperset(same_server_in_all_services):
+                released.add((way, name))
+    return released

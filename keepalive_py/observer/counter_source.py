@@ -45,7 +45,8 @@ class Activity:
     is_mute: bool = False  # by the slow counters, its last clients got resets or nothing
 
     def update(self, target: Target, before: Counters, after: Counters, now: float) -> None:
-        old, new = (reading.active_connections + reading.inactive_connections for reading in (before, after))
+        old = before.active_connections + before.inactive_connections
+        new = after.active_connections + after.inactive_connections
         has_new = after.connections > before.connections
         if new > old or has_new:
             self.doubtful = self.doubtful + max(0, new - old)
@@ -115,7 +116,8 @@ class CounterSource(Sockets):
             end = server if way.sees_answers else key.endpoint
             if end and end.port and (way.family, way.inner) == (server.family, key.family):
                 host = b"" if way.sees_answers else server.address.packed
-                if self._members.of(target := Target(way, host + encode_endpoint(end.address, end.port))):
+                target = Target(way, host + encode_endpoint(end.address, end.port))
+                if self._members.of(target):
                     yield target
 
     def counts(self, target: Target) -> Counts:
@@ -127,7 +129,7 @@ class CounterSource(Sockets):
         return Reading({}, {}, {})
 
     async def connect(self, target: Target, rs: RealServer) -> Verdict:
-        """A server that has never passed a probe may bar only this node, and no count of handshakes can
+        """A server that has never passed a probe may deny only this node, and no count of handshakes can
         clear it. So it is presumed to serve, unless the counters show the opposite."""
         activity = self._activity.setdefault(target, Activity())
         if not (activity.admits_probes or activity.is_mute):

@@ -254,7 +254,7 @@ class FailureDetector:
         for target, state in self._states.items():
             state.probed_at = -math.inf
             is_changed = any(service not in unchanged for service, _ in members.of(target))
-            if state.stage is Stage.PAUSED and is_changed:  # the new file may mend the cause
+            if state.stage is Stage.PAUSED and is_changed:  # the new file may fix the cause
                 state.ejection_ends_at = min(state.ejection_ends_at, step.now + FIRST_PAUSE)
             if state.stage in EJECTING_STAGES:
                 self._active[target] = set()

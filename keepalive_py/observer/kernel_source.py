@@ -139,25 +139,30 @@ class KernelSource(Sockets):
             self._beat_at = time.monotonic()
             self._heartbeat.send()
         began = time.thread_time()
-        ages = {
-            Target(way, key): rules.WAIT_TIME - left / 1000
-            for way in self._members.by_way
-            for key, left in self._reader.expirations(f"waiting_{way.name}")
-            if left > 2000 * rules.ANSWERED_TIME
-        }
+        ages = {}
+        answered_ms = 2000 * rules.ANSWERED_TIME  # a completed handshake leaves an element less than this
+        for way in self._members.by_way:
+            for key, left_ms in self._reader.expirations(f"waiting_{way.name}"):
+                if left_ms > answered_ms:
+                    ages[Target(way, key)] = rules.WAIT_TIME - left_ms / 1000
         self._poll_pace.after(time.thread_time() - began)
         return ages
 
     def counts(self, target: Target) -> Counts:
         def read(word: str) -> tuple[int, int]:
+            """Return the packets of a counter, and the milliseconds until it expires."""
             assert self._reader is not None
             return self._reader.counter(f"{word}_{target.way.name}", target.key)
 
-        completed, left = read("completed")
-        counts = Counts(read("begun")[0], completed, idle=rules.COUNT_TIME - left / 1000)
+        completed, left_ms = read("completed")
+        begun, _ = read("begun")
+        counts = Counts(begun, completed, idle=rules.COUNT_TIME - left_ms / 1000)
         if not target.way.sees_answers:
             return counts
-        return counts._replace(known=read("known")[0], refused=read("refused")[0] + read("icmp_refused")[0])
+        known, _ = read("known")
+        resets, _ = read("refused")
+        icmp_errors, _ = read("icmp_refused")
+        return counts._replace(known=known, refused=resets + icmp_errors)
 
     def read_all(self) -> Reading:
         return self._table.use_blocking(self._read_all) if self._table.kernel else Reading({}, {}, {})
@@ -167,16 +172,24 @@ class KernelSource(Sockets):
         ways = self._members.by_way
 
         def read(name: str) -> dict[bytes, int]:
-            return {key: n for key, (n, _) in table.counters(name).items()} if name in sets else {}
+            if name not in sets:
+                return {}
+            return {key: packets for key, (packets, _) in table.counters(name).items()}
 
         def of_targets(word: str, port: bytes = b"") -> dict[Target, int]:
-            return {
-                Target(way, key + port): n for way in ways for key, n in read(f"{word}_{way.name}").items()
-            }
+            by_target = {}
+            for way in ways:
+                for key, packets in read(f"{word}_{way.name}").items():
+                    by_target[Target(way, key + port)] = packets
+            return by_target
 
-        kinds = KINDS.values()
-        arrived = {kind.decode(key): n for kind in kinds for key, n in read(f"arrived_{kind.name}").items()}
-        return Reading(arrived, of_targets("begun") | of_targets("others", bytes(4)), of_targets("completed"))
+        arrived = {}
+        for kind in KINDS.values():
+            for key, packets in read(f"arrived_{kind.name}").items():
+                arrived[kind.decode(key)] = packets
+        # The keys of `others` have no port, so they get port 0.
+        begun = of_targets("begun") | of_targets("others", port=bytes(4))
+        return Reading(arrived, begun, of_targets("completed"))
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
         self._reschedule(waited)
@@ -208,7 +221,8 @@ class KernelSource(Sockets):
         for opened in (self._reader, self._heartbeat):
             if opened is not None:
                 opened.close()
-        self._reader = self._heartbeat = None
+        self._reader = None
+        self._heartbeat = None
         self._members = Members()
         self._base = Objects()
         self._shape = None
@@ -216,6 +230,7 @@ class KernelSource(Sockets):
 
 
 def _hears(heartbeat: Heartbeat, table: NamedTable) -> bool:
-    """A table that another program has just changed proves nothing."""
+    """Send a heartbeat, and return whether the rules have seen it. Also return True if the table needed a
+    repair: one that another program has just changed proves nothing."""
     heartbeat.send()
     return any(table.expirations("running")) or table.repair()

@@ -43,9 +43,13 @@ class LocalSources(Component):
         addresses = sorted(set(_sources(config)), key=str) if self._is_on_host else []
 
         async def look() -> list[Problem]:
-            return [replace(self._missing, where=str(each)) for each in addresses if not _is_present(each)]
+            absent = [address for address in addresses if not _is_present(address)]
+            return [replace(self._missing, where=str(address)) for address in absent]
 
-        await (self._condition.keep(look, MISSING, every=INTERVAL) if addresses else self._condition.end())
+        if addresses:
+            await self._condition.keep(look, MISSING, every=INTERVAL)
+        else:
+            await self._condition.end()
 
     async def follow_pools(self, change: PoolChange) -> None:
         if change.alters(lambda config: set(_sources(config))):

@@ -1,4 +1,7 @@
-"""Attempts to connect that overlap, so that a lost packet costs little and a slow answer counts."""
+"""Sends the detector's probes. A probe is several attempts to connect to one target.
+
+The attempts overlap, so that a lost packet costs little and a slow answer still counts.
+"""
 
 from __future__ import annotations
 

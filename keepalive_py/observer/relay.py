@@ -3,7 +3,7 @@
 A socket connects to the server's own address. So routing, conntrack and the firewall see an ordinary check,
 and the node may or may not have the virtual address. The relay gets each packet from a queue as it leaves,
 and each answer as it arrives, and changes the address. It knows a connection by its ends, which the check has
-announced with its ticket: see `probing.sockets.ask_for_relay`.
+announced with its *ticket*, a digest of its path: see `probing.sockets.ask_for_relay`.
 
 The kernel finds the neighbour by the destination in the packet, unless the route names it. That of a raw
 socket does, so a packet of DR is sent once more from there. A rule at the egress hook could do without, but
@@ -43,7 +43,7 @@ from keepalive_py.kernel_resources import (
     Hooks,
 )
 from keepalive_py.net import DPVS, IPVS, Address, Family, Protocol, family_of
-from keepalive_py.observer.relay_flows import FLOW_TIME, Flows, Route, Segment, on_the_wire
+from keepalive_py.observer.relay_flows import FLOW_TIME, SOURCE_PORT, Flows, Route, Segment, on_the_wire
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log
@@ -52,6 +52,10 @@ from keepalive_py.system.conditions import Condition
 __all__ = ["Relay"]
 
 MAX_ANNOUNCED: Final = 1 << 17  # connections whose SYN has not come
+IPV4_PROTOCOL_OFFSET: Final = 9
+# A check announces itself with a datagram. The UDP header is followed by the check's port, and its ticket.
+ANNOUNCED_PORT: Final = slice(8, 10)
+ANNOUNCED_TICKET: Final = slice(10, None)
 FAILURE: Final = Problem(
     "check_not_via_service",
     "checks and probes cannot reach the virtual address of DR and TUN servers; checks go to their own",
@@ -80,7 +84,7 @@ class Relay(Component):
         self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition = Condition()
-        self._gaps = Condition()
+        self._gaps = Condition()  # the problems of checks that cannot take the clients' path
         self._routes: dict[bytes, Route] = {}  # of checks, by their ticket
         self._missed: dict[bytes, Problem] = {}  # likewise
         self._announced: dict[bytes, Route] = {}  # by their server and our port
@@ -91,7 +95,7 @@ class Relay(Component):
         self._senders: dict[int, socket.socket] = {}
         self._servers: set[Address] = set()
         self._mark = 0
-        self._is_apart = False
+        self._has_own_namespace = False  # IPVS has a network namespace of its own
 
     async def prepare(self, config: Config) -> None:
         """The checks of both configurations run during a reload."""
@@ -128,7 +132,7 @@ class Relay(Component):
         self._servers = servers
         self._mark = 1 << config.global_defs.mark_bit
         self._missed = {ticket: missed for ticket, missed in self._missed.items() if ticket in routes}
-        self._is_apart = config.global_defs.net_namespace_ipvs is not None
+        self._has_own_namespace = config.global_defs.net_namespace_ipvs is not None
         is_impossible = any(map(self._capabilities.lack, (RELAYED_CHECKS, RELAYED_PROBES)))
         if servers and self._is_active and not is_impossible:
             await self._condition.keep(self._keep, FAILURE)
@@ -147,9 +151,12 @@ class Relay(Component):
         return merged(dict.fromkeys(self._missed.values()))
 
     def _review(self, check: NetworkCheckConfig, verdict: Verdict, started: float) -> Verdict:
-        """A check that has missed its path removes no server, which may listen on the virtual address alone.
+        """Return the verdict that counts for a run of a check.
+
+        A check that has missed its path removes no server, which may listen on the virtual address alone.
         It adds one only at its second miss: the first may come from a reload of the firewall."""
-        route = self._routes.get(ticket := check.ticket())
+        ticket = check.ticket()
+        route = self._routes.get(ticket)
         if route is None or self._queue is None or self._condition.problems or isinstance(verdict, Unknown):
             return verdict
         had_missed = route.has_missed
@@ -174,7 +181,7 @@ class Relay(Component):
     @contextlib.contextmanager
     def carrying(self, probe: socket.socket, virtual: Address, rs: RealServer) -> Iterator[None]:
         """Take the connection of a bound socket to a virtual address. Raises KeepaliveError, OSError."""
-        if self._queue is None or self._condition.problems or self._is_apart:
+        if self._queue is None or self._condition.problems or self._has_own_namespace:
             raise KeepaliveError("probes cannot reach the virtual address of a DR or TUN server")
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
         name = rs.endpoint.address.packed + probe.getsockname()[1].to_bytes(2)
@@ -187,7 +194,8 @@ class Relay(Component):
     async def _keep(self) -> None:
         loop = asyncio.get_running_loop()
         if self._queue is None:
-            self._queue = queue = self._opened.enter_context(contextlib.closing(PacketQueue()))
+            queue = self._opened.enter_context(contextlib.closing(PacketQueue()))
+            self._queue = queue
             loop.add_reader(queue.fileno(), queue.serve, self._relay)
             self._opened.callback(loop.remove_reader, queue.fileno())
         for family in set(map(family_of, self._servers)) - self._senders.keys():
@@ -202,13 +210,14 @@ class Relay(Component):
         segment = Segment.decode(queued.packet)
         now = self._clock()
         self._flows.expire(now)
-        if queued.packet[0] >> 4 == 4 and queued.packet[9] == Protocol.UDP:
-            self._announce(segment.body[8:10], segment.body[10:])
+        is_ipv4 = queued.packet[0] >> 4 == 4
+        if is_ipv4 and queued.packet[IPV4_PROTOCOL_OFFSET] == Protocol.UDP:
+            self._announce(segment.body[ANNOUNCED_PORT], segment.body[ANNOUNCED_TICKET])
             return None
         if queued.hook == PREROUTING:
             return self._flows.restore(segment) or queued.packet
         is_resent = bool(queued.mark & self._mark)
-        name = segment.destination + segment.body[:2]
+        name = segment.destination + segment.body[SOURCE_PORT]
         new = self._announced.pop(name, None) if segment.is_syn and not is_resent else None
         route = self._flows.route_of(segment, new)
         if route is None:
@@ -222,7 +231,8 @@ class Relay(Component):
         return None
 
     def _announce(self, port: bytes, ticket: bytes) -> None:
-        if (route := self._routes.get(ticket)) is not None:
+        route = self._routes.get(ticket)
+        if route is not None:
             if len(self._announced) >= MAX_ANNOUNCED:
                 self._announced.clear()
             self._announced[route.server + port] = route
@@ -235,6 +245,7 @@ def _may_be_relayed(vs: VirtualServer) -> bool:
 
 
 def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
+    """Return the table that sends tickets, relayed packets and their answers to the queue `number`."""
     built = Objects()
     queue = rule.queue_to(number)
     asks = rule.has_number(rule.PRIORITY, RELAYED_PRIORITY)

@@ -1,4 +1,8 @@
-"""The connections of the relay, and the changes to their packets. Pure."""
+"""The connections of the relay, and the changes to their packets. Pure.
+
+A check connects to a DR or TUN server's own address. `on_the_wire` gives its packets the virtual address as
+their destination, and `Flows.restore` gives the answers the server's address as their source again.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +18,18 @@ from keepalive_py.wire import probes, tcp
 from keepalive_py.wire.icmp import checksum
 
 FLOW_TIME: Final = 60  # s for which an idle connection is known at least
-MSS_OPTION: Final = b"\2\4"
+MSS_OPTION: Final = b"\2\4"  # its kind and length
+
+# The fields of the TCP header.
+SOURCE_PORT: Final = slice(0, 2)
+DESTINATION_PORT: Final = slice(2, 4)
+BOTH_PORTS: Final = slice(0, 4)
+SEQUENCE: Final = slice(4, 8)
+ACKNOWLEDGEMENT: Final = slice(8, 12)
+FLAGS: Final = 13
+CHECKSUM: Final = slice(16, 18)
+FIRST_OPTION: Final = slice(20, 22)  # its kind and length
+MSS_VALUE: Final = slice(22, 24)  # if that is the first option
 
 
 class Segment(NamedTuple):
@@ -26,17 +41,20 @@ class Segment(NamedTuple):
 
     @classmethod
     def decode(cls, packet: bytes) -> Segment:
+        """Split an IPv4 or IPv6 packet into its source, its destination, and what follows the IP header."""
         if packet[0] >> 4 == 4:
-            return cls(packet[12:16], packet[16:20], packet[(packet[0] & 15) * 4 :])
+            header_length = (packet[0] & 15) * 4
+            return cls(packet[12:16], packet[16:20], packet[header_length:])
         return cls(packet[8:24], packet[24:40], packet[40:])
 
     @property
     def is_syn(self) -> bool:
-        return bool(self.body[13] & tcp.SYN)
+        return bool(self.body[FLAGS] & tcp.SYN)
 
     def encode(self) -> bytes:
-        head = self.body[:16]
-        tail = self.body[18:]
+        """Return the IP packet, with a new checksum of TCP."""
+        head = self.body[: CHECKSUM.start]
+        tail = self.body[CHECKSUM.stop :]
         pseudo = self.source + self.destination + struct.pack(">II", len(self.body), probes.TCP)
         body = head + checksum(pseudo + head + tail).to_bytes(2) + tail
         return probes.ip_packet(ip_address(self.source), ip_address(self.destination), probes.TCP, body)
@@ -44,14 +62,14 @@ class Segment(NamedTuple):
 
 @dataclass(slots=True)
 class Route:
-    """The way of a check or a probe. `where` is the virtual server."""
+    """The path of a check or a probe to its server. `where` is the name of the virtual server."""
 
     server: bytes
     path: ServicePath
     where: str = ""
     was_announced: bool = False
     sent_at: float = -math.inf  # when a packet last left for the virtual address
-    has_missed: bool = False  # its last run
+    has_missed: bool = False  # no packet of the check's last run has passed the relay
 
 
 class Flow(NamedTuple):
@@ -60,34 +78,36 @@ class Flow(NamedTuple):
 
 
 class Flows:
-    """Connections by our address and both ports, and then by server: the kernel may use a port for
-    several."""
+    """The relayed connections, by our address and both ports, and then by server: the kernel may use one port
+    for several servers.
+
+    They are kept in two generations. A connection without a request for a whole generation is forgotten."""
 
     def __init__(self) -> None:
         self._recent: dict[bytes, dict[bytes, Flow]] = {}
         self._older: dict[bytes, dict[bytes, Flow]] = {}
-        self._turned_at = 0.0
+        self._rotated_at = 0.0
 
     def expire(self, now: float) -> None:
-        if now - self._turned_at > FLOW_TIME:
+        if now - self._rotated_at > FLOW_TIME:
             self._older = self._recent
             self._recent = {}
-            self._turned_at = now
+            self._rotated_at = now
 
     def route_of(self, request: Segment, new: Route | None) -> Route | None:
         """Return the route of a packet of ours. A SYN with a `new` one begins a connection."""
-        ends = request.source + request.body[:4]
+        ends = request.source + request.body[BOTH_PORTS]
         flows = self._recent.setdefault(ends, self._older.pop(ends, {}))
         if new is not None:
             flows.pop(request.destination, None)
-            flows[request.destination] = Flow(new, int.from_bytes(request.body[4:8]))
+            flows[request.destination] = Flow(new, int.from_bytes(request.body[SEQUENCE]))
         flow = flows.get(request.destination)
         return None if flow is None else flow.route
 
     def restore(self, answer: Segment) -> bytes | None:
         """Return an answer from a virtual address as one from its server, or None for other packets."""
         body = answer.body
-        ends = answer.destination + body[2:4] + body[:2]
+        ends = answer.destination + body[DESTINATION_PORT] + body[SOURCE_PORT]
         known = self._recent.get(ends) or self._older.get(ends, {})
         flows = [
             (server, flow)
@@ -96,14 +116,17 @@ class Flows:
         ]
         if not flows or len(body) < probes.TCP_HEADER:
             return None
-        if body[13] & tcp.ACK:
-            flows.sort(key=lambda flow: -((int.from_bytes(body[8:12]) - flow[1].sequence) % tcp.MODULUS))
+        if body[FLAGS] & tcp.ACK:
+            # Several servers can have this virtual address. The answer belongs to the connection whose first
+            # sequence number is closest below its acknowledgement, and that one is sorted last.
+            acknowledged = int.from_bytes(body[ACKNOWLEDGEMENT])
+            flows.sort(key=lambda candidate: -((acknowledged - candidate[1].sequence) % tcp.MODULUS))
         server, flow = flows[-1]
-        if flow.route.path.tunnel is not None and body[13] & tcp.SYN and body[20:22] == MSS_OPTION:
-            size = int.from_bytes(body[22:24]) - probes.overhead(
-                flow.route.path.virtual, flow.route.path.tunnel
-            )
-            body = body[:22] + max(0, size).to_bytes(2) + body[24:]
+        path = flow.route.path
+        if path.tunnel is not None and body[FLAGS] & tcp.SYN and body[FIRST_OPTION] == MSS_OPTION:
+            # Our segments need room for the header of the tunnel.
+            mss = int.from_bytes(body[MSS_VALUE]) - probes.overhead(path.virtual, path.tunnel)
+            body = body[: MSS_VALUE.start] + max(0, mss).to_bytes(2) + body[MSS_VALUE.stop :]
         return Segment(server, answer.destination, body).encode()
 
 
@@ -112,5 +135,5 @@ def on_the_wire(request: Segment, path: ServicePath) -> bytes:
     packet = request._replace(destination=path.virtual.packed).encode()
     if path.tunnel is None:
         return packet
-    source = Endpoint(ip_address(request.source), int.from_bytes(request.body[:2]))
+    source = Endpoint(ip_address(request.source), int.from_bytes(request.body[SOURCE_PORT]))
     return probes.encapsulated(packet, source, ip_address(request.destination), path.tunnel)

@@ -13,6 +13,24 @@ arrives.
 At its hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
 some 350 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
 `nat` see only the first packet.
+
+Each `Way` (a forwarding method with its families) has its own sets. A *target* is a server's address and
+port, and a *connection* is that together with the client's.
+
+| set | key | content |
+|---|---|---|
+| `servers` | server | the observed servers |
+| `waiting` | target | it owes a client an answer |
+| `pending` | connection | its handshake is under way |
+| `begun`, `completed`, `known`, `refused` | target | the counters of `source.Counts` |
+| `clients` | client's address | a server has answered it lately |
+| `served` | target | it has completed a handshake; only with servers whose port the client chooses |
+| `others` | server's address | counts the SYNs for ports that are not in `served` |
+| `released` | server | its refusals pass at once |
+| `held`, `passing` | connection | its refusals are dropped while it is in `held`, and pass afterwards |
+
+The suffix `_any` is for servers whose port the client chooses. The prefix `icmp_` is for refusals by ICMP.
+The set `running` is shared by all ways, and has an element while the heartbeat arrives.
 """
 
 from __future__ import annotations
@@ -50,15 +68,18 @@ MAX_CONNECTIONS: Final = 1 << 16
 EXPIRING: Final = objects.SET_DYNAMIC | objects.SET_TIMEOUT
 TCP: Final = rule.of_protocol(Protocol.TCP)
 FLAGS: Final = SYN | ACK | RST | FIN
-# The kernel masks four bytes faster than one.
+# Matches a segment without SYN and RST. The kernel masks four bytes faster than one.
 IS_PLAIN: Final = (
     TCP
     + load(rule.payload(rule.TRANSPORT_HEADER, 12, 4))
     + rule.mask(bytes([0, SYN | RST, 0, 0]))
     + rule.compare(bytes(4))
 )
-CONSTANT: Final = rule.next_number(1, 0)
-ICMP_TYPE, ICMP_CODE = (rule.payload(rule.TRANSPORT_HEADER, offset, 1) for offset in (0, 1))
+CONSTANT: Final = rule.next_number(1, 0)  # loads 0, the only key of the set `running`
+ICMP_TYPE: Final = rule.payload(rule.TRANSPORT_HEADER, 0, 1)
+ICMP_CODE: Final = rule.payload(rule.TRANSPORT_HEADER, 1, 1)
+ICMP_HEADER: Final = 8  # bytes before the quoted packet
+# The protocol and the type of "destination unreachable".
 UNREACHABLE: Final = {Family.INET: (probes.ICMP, 3), Family.INET6: (probes.ICMP6, 1)}
 NEEDS_FRAGMENTS: Final = 4  # a code of ICMP
 
@@ -66,6 +87,8 @@ Names = Mapping[Way, Collection[bytes]]  # see `targets.names_of`
 
 
 class Options(NamedTuple):
+    """The properties of the node and its observed services that decide which rules the table has."""
+
     in_ipvs: bool
     has_fullnat: bool
     is_tracked: bool  # conntrack follows all services
@@ -105,7 +128,8 @@ def table(
         if way.sees_answers and not options.in_ipvs:
             forward += rules.requests("wait", waits=True, counts=False)
             leave += rules.requests("count", waits=False, counts=True)
-        forward += rules.answers() if way.sees_answers else ()
+        if way.sees_answers:
+            forward += rules.answers()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
     beat = rule.has_bits(rule.MARK, options.mark) + rule.on_loopback(rule.OUTPUT_INTERFACE, DISCARD_PORT)
     beat += CONSTANT + rule.keep_in("running", HEARTBEAT_TIME)
@@ -122,12 +146,12 @@ def with_servers(base: Objects, servers: Names) -> Objects | None:
     built = Objects(base.chains, base.sets, dict(base.elements))
     for way, names in servers.items():
         members = _by_suffix(way, names)
-        if members.keys() != {
-            suffix for suffix in ("", "_any") if f"servers{suffix}_{way.name}" in base.sets
-        }:
+        suffixes = {suffix for suffix in ("", "_any") if f"servers{suffix}_{way.name}" in base.sets}
+        if members.keys() != suffixes:
             return None
         for prefix, suffix in product(("", "icmp_"), members):
-            if (name := f"{prefix}servers{suffix}_{way.name}") in base.sets:
+            name = f"{prefix}servers{suffix}_{way.name}"
+            if name in base.sets:
                 built.elements[name] = members[suffix]
     return built
 
@@ -136,15 +160,18 @@ def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objec
     """Return the table in which the refusals of these servers pass at once."""
     built = Objects(base.chains, base.sets, dict(base.elements))
     for way, name in released:
+        suffix = "_any" if len(name) == LENGTH[way.family] else ""
         for prefix in ("", "icmp_"):
-            set_name = f"{prefix}released{'_any' * (len(name) == LENGTH[way.family])}_{way.name}"
+            set_name = f"{prefix}released{suffix}_{way.name}"
             if set_name in built.sets:
                 built.elements.setdefault(set_name, {})[name] = MEMBER
     return built
 
 
 def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list[bytes]:
-    """A refusal names the server and not the service, and IPVS works without conntrack. For ICMP the address
+    """Return the rules that note the clients of these services, so that their refusals can pass.
+
+    A refusal names the server and not the service, and IPVS works without conntrack. For ICMP the address
     must do, since nft(8) gives the quoted port another type."""
     rules = []
     for kind, name in add_service_sets(built, "exempt", services):
@@ -163,7 +190,9 @@ def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list
 def _count_arrivals(
     built: Objects, services: Iterable[ServiceKey], options: Options, rules: list[bytes]
 ) -> None:
-    rules += [rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT] if options.has_syn_proxy else []
+    """Add the chains that count the SYNs for each service. They begin with `rules`."""
+    if options.has_syn_proxy:
+        rules.append(rule.has_number(rule.CONNECTION_MARK, PROXIED) + ACCEPT)
     for kind, name in add_service_sets(built, "services", services):
         key = load(*kind.in_packet)
         counters = f"arrived_{kind.name}"
@@ -196,7 +225,10 @@ class _Rules:
 
     def requests(self, step: str, *, waits: bool, counts: bool) -> Iterator[bytes]:
         """Yield the rules for packets to a server. The `step` "begin" is at the hook `output`, which also has
-        our checks and the SYNs of the SYN proxy."""
+        our checks and the SYNs of the SYN proxy. With the nftables dataplane, "wait" is at the hook
+        `forward`, and "count" where the SYN leaves.
+
+        With `waits`, a SYN puts its server into `waiting`. With `counts`, it is counted."""
         way = self._way
         packet = _request(self._way)
         target = packet.target
@@ -222,12 +254,14 @@ class _Rules:
             actions.append(is_proxied + self._keep("passing", connection, PASS_TIME))
         for suffix, is_ours, _ in self._servers(packet):
             rules = before + actions
-            if (
-                suffix
-            ):  # clients choose the port, so only one that the server has served can make it a suspect
+            # Where clients choose the port, only a port that the server has served can make it a suspect.
+            if suffix:
                 count = self._count("others", target[:1]) if counts else b""
                 rules.insert(len(before), self._lacks("served", target) + count + ACCEPT)
-            action = rules[0] + ACCEPT if len(rules) == 1 else self._chain(step + suffix, packet, rules)
+            if len(rules) == 1:
+                action = rules[0] + ACCEPT
+            else:
+                action = self._chain(step + suffix, packet, rules)
             yield packet.has_flags(SYN) + is_ours + action
 
     def answers(self) -> Iterator[bytes]:
@@ -240,12 +274,14 @@ class _Rules:
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
         for suffix, is_ours, name in self._servers(packet):
-            is_ours += self._has("served", packet.target) if suffix else b""
+            if suffix:
+                is_ours += self._has("served", packet.target)
             rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
             yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
 
         protocol, kind = UNREACHABLE[family]
-        quoted = _inner(rule.only(family) + rule.of_protocol(protocol), rule.TRANSPORT_HEADER, 8, family)
+        is_icmp = rule.only(family) + rule.of_protocol(protocol)
+        quoted = _inner(is_icmp, rule.TRANSPORT_HEADER, ICMP_HEADER, family)
         is_error = quoted.match + load(ICMP_TYPE) + rule.compare(bytes([kind]))
         if family is Family.INET:
             is_error += load(ICMP_CODE) + rule.compare(bytes([NEEDS_FRAGMENTS]), equal=False)
@@ -256,7 +292,7 @@ class _Rules:
             yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
 
     def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:
-        """Count it, unless the server may bar that client, and hold it back."""
+        """Yield the rules that count a refusal, unless the server may deny that client, and hold it back."""
         count = self._count(f"{prefix}refused", packet.target)
         client = rule.DESTINATION[self._way.family]
         yield self._is_answered(client) + count
@@ -269,8 +305,10 @@ class _Rules:
             passing = f"{prefix}passing"
             self._built.sets[released] = Set(name)
             yield load(*name) + rule.is_in(released) + ACCEPT
-            if (exempt := f"{prefix}exempt_clients{DIGIT[self._way.family]}") in self._built.sets:
-                yield load(*((client,) if prefix else packet.client)) + rule.is_in(exempt) + ACCEPT
+            exempt = f"{prefix}exempt_clients{DIGIT[self._way.family]}"
+            if exempt in self._built.sets:
+                client_key = (client,) if prefix else packet.client
+                yield load(*client_key) + rule.is_in(exempt) + ACCEPT
             yield CONSTANT + rule.is_not_in("running") + ACCEPT
             note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
             yield self._lacks(passing, connection) + note
@@ -287,6 +325,7 @@ class _Rules:
             yield suffix, load(*fields) + rule.is_in(name), fields
 
     def _complete(self, packet: Packet) -> Iterator[bytes]:
+        """Yield the parts of one rule, which completes a pending handshake."""
         target = packet.target
         yield self._has("pending", packet.connection)
         yield load(*packet.connection) + rule.delete_from(self._name("pending"))
@@ -297,9 +336,8 @@ class _Rules:
             yield self._keep("served", target, COUNT_TIME)
 
     def _wait(self, target: tuple[Field, ...], seconds: float) -> bytes:
-        return load(*target) + rule.keep_in(
-            self._set("waiting", target, sweep_interval=SWEEP_INTERVAL), seconds
-        )
+        waiting = self._set("waiting", target, sweep_interval=SWEEP_INTERVAL)
+        return load(*target) + rule.keep_in(waiting, seconds)
 
     def _is_answered(self, client: Field) -> bytes:
         return load(client) + rule.is_in(self._set("clients", (client,), MAX_CLIENTS))
@@ -337,10 +375,12 @@ class _Rules:
 
 
 def _request(way: Way) -> Packet:
+    """Return the fields of a client's packet as it leaves for a server, which is inside a tunnel with TUN."""
     source, source_port, destination, port = rule.ENDS[way.family]
     if way.method is not Forwarding.TUN:
         hop = () if way.sees_answers else (rule.NEXT_HOP[way.family],)
         return Packet(rule.only(way.family, Protocol.TCP), (*hop, destination, port), (source, source_port))
+    # The outer protocol, and the bytes between the outer IP header and the client's packet.
     protocol, header = {
         TunnelType.IPIP: (probes.IPIP if way.inner is Family.INET else probes.IPV6, 0),
         TunnelType.GUE: (probes.UDP, 12),
@@ -357,11 +397,23 @@ def _inner(match: bytes, base: int, start: int, family: Family) -> Packet:
     def at(offset: int, length: int) -> Field:
         return rule.payload(base, start + offset, length, rule.TYPE_INTEGER)
 
-    protocol, source, header = (9, 12, 20) if family is Family.INET else (6, 8, 40)
+    # Offsets from the start of the IP header.
+    if family is Family.INET:
+        protocol_offset = 9
+        source_offset = 12
+        tcp_offset = 20
+    else:
+        protocol_offset = 6
+        source_offset = 8
+        tcp_offset = 40
     size = LENGTH[family]
+    source = at(source_offset, size)
+    destination = at(source_offset + size, size)
+    source_port = at(tcp_offset, 2)
+    destination_port = at(tcp_offset + 2, 2)
     return Packet(
-        match + load(at(protocol, 1)) + rule.compare(bytes([Protocol.TCP])),
-        (at(source + size, size), at(header + 2, 2)),
-        (at(source, size), at(header, 2)),
-        at(header + 13, 1),
+        match=match + load(at(protocol_offset, 1)) + rule.compare(bytes([Protocol.TCP])),
+        target=(destination, destination_port),
+        client=(source, source_port),
+        flags=at(tcp_offset + 13, 1),
     )

@@ -1,4 +1,4 @@
-"""The part of a `Source` on Linux that needs only sockets."""
+"""Probes servers with TCP sockets. `KernelSource` and `CounterSource` inherit this part of a `Source`."""
 
 from __future__ import annotations
 
@@ -29,7 +29,9 @@ REASONS: Final = {
 
 
 class Sockets:
-    """Without a `relay`, the probe of a DR or TUN server goes to its own address."""
+    """The methods `is_local` and `connect` of a `Source` on Linux.
+
+    Without a `relay`, the probe of a DR or TUN server goes to the server's own address."""
 
     def __init__(self, relay: Relay | None) -> None:
         self._relay = relay
@@ -43,7 +45,7 @@ class Sockets:
         return False
 
     def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
-        """This needs no task, which would cost more than the handshake."""
+        """Try a handshake. It returns a future, because a task would cost more than the handshake."""
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Verdict] = loop.create_future()
         opened = contextlib.ExitStack()
@@ -71,7 +73,7 @@ def _prepare(probe: socket.socket, rs: RealServer) -> None:
     except OSError:  # the checks report that
         probe.bind(("", 0))
     # A reset takes the place of the handshake's last ACK, so the application gets no connection.
-    # sshd and MySQL bar an address whose connections say nothing.
+    # sshd and MySQL block an address whose connections say nothing.
     probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 

@@ -32,7 +32,7 @@ class Reading(NamedTuple):
 
 
 class Source(Protocol):
-    """The methods raise KeepaliveError and OSError."""
+    """The observer's access to the kernel and the network. The methods raise KeepaliveError and OSError."""
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
         """Observe these servers, and hold back the refusals of those that are not `released`."""
@@ -43,7 +43,7 @@ class Source(Protocol):
     def counts(self, target: Target) -> Counts: ...
 
     def read_all(self) -> Reading:
-        """It blocks."""
+        """Return the counters of all services and targets. This blocks."""
 
     def is_local(self, rs: RealServer) -> bool:
         """Return whether the server is this node, whose packets are not seen."""

@@ -1,4 +1,9 @@
-"""The observed servers as packets name them. Pure."""
+"""The observed real servers, in the form in which the kernel's rules see them in packets. Pure.
+
+A server's *name* is its packed address and port, or its address alone if clients choose the port. A `Target`
+is one address and port to which clients are sent. `Members` leads from a target to the servers that have it.
+As in all keys of nf_tables, a port takes four bytes: its own two, and two of padding.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,9 @@ class Way(NamedTuple):
     def name(self) -> str:
         if self.method is not Forwarding.TUN:
             return self.method.name.lower() + DIGIT[self.family]
-        kind = self.tunnel.type.name.lower() + "sum" * bool(self.tunnel.checksum)
+        kind = self.tunnel.type.name.lower()
+        if self.tunnel.checksum:
+            kind += "sum"
         return kind + DIGIT[self.family] + DIGIT[self.inner]
 
     @property
@@ -47,8 +54,9 @@ class Way(NamedTuple):
 
 
 class Target(NamedTuple):
-    """What the kernel counts for. `key` has the server's address, for DR and TUN the virtual one, and the
-    port."""
+    """A destination whose handshakes the kernel counts.
+
+    `key` has the server's address, then for DR and TUN the virtual address, and then the port."""
 
     way: Way
     key: bytes
@@ -105,6 +113,7 @@ def names_of(service: ServiceState, rs: RealServer) -> Iterator[tuple[Way, bytes
     """Yield a server's address with each of its ports, or alone if clients choose the port."""
     address = rs.endpoint.address
     port = rs.endpoint.port
+    # The families and ports of the service's addresses, which are several for a group.
     lines = {
         (line.addresses.family if line.addresses else line.family, line.port) for line in service.members
     }
@@ -138,7 +147,8 @@ class Members:
         members.services = self.services
         members.by_way = {way: names.copy() for way, names in self.by_way.items()}
         for service, vs in former.items():
-            for way, name in {entry for rs in vs.real_servers for entry in names_of(service, rs)}:
+            former_names = {entry for rs in vs.real_servers for entry in names_of(service, rs)}
+            for way, name in former_names:
                 names = members.by_way.get(way, {})
                 others = tuple(
                     server for server in names.pop(name, ()) if server.service not in (None, service)
@@ -158,6 +168,7 @@ class Members:
         return names[bisect_left(names, host) : bisect_left(names, host + BEYOND_PORTS)]
 
     def of(self, target: Target) -> list[tuple[ServiceState, ServerState]]:
+        """Return each service that has this target, with its server."""
         names = self.by_way.get(target.way, {})
         address = target.key[: LENGTH[target.way.family]]
         virtual = target.virtual
@@ -198,7 +209,7 @@ def _serves(service: ServiceState, address: Address) -> bool:
 
 
 def exempt_services(config: Config) -> Iterator[VirtualServer]:
-    """Yield those without redispatch that share a server's port with one that has it."""
+    """Yield the virtual servers without `redispatch` that share a server's port with one that has it."""
     ports: dict[Address, set[int]] = {}
     plain = [vs for vs in config.virtual_servers if not vs.redispatch]
     if not plain:

@@ -1,4 +1,4 @@
-"""The handshakes of all servers, and the SYNs that reach none."""
+"""Sums the handshakes of each server for the displays, and finds services whose SYNs reach no server."""
 
 from __future__ import annotations
 
@@ -68,23 +68,27 @@ class Totals:
         self.begun = begun
         self.completed = completed
         for service in self._members.services:
-            keys = service_keys(service.vs, self._config) if reading.arrived else ()
-            arrived = sum(
-                reading.arrived.get(key, 0) - (barred.get(str(key), 0) if barred else 0) for key in keys
-            )
+            arrived = 0
+            if reading.arrived:
+                for key in service_keys(service.vs, self._config):
+                    arrived += reading.arrived.get(key, 0)
+                    if barred:
+                        arrived -= barred.get(str(key), 0)
             self._compare(service, arrived, sent[service])
             await time_slice.checkpoint()
 
-    def _compare(self, service: ServiceState, *counts: int) -> None:
-        before = self._compared.setdefault(service, (counts[0], counts[1]))
-        arrived = counts[0] - before[0]
-        sent = counts[1] - before[1]
+    def _compare(self, service: ServiceState, total_arrived: int, total_sent: int) -> None:
+        """Compare the SYNs that have arrived and left since the last comparison of this service."""
+        arrived_before, sent_before = self._compared.setdefault(service, (total_arrived, total_sent))
+        arrived = total_arrived - arrived_before
+        sent = total_sent - sent_before
         is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
         if is_open and 0 <= arrived < MIN_SYNS and self._suspects.get(service, 0) < MAX_IDLE_READINGS:
+            # Too few SYNs: wait for more.
             if service in self._suspects:
                 self._suspects[service] += 1
             return
-        self._compared[service] = counts[0], counts[1]
+        self._compared[service] = (total_arrived, total_sent)
         if is_open and arrived >= MIN_SYNS and 0 <= 2 * sent < arrived:
             if service in self._suspects or service in self.lost:
                 self.lost[service] = arrived, sent

@@ -64,6 +64,8 @@ def _pending_clients(
             return None
         for element in elements:
             # It has the client and then the server, each as an address, a port and two bytes of padding.
-            client, server = element[: len(element) // 2], element[len(element) // 2 :]
+            half = len(element) // 2
+            client = element[:half]
+            server = element[half:]
             clients[Target(way, server)].append((client[:-4], int.from_bytes(client[-4:-2])))
     return clients

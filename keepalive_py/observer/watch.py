@@ -28,7 +28,7 @@ RUSH_TARGETS: Final = 10  # failing at once, from which routine work yields
 UNEXAMINED: Final = Problem(
     "clients_unobserved",
     "cannot examine a server whose clients may fail",
-    remedy="mend the cause on this node",
+    remedy="fix the cause on this node",
 )
 UNMOVED: Final = replace(UNEXAMINED, what="cannot move the clients that wait for an ejected server")
 
@@ -96,12 +96,12 @@ class Watch:
         """Return the servers that fail and still get clients."""
         with self._step() as step:
             self._detector.review_stuck(step)
-        return [
-            (service, server, reason)
-            for target, (reason, _) in self._detector.stuck.items()
-            for service, server in self.members.of(target)
-            if server.is_usable
-        ]
+        stuck = []
+        for target, (reason, _) in self._detector.stuck.items():
+            for service, server in self.members.of(target):
+                if server.is_usable:
+                    stuck.append((service, server, reason))
+        return stuck
 
     def _begin_again(
         self, members: Members, *, resumes: bool = True, unchanged: Container[ServiceState] = ()
@@ -124,7 +124,8 @@ class Watch:
 
     @contextlib.contextmanager
     def _step(self) -> Iterator[Step]:
-        """What was decided is carried out also if a later counter cannot be read."""
+        """Yield a `Step` for one call of the detector, and carry out its decisions afterwards. That happens
+        also if the call fails because a later counter cannot be read."""
         step = Step(asyncio.get_running_loop().time(), functools.cache(self._source.counts))
         stuck = set(self._detector.stuck)
         try:
