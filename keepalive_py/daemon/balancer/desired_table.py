@@ -36,7 +36,7 @@ class DesiredTable:
         withheld: Callable[[], Collection[ServiceKey]],
     ) -> None:
         self.fwmarks: FwmarkAllocation = NO_MARKS  # of groups that are matched by firewall mark
-        self.withheld = withheld  # they lack their access list
+        self.withheld = withheld  # returns the services that get no servers, for lack of their access list
         self._running = running
         self._dataplane = dataplane
         self._overrides = overrides
@@ -53,7 +53,8 @@ class DesiredTable:
         same list as before stands for the same IPVS services."""
         if services is not self._services or fwmarks is not self.fwmarks:
             self._sharing = sharing(self._running.config, fwmarks)
-        self._services, self.fwmarks = services, fwmarks
+        self._services = services
+        self.fwmarks = fwmarks
 
     async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
         """Return the firewall marks for the groups of `config`. In a thread: a group can have 10,000
@@ -74,7 +75,9 @@ class DesiredTable:
         done: set[int] = set()
         batch: list[int] = []
         withheld = self.withheld()
-        for index in range(len(self._services)) if indexes is None else indexes:
+        if indexes is None:
+            indexes = range(len(self._services))
+        for index in indexes:
             if index in done:
                 continue
             done.update(self._sharing[index])
@@ -96,7 +99,7 @@ class DesiredTable:
         )
 
     def _decide(self, service: ServiceState, withheld: Collection[ServiceKey]) -> Decision:
-        """Return the pool. The kernel has to be ready before the table gets it."""
+        """Return the servers and weights of a service, and first set the kernel's switches for them."""
         own = slots(service.vs, self._running.config, self.fwmarks) if withheld else ()
         service.closed = any(slot.service.key in withheld for slot in own)
         service.removes_idle = removes_idle_servers(service.vs, self._dataplane.name)
@@ -108,7 +111,8 @@ class DesiredTable:
     def find(self, overrides: Iterable[Override]) -> Iterator[int]:
         """Yield the indexes of the virtual servers that have a server of these overrides."""
         names = {override.server for override in overrides}
-        addresses = {address for name in names if (address := parse_name(name).address) is not None}
+        parsed = (parse_name(name).address for name in names)
+        addresses = {address for address in parsed if address is not None}
         for index in self.with_servers(addresses):
             endpoints = (server.rs.endpoint for server in self._services[index].servers)
             if any(str(endpoint.address) in names or str(endpoint) in names for endpoint in endpoints):
@@ -129,7 +133,8 @@ class DesiredTable:
         for index, (old, new) in enumerate(zip_longest(self._indexed, blocks)):
             if old is new:
                 continue
-            for rs in old.real_servers if old else ():
+            former_servers = old.real_servers if old else ()
+            for rs in former_servers:
                 address = rs.endpoint.address.packed
                 self._by_server[address].remove(index)
                 if not self._by_server[address]:

@@ -1,6 +1,8 @@
 """Has IPVS forget the clients of servers that are drained or disabled, or that failed with `lvs_move_flows`.
 
-IPVS has one switch for all connections and one for all persistence, so each is on as briefly as possible.
+IPVS has two sysctls for that, here called *switches*: `expire_nodest_conn` for all connections, and
+`expire_quiescent_template` for all persistence. They affect every service, so each is on as briefly as
+possible.
 Since Linux 5.9 the removal of a server ends the connections of all servers outside of the table, if the
 switch is on at that moment. Older kernels end a connection at its next packet: there the switch stays on as
 long as the override.
@@ -43,7 +45,8 @@ __all__ = ["FlowExpiry"]
 
 EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
 # Seconds. TCP doubles its pause, so a client repeats its SYN within the time it has waited, plus one.
-RESCHEDULE_TIME, MAX_RESCHEDULE_TIME = 1.25, 8.0
+RESCHEDULE_TIME: Final = 1.25
+MAX_RESCHEDULE_TIME: Final = 8.0
 MAX_NAMED: Final = 20  # services in a log line
 EFFECTS: Final = {
     EXPIRE_CONNECTIONS: "the clients of servers that left the table hang",
@@ -56,7 +59,7 @@ def expires_at_removal() -> bool:
 
 
 class FlowExpiry(Component):
-    """The component. `dataplane` is the name of the dataplane."""
+    """The component that turns the two switches on and off. `dataplane` is the name of the dataplane."""
 
     name: ClassVar[str] = "flow expiry"
 
@@ -70,15 +73,13 @@ class FlowExpiry(Component):
         self._removed: dict[ServiceState, set[Endpoint]] = {}  # by overrides
         self._persistent: set[ServiceState] = set()  # with a server that is drained or on standby
         self._ejecting: set[ServiceState] = set()  # persistent, with an ejected server
-        self._keeping: set[ServiceState] = (
-            set()
-        )  # persistent, with a server that keeps its clients at weight 0
-        self._bystanders: list[str] = []
-        self._is_removing = False
+        # Persistent, with a server that keeps its clients at weight 0.
+        self._keeping: set[ServiceState] = set()
+        self._bystanders: list[str] = []  # services without `redispatch`, which its switch affects too
+        self._is_removing = False  # the writer is removing a server or a service
         self._is_ending = False  # connections are to end after the change that is under way
-        self._absent: list[
-            tuple[ServiceKey, Destination]
-        ] = []  # of their servers, those that were out before
+        # The servers whose connections are to end, but which were out of the table already.
+        self._absent: list[tuple[ServiceKey, Destination]] = []
         self._rescheduling: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -90,7 +91,7 @@ class FlowExpiry(Component):
 
     async def configure(self, config: Config) -> None:
         present = self._balancer.index
-        self._removed = {service: each for service, each in self._removed.items() if service in present}
+        self._removed = {service: servers for service, servers in self._removed.items() if service in present}
         for services in (self._persistent, self._ejecting, self._keeping):
             services.intersection_update(present)
         self._name_bystanders(config)
@@ -102,20 +103,24 @@ class FlowExpiry(Component):
             await cancel_and_wait([self._task])
         if self._rescheduling is not None:
             self._rescheduling.cancel()
-        self._task = self._rescheduling = None
+        self._task = None
+        self._rescheduling = None
         if not keep_table:
-            self._moves_flows, self._removed, self._persistent, self._ejecting = False, {}, set(), set()
+            self._moves_flows = False
+            self._removed = {}
+            self._persistent = set()
+            self._ejecting = set()
         self._update()
 
     def problems(self) -> Iterator[Problem]:
         for name, error in self._errors.items():
             setting = f"net.ipv4.vs.{name}"
-            evidence, remedy = f"cannot set {setting}: {error}", f"sysctl -w {setting}=1, then reload"
+            evidence = f"cannot set {setting}: {error}"
+            remedy = f"sysctl -w {setting}=1, then reload"
             yield Problem("flows_not_moved", EFFECTS[name], evidence=evidence, remedy=remedy)
         if self._ejecting and self._keeping and EXPIRE_TEMPLATES not in self._wanted():
-            ejecting, keeping = (
-                min(vs_name(each.vs) for each in of) for of in (self._ejecting, self._keeping)
-            )
+            ejecting = min(vs_name(service.vs) for service in self._ejecting)
+            keeping = min(vs_name(service.vs) for service in self._keeping)
             what = "persistent clients stay with a server that has failed"
             evidence = f"IPVS would also move those of a server with weight 0 in {keeping}"
             yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")
@@ -164,7 +169,8 @@ class FlowExpiry(Component):
         try:
             yield
         finally:
-            was_removing, self._is_removing = self._is_removing, False
+            was_removing = self._is_removing
+            self._is_removing = False
             if was_removing and self._rescheduling:
                 self._update()
 
@@ -177,13 +183,15 @@ class FlowExpiry(Component):
         """Set the switches for the pool that a service is about to get."""
         is_affected = decision.ends_persistence or service.vs.persistence_timeout
         is_affected = is_affected or any(
-            service in each for each in (self._removed, self._persistent, self._ejecting, self._keeping)
+            service in services
+            for services in (self._removed, self._persistent, self._ejecting, self._keeping)
         )
         if not self._is_active or not (is_affected or self._balancer.overrides.overrides.by_key):
             return
         before = self._wanted()
         known = self._removed.pop(service, set())
-        if removed := {server.rs.endpoint for server in service.servers if loses_clients(service, server)}:
+        removed = {server.rs.endpoint for server in service.servers if loses_clients(service, server)}
+        if removed:
             self._removed[service] = removed
         for rs in service.vs.real_servers:
             if rs.endpoint in removed and rs.endpoint not in known:
@@ -220,7 +228,9 @@ class FlowExpiry(Component):
         writer = self._balancer.writer
         while self._is_ending:
             async with writer.paused():  # which waits for the change that is under way
-                absent, self._absent, self._is_ending = self._absent, [], False
+                absent = self._absent
+                self._absent = []
+                self._is_ending = False
                 with log.guard(self.name):
                     await self._remove_again(absent)
             await asyncio.sleep(EXPIRY_TIME)
@@ -248,6 +258,7 @@ class FlowExpiry(Component):
                 return
 
     def _wanted(self) -> set[str]:
+        """Return the switches that have to be on now."""
         reschedules = self._rescheduling and not self._is_removing
         ends_connections = self._task or reschedules or (self._removed and not expires_at_removal())
         ends_templates = self._persistent or (self._ejecting and not self._keeping)
@@ -264,7 +275,8 @@ class FlowExpiry(Component):
         writer = self._balancer.writer
         if self._balancer.order.obstacles and not writer.closed and not self.removal_ends_connections():
             writer.mark_all_dirty()
-        before, self._errors = self._errors, self._switches.errors
+        before = self._errors
+        self._errors = self._switches.errors
         if before != self._errors:
             for problem in self.problems():
                 log.condition(problem.kind, f"{problem}: {problem.remedy}")

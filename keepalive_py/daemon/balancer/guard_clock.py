@@ -1,4 +1,7 @@
-"""The timer of slow starts and flap damping. It runs only while a server starts slowly or is suppressed."""
+"""The timer of slow starts and flap damping. It runs only while a server starts slowly or is suppressed.
+
+These two features are the *guards*. A service is *moving* while time alone will change its pool.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +41,8 @@ class GuardClock:
 
     def _tick(self) -> None:
         self._timer = None
-        now, moving = self.now(), self.moving
+        now = self.now()
+        moving = self.moving
         self.moving = set()
         changed: list[ServiceState] = []
         events: list[Event] = []

@@ -63,7 +63,8 @@ class HealthStore:
 
     def load(self) -> SavedState:
         """Return the health that the last daemon saved, if it is recent, and add its statistics to ours."""
-        now, wall = self._clock(), time.time()
+        now = self._clock()
+        wall = time.time()
         nothing = SavedState((), now, wall)
         content = self.directory.load(FILE, lambda document: _parse(document, now, wall))
         if content is None:
@@ -130,6 +131,7 @@ class HealthStore:
             "written_monotonic": time.monotonic(),
             "statistics": self._statistics.as_json(),
         }
+        # The services are encoded already, so they are spliced in before the header's closing brace.
         start = f'{FILE.encode(header)[:-1]}, "services": [\n'.encode()
         parts = list(self._encoded.values()) or [b""]
         parts[0] = start + parts[0]
@@ -139,13 +141,19 @@ class HealthStore:
 
     async def _encode_dirty(self) -> None:
         """Encode the changed services, and forget those that were removed."""
-        dirty, self._dirty, self._delay = self._dirty, set(), MAX_WRITE_INTERVAL
+        dirty = self._dirty
+        self._dirty = set()
+        self._delay = MAX_WRITE_INTERVAL
         services = self._services()
-        time_slice, now, wall = TimeSlice(), self._clock(), time.time()
-        for service in [service for service in services if service in dirty]:
+        time_slice = TimeSlice()
+        now = self._clock()
+        wall = time.time()
+        changed = [service for service in services if service in dirty]
+        for service in changed:
             self._encoded[service] = ENCODER.encode(remembered(service, now, wall, self._next_run)).encode()
             if await time_slice.checkpoint():
-                now, wall = self._clock(), time.time()
+                now = self._clock()
+                wall = time.time()
         if len(self._encoded) != len(services):
             present = set(services)
             self._encoded = {service: text for service, text in self._encoded.items() if service in present}
@@ -166,7 +174,9 @@ class HealthStore:
 
 def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, Mapping[str, Any]]:
     """Return the age in seconds, the virtual servers and the statistics. Raises ValueError."""
-    written, services, statistics = (document.get(name) for name in ("written", "services", "statistics"))
+    written = document.get("written")
+    services = document.get("services")
+    statistics = document.get("statistics")
     if not isinstance(written, int | float) or not isinstance(services, list):
         raise ValueError("incomplete")
     age = wall - written

@@ -140,9 +140,11 @@ class LoadBalancer:
 
     async def start(self) -> None:
         """Start the checks. Returns when the table is as desired, or the dataplane refused it."""
-        config, saved = self.running.config, self.health_store.load()
+        config = self.running.config
+        saved = self.health_store.load()
         table = self.writer.mirror.present
         fwmarks = await self.desired.allocate_fwmarks(config, table)
+        # At a takeover the table says which servers are up, and otherwise the saved health does.
         recall = recall_from(table, config, fwmarks) if table and self._host.is_takeover() else saved.restore
         services, events = lifecycle.start(
             config,
@@ -289,9 +291,8 @@ class LoadBalancer:
             self.guards.close()
         with log.guard("the table"):
             await self.table_task.stop()
-        with log.guard(
-            "the health store"
-        ):  # must come before the removal, which is no failure of the servers
+        # This must come before the removal, which is no failure of the servers.
+        with log.guard("the health store"):
             await self.health_store.close()
         events: list[Event] = []
         if not keep_table:
@@ -325,12 +326,14 @@ class LoadBalancer:
                 self._flush_results()
 
     def _flush_results(self) -> None:
-        batch, self._batch = self._batch, None
+        batch = self._batch
+        self._batch = None
         if batch is None:
             return
         if batch.events:
             self.handle_events(batch.events)
-        changed = [each for each in batch.changed if each in self.index]  # not while a reload moves them
+        # A service that a reload is moving may be missing from the index.
+        changed = [service for service in batch.changed if service in self.index]
         for service in changed:
             self.writer.mark_dirty(self.index[service])
         with log.guard("the guards"):
@@ -402,14 +405,19 @@ class LoadBalancer:
     def on_drift(self, reason: str, text: str, service: str) -> None:
         """Record what another program changed in our part of the table."""
         self.statistics.events["Drift"] += 1
-        self.event_log.record("drift", text, reason=reason, **({"service": service} if service else {}))
+        if service:
+            self.event_log.record("drift", text, reason=reason, service=service)
+        else:
+            self.event_log.record("drift", text, reason=reason)
 
 
 def log_events(events: Iterable[Event]) -> None:
-    guard, info = log.guard("the log"), log.logger.info  # binds the logger once for all lines
+    guard = log.guard("the log")
+    info = log.logger.info  # binds the logger once for all lines
     for event in events:
         with guard:
-            if (line := event_messages.log_line(event)) is not None:
+            line = event_messages.log_line(event)
+            if line is not None:
                 info(line, **fields(event))
 
 

@@ -22,11 +22,12 @@ def find_unchanged(
     """Return the services whose virtual server is the same object in the new configuration, with their new
     index. With `ha_suspend` the addresses of this host matter, too."""
     known = {id(service.vs): service for service in services if not service.vs.ha_suspend}
-    return {
-        service: index
-        for index, vs in enumerate(virtual_servers)
-        if (service := known.get(id(vs))) is not None
-    }
+    unchanged = {}
+    for index, vs in enumerate(virtual_servers):
+        service = known.get(id(vs))
+        if service is not None:
+            unchanged[service] = index
+    return unchanged
 
 
 def keeps_keys(previous: Config, config: Config, changed: Iterable[ServiceState]) -> bool:
@@ -71,27 +72,34 @@ def reload_batches(
     indexes: dict[Hashable, list[int]] = {}
     for index, vs in enumerate(new):
         indexes.setdefault(identity(vs), []).append(index)
-    yield [service for key, services in known.items() if key not in indexes for service in services], []
-    batch: tuple[list[ServiceState], list[int]] = ([], [])
+    removed: list[ServiceState] = []
+    for key, services in known.items():
+        if key not in indexes:
+            removed += services
+    yield removed, []
+
+    batch_services: list[ServiceState] = []
+    batch_indexes: list[int] = []
     for key, same in indexes.items():
-        batch[0].extend(known.get(key, ()))
-        batch[1].extend(same)
-        if len(batch[1]) >= size:
-            yield batch
-            batch = ([], [])
-    yield batch
+        batch_services += known.get(key, ())
+        batch_indexes += same
+        if len(batch_indexes) >= size:
+            yield batch_services, batch_indexes
+            batch_services = []
+            batch_indexes = []
+    yield batch_services, batch_indexes
 
 
 def removed_servers(
     logged: Iterable[tuple[str, str]], names: AbstractSet[str], changed: Iterable[ServiceState]
 ) -> set[tuple[str, str]]:
-    """Return those of the `logged` servers that a reload removed from the virtual servers `names`."""
+    """Return those of the `logged` servers that a reload removed from the virtual servers `names`. A server
+    is given by the name of its virtual server and its own."""
     candidates = {server for server in logged if server[0] in names}
     services = {service for service, _ in candidates}
-    present = {
-        (name, rs_name(service.vs, server.rs.endpoint))
-        for service in changed
-        if (name := vs_name(service.vs)) in services
-        for server in service.servers
-    }
+    present: set[tuple[str, str]] = set()
+    for service in changed:
+        name = vs_name(service.vs)
+        if name in services:
+            present.update((name, rs_name(service.vs, server.rs.endpoint)) for server in service.servers)
     return candidates - present

@@ -1,4 +1,7 @@
-"""What check results have changed, until it goes to table, log, event log and saved health together."""
+"""Collects the effects of one round of check results.
+
+`LoadBalancer` then passes them to the table, the log, the event log and the saved health all at once.
+"""
 
 from __future__ import annotations
 
@@ -11,8 +14,10 @@ __all__ = ["ResultBatch"]
 
 
 class ResultBatch:
-    """`changed` are the services whose pool may differ. In `failing` a check has failed and will be retried,
-    and in `confirmed` one that started up has passed."""
+    """The events of one round, and the services that they concern.
+
+    `changed` are the services whose pool may differ. In `failing` a check has failed and will be retried. In
+    `confirmed` a check that began as up has passed for the first time."""
 
     def __init__(self) -> None:
         self.events: list[Event] = []

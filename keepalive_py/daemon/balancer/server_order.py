@@ -17,7 +17,10 @@ MAX_MOVES: Final = 64  # IPVS computes its table of hashes anew at each step, an
 
 
 class ServerOrder:
-    """`removal_ends_connections` tells whether IPVS would end the connections of a server that moves."""
+    """The planner of the steps that reorder servers. A server moves by being removed and added again.
+
+    `removal_ends_connections` tells whether IPVS would end its connections then. `obstacles` says for each
+    service that stays in the wrong order why it does."""
 
     def __init__(self, removal_ends_connections: Callable[[], bool]) -> None:
         self._removal_ends_connections = removal_ends_connections
@@ -28,9 +31,9 @@ class ServerOrder:
         steps: list[Step] = []
         for key, entry in want.items():
             self.obstacles.pop(key, None)
-            servers = (
-                misplaced(entry, have[key]) if entry.service.scheduler in HASHING and key in have else []
-            )
+            if entry.service.scheduler not in HASHING or key not in have:
+                continue
+            servers = misplaced(entry, have[key])
             if len(servers) > MAX_MOVES:
                 self.obstacles[key] = f"{len(servers)} servers would have to leave the table for a moment"
             elif servers and self._removal_ends_connections():

@@ -12,7 +12,9 @@ __all__ = ["DaemonStatistics"]
 
 
 class DaemonStatistics:
-    """`events` counts by kind; `drift` counts what other programs changed in the IPVS table."""
+    """The daemon's counters, which `health_store` saves.
+
+    `events` counts by kind; `drift` counts what other programs changed in the IPVS table."""
 
     def __init__(self, drift: Drift) -> None:
         self.reloads = 0

@@ -42,7 +42,8 @@ def recall_from(table: Table, config: Config, marks: FwmarkAllocation) -> Recall
     """Return what gives a new virtual server its health. One that the table lacks starts as usual."""
 
     def recall(service: ServiceState, now: float) -> None:
-        slot = next((each for each in slots(service.vs, config, marks) if each.service.key in table), None)
+        own_slots = slots(service.vs, config, marks)
+        slot = next((candidate for candidate in own_slots if candidate.service.key in table), None)
         if slot is None:
             return
         destinations = table[slot.service.key].destinations
