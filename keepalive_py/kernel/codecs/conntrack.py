@@ -36,21 +36,35 @@ SCTP_STATES = (
     "SHUTDOWN_RECD", "SHUTDOWN_ACK_SENT", "HEARTBEAT_SENT", "HEARTBEAT_ACKED",
 )  # fmt: skip
 STATES = {int(Protocol.TCP): TCP_STATES, int(Protocol.SCTP): SCTP_STATES}
-SEEN_REPLY, ASSURED = 1 << 1, 1 << 2  # IPS_... of nf_conntrack_common.h
+# IPS_... of nf_conntrack_common.h
+SEEN_REPLY = 1 << 1
+ASSURED = 1 << 2
 _DESTINATION_NAT = 1 << 5
 OFFLOADED = 1 << 14  # to a flowtable
 
 
 _PROTOCOLS = frozenset(int(protocol) for protocol in Protocol)
-_STATUS, _PROTOINFO, _TIMEOUT, _STATUS_MASK = 3, 4, 7, 26
-_TCP, _FLAGS_ORIGINAL, _FLAGS_REPLY = 1, 4, 5  # CTA_PROTOINFO_TCP and its attributes
-CLOSE_INIT, ACK_SEEN = 0x04, 0x20  # IP_CT_TCP_FLAG_CLOSE_INIT and _MAXACK_SET
+# enum ctattr_type
+_STATUS = 3
+_PROTOINFO = 4
+_TIMEOUT = 7
+_STATUS_MASK = 26
+# CTA_PROTOINFO_TCP and its attributes
+_TCP = 1
+_FLAGS_ORIGINAL = 4
+_FLAGS_REPLY = 5
+CLOSE_INIT = 0x04  # IP_CT_TCP_FLAG_CLOSE_INIT
+ACK_SEEN = 0x20  # IP_CT_TCP_FLAG_MAXACK_SET
+_TYPE_MASK = 0x3FFF  # an attribute's type without its flags
+_STATE_OFFSET = 12  # in PROTOINFO: the state is the first attribute in the nest of the protocol, one byte
+_PROTOCOL_FROM_END = 20  # bytes from the protocol's number to the end of a tuple
+_MAX_LAYOUTS = 256
 
 # A nested tuple: nest, nest of addresses, source, destination, nest of the protocol, its
 # number, source port, destination port; twice, original and reply.
 TUPLE4 = "4x4x 4x4s 4x4s 4x 4xB3x 4xH2x 4xH2x"
 TUPLE6 = "4x4x 4x16s 4x16s 4x 4xB3x 4xH2x 4xH2x"
-_TUPLES = {
+_TUPLES = {  # by the length of one tuple
     52: struct.Struct(">" + TUPLE4 + TUPLE4),
     76: struct.Struct(">" + TUPLE6 + TUPLE6),
 }
@@ -79,7 +93,9 @@ def dump_request(
     connections that keep their destination, such as those of checks; kernels before 5.15 ignore it, and
     `only_unanswered` too."""
     status = _DESTINATION_NAT if only_translated else 0
-    body = _HEAD.pack(8, _STATUS) + status.to_bytes(4) if only_translated or only_unanswered else b""
+    body = b""
+    if only_translated or only_unanswered:
+        body += _HEAD.pack(8, _STATUS) + status.to_bytes(4)
     if only_unanswered:
         body += _HEAD.pack(8, _STATUS_MASK) + (status | SEEN_REPLY).to_bytes(4)
     return netfilter_message(SUBSYSTEM << 8 | GET, NLM_F_DUMP, body, family=family or 0, sequence=sequence)
@@ -142,8 +158,8 @@ def _tcp_flags(entry: memoryview) -> list[int]:
     """Return those of the client's direction and of the server's."""
     for kind in (_PROTOINFO, _TCP):
         entry = attributes(entry).get(kind, entry[:0])
-    found = attributes(entry)
-    return [int.from_bytes(found.get(kind, b"")[:1]) for kind in (_FLAGS_ORIGINAL, _FLAGS_REPLY)]
+    of_tcp = attributes(entry)
+    return [int.from_bytes(of_tcp.get(kind, b"")[:1]) for kind in (_FLAGS_ORIGINAL, _FLAGS_REPLY)]
 
 
 def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[int, int, int]:
@@ -155,15 +171,14 @@ def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[i
         length, kind = _HEAD.unpack_from(raw, offset)
         if length < 4 or offset + length > end:
             raise WireError("a conntrack attribute is cut short")
-        kind &= 0x3FFF
+        kind &= _TYPE_MASK
         offsets[kind] = offset - start
         if kind == _STATUS:
             status = _WORD.unpack_from(raw, offset + 4)[0]
         elif kind == _TIMEOUT:
             timeout = _WORD.unpack_from(raw, offset + 4)[0]
-        elif kind == _PROTOINFO and length >= 13:
-            # the state is the first attribute in the nest of the protocol, one byte
-            state = raw[offset + 12]
+        elif kind == _PROTOINFO and length > _STATE_OFFSET:
+            state = raw[offset + _STATE_OFFSET]
         offset += (length + 3) & ~3
     _save_layout(raw, start, end - start, offsets)
     return status, timeout, state
@@ -178,15 +193,18 @@ _NO_HEADER = b"\0" * 4
 def _save_layout(raw: memoryview | bytes, start: int, size: int, offsets: dict[int, int]) -> None:
     """Save where an entry of this size has its status, timeout and state."""
     status, timeout, protocol = (offsets.get(kind, 0) for kind in (_STATUS, _TIMEOUT, _PROTOINFO))
-    if not 0 < status < timeout or (protocol and not timeout < protocol <= size - 13):
+    if not 0 < status < timeout or (protocol and not timeout < protocol < size - _STATE_OFFSET):
         return
+    # For each of the three attributes: skip to it, and take its header and its value.
     form = f">{status}x4sI{timeout - status - 8}x4sI"
-    form += f"{protocol - timeout - 8}x4s8xB" if protocol else ""
-    heads = [
-        bytes(raw[start + at : start + at + 4]) if at else _NO_HEADER for at in (status, timeout, protocol)
-    ]
-    if len(_layouts) < 256:
-        _layouts[size] = (struct.Struct(form), heads[0], heads[1], heads[2])
+    if protocol:
+        form += f"{protocol - timeout - 8}x4s8xB"
+
+    def header_at(offset: int) -> bytes:
+        return bytes(raw[start + offset : start + offset + 4]) if offset else _NO_HEADER
+
+    if len(_layouts) < _MAX_LAYOUTS:
+        _layouts[size] = (struct.Struct(form), header_at(status), header_at(timeout), header_at(protocol))
 
 
 def _decode_known_layout(raw: memoryview | bytes, start: int, size: int) -> tuple[int, int, int] | None:
@@ -200,10 +218,12 @@ def _decode_known_layout(raw: memoryview | bytes, start: int, size: int) -> tupl
         values = form.unpack_from(raw, start)
     except struct.error:
         return None
+    # Headers and values alternate: 0 and 1 are the status, 2 and 3 the timeout, 4 and 5 the state, if any.
     if values[0] != status_head or values[2] != timeout_head:
         return None
     if len(values) == 4:
         # An entry of TCP can be as long as one of UDP with more attributes. The protocol precedes the ports.
-        is_udp = raw[start + _HEAD.unpack_from(raw, start)[0] - 20] == Protocol.UDP
+        tuple_length = _HEAD.unpack_from(raw, start)[0]
+        is_udp = raw[start + tuple_length - _PROTOCOL_FROM_END] == Protocol.UDP
         return (values[1], values[3], 0) if is_udp else None
     return (values[1], values[3], values[5]) if values[4] == protocol_head else None

@@ -8,6 +8,9 @@ direction only.
 The requests are templates with gaps. Hundreds of them are filled with slices, each of which writes one byte
 of all requests: 0.1 us for a request, against about 300 us with pyroute2.
 
+An entry's labels hold two values of session replication: the time at which a copy expires, and the *stamp*,
+which is the timestamp of the connection's start.
+
 Standards: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h.
 """
 
@@ -36,10 +39,34 @@ from keepalive_py.net import Family, Protocol
 NEW: Final = 0  # IPCTNL_MSG_CT_NEW
 DELETE: Final = 2  # IPCTNL_MSG_CT_DELETE
 NESTED: Final = 1 << 15  # NLA_F_NESTED
-TUPLE_ORIG, TUPLE_REPLY, STATUS, PROTOINFO, NAT_SRC, TIMEOUT, NAT_DST = 1, 2, 3, 4, 6, 7, 13  # ctattr_type
-LABELS, LABELS_MASK = 22, 23
+# enum ctattr_type
+TUPLE_ORIG: Final = 1
+TUPLE_REPLY: Final = 2
+STATUS: Final = 3
+PROTOINFO: Final = 4
+NAT_SRC: Final = 6
+TIMEOUT: Final = 7
+NAT_DST: Final = 13
+LABELS: Final = 22
+LABELS_MASK: Final = 23
+# The attributes inside a tuple (CTA_TUPLE_*, CTA_PROTO_*).
+_TUPLE_IP: Final = 1
+_TUPLE_PROTO: Final = 2
+_PROTO_NUM: Final = 1
+_PROTO_SRC_PORT: Final = 2
+_PROTO_DST_PORT: Final = 3
+# Inside PROTOINFO (CTA_PROTOINFO_TCP*).
+_TCP: Final = 1
+_TCP_STATE: Final = 1
+_TCP_FLAGS_ORIGINAL: Final = 4
+_TCP_FLAGS_REPLY: Final = 5
+# Inside a translation (CTA_NAT_PROTO, CTA_PROTONAT_PORT_MIN).
+_NAT_PROTO: Final = 3
+_PORT_MIN: Final = 1
 LABEL: Final = struct.Struct("=4xId")  # expiry and stamp. The labels 0 to 31 are left to other programs
-STAMP_MASK, LABEL_MASK = bytes(8) + b"\xff" * 8, bytes(4) + b"\xff" * 12
+STAMP_SIZE: Final = 8  # bytes
+STAMP_MASK: Final = bytes(8) + b"\xff" * 8
+LABEL_MASK: Final = bytes(4) + b"\xff" * 12
 CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED
 SEQUENCE: Final = 8  # offset in the header
 BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
@@ -64,11 +91,16 @@ def extract_ends(records: Iterable[Record]) -> list[Ends]:
 
 def extract_server_ends(records: Collection[Record]) -> list[Ends]:
     """Return the ends of the servers' packets."""
+    # A record has the protocol, and then the client, the virtual address, the local address and the server,
+    # each with its port: 6 bytes each with IPv4, and 18 with IPv6. A server's packet needs the protocol, the
+    # server and the local address. The offsets are literal, because this runs for each connection.
     if len(records) > 50 and sum(map(len, records)) == 26 * len(records):  # IPv4, in a third of the time
         return rearrange(records, 26, expand((0, 1), (19, 6), (13, 6)))
     return [
-        each[:1] + each[19:25] + each[13:19] if len(each) == 26 else each[:1] + each[55:73] + each[37:55]
-        for each in records
+        record[:1] + record[19:25] + record[13:19]
+        if len(record) == 26
+        else record[:1] + record[55:73] + record[37:55]
+        for record in records
     ]
 
 
@@ -149,17 +181,22 @@ class _Template:
         family = Family.INET if size == 4 else Family.INET6
         body = [NETFILTER.pack(family, 0, 0), *parts]
         self._constants = tuple(part for part in body if isinstance(part, bytes))
-        constants = iter(range(len(self._constants)))
-        self._pick = itemgetter(
-            *(
-                next(constants) if isinstance(part, bytes) else len(self._constants) + part.position
-                for part in body
-            )
-        )
-        form = struct.Struct(
-            ">" + "".join(f"{len(part)}s" if isinstance(part, bytes) else part.format for part in body)
-        )
+        # `_pick` takes the constants followed by the values, and returns them in the order of the body.
+        indexes = []
+        formats = []
+        constants_seen = 0
+        for part in body:
+            if isinstance(part, bytes):
+                indexes.append(constants_seen)
+                formats.append(f"{len(part)}s")
+                constants_seen += 1
+            else:
+                indexes.append(len(self._constants) + part.position)
+                formats.append(part.format)
+        self._pick = itemgetter(*indexes)
+        form = struct.Struct(">" + "".join(formats))
         self._pack = form.pack
+        # The length, type and flags of the netlink header.
         self._head = (HEADER.size + form.size, SUBSYSTEM << 8 | command, NLM_F_REQUEST | flags)
         self._columns = tuple(_columns(body, size))
 
@@ -175,14 +212,16 @@ class _Template:
         those of the first; the others differ in what is in the records, and in the stamp at their end."""
         count = len(records) // length
         first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
-        step, packed = self._head[0], array("d", stamps).tobytes()
+        step = len(first)
         numbers = array("I", range(sequence, sequence + count)).tobytes()
-        columns = (
-            *((SEQUENCE + i, numbers[i::4]) for i in range(4)),
-            *((target, records[source::length]) for target, source in self._columns),
-            *((step - 8 + i, packed[i::8]) for i in range(8) if stamps),
-        )
-        first = first[:-8] + packed[:8] if stamps else first
+        # A column is one byte of all messages, given with its offset in a message.
+        columns = [(SEQUENCE + byte, numbers[byte::4]) for byte in range(4)]
+        columns += [(target, records[source::length]) for target, source in self._columns]
+        if stamps:
+            packed = array("d", stamps).tobytes()
+            stamp_offset = step - STAMP_SIZE
+            columns += [(stamp_offset + byte, packed[byte::STAMP_SIZE]) for byte in range(STAMP_SIZE)]
+            first = first[:stamp_offset] + packed[:STAMP_SIZE]
         messages = bytearray(first) * count
         for target, column in columns:
             if column != column[:1] * count:  # many bytes are the same in all, such as the virtual address
@@ -208,14 +247,16 @@ def _columns(body: Sequence[_Part], size: int) -> Iterator[tuple[int, int]]:
 
 # Indexes of the values: those of a Flow, then state, timeout and label.
 _CLIENT, _CLIENT_PORT, _VIRTUAL, _VIRTUAL_PORT, _LOCAL, _LOCAL_PORT, _SERVER, _SERVER_PORT = range(1, 9)
-_STATE, _TIMEOUT, _LABEL = 9, 10, 11
+_STATE, _TIMEOUT, _LABEL = range(9, 12)
 
 
 @cache
 def _creation(size: int, protocol: int) -> _Template:
     address = f"{size}s"
-    client, client_port = _Gap(_CLIENT, address), _Gap(_CLIENT_PORT, "H")
-    virtual, virtual_port = _Gap(_VIRTUAL, address), _Gap(_VIRTUAL_PORT, "H")
+    client = _Gap(_CLIENT, address)
+    client_port = _Gap(_CLIENT_PORT, "H")
+    virtual = _Gap(_VIRTUAL, address)
+    virtual_port = _Gap(_VIRTUAL_PORT, "H")
     parts = [
         *_tuple(TUPLE_ORIG, protocol, client, client_port, virtual, virtual_port),
         *_tuple(TUPLE_REPLY, protocol, virtual, virtual_port, client, client_port),
@@ -226,8 +267,12 @@ def _creation(size: int, protocol: int) -> _Template:
     ]
     if protocol == Protocol.TCP:
         flags = bytes([BE_LIBERAL, BE_LIBERAL])  # value and mask
-        tcp = [*_attribute(1, _Gap(_STATE, "B")), *_attribute(4, flags), *_attribute(5, flags)]
-        parts += _attribute(PROTOINFO | NESTED, *_attribute(1 | NESTED, *tcp))
+        tcp = [
+            *_attribute(_TCP_STATE, _Gap(_STATE, "B")),
+            *_attribute(_TCP_FLAGS_ORIGINAL, flags),
+            *_attribute(_TCP_FLAGS_REPLY, flags),
+        ]
+        parts += _attribute(PROTOINFO | NESTED, *_attribute(_TCP | NESTED, *tcp))
     parts += _attribute(LABELS, _Gap(_LABEL, "16s"))
     return _Template(NEW, NLM_F_CREATE | NLM_F_EXCL, size, parts)
 
@@ -253,6 +298,7 @@ def _change(size: int, protocol: int, *, has_timeout: bool) -> _Template:
 @cache
 def _request(command: int, size: int, protocol: int) -> _Template:
     address = f"{size}s"
+    # The values are those of Ends: the protocol, the source with its port, and the destination with its port.
     ends = (_Gap(1, address), _Gap(2, "H"), _Gap(3, address), _Gap(4, "H"))
     return _Template(command, 0, size, _tuple(TUPLE_ORIG, protocol, *ends))
 
@@ -261,21 +307,23 @@ def _tuple(
     kind: int, protocol: int, source: _Gap, source_port: _Gap, destination: _Gap, destination_port: _Gap
 ) -> list[_Part]:
     first = 1 if source.format == "4s" else 3  # CTA_IP_V4_SRC, CTA_IP_V6_SRC
-    return _attribute(
-        kind | NESTED,
-        *_attribute(1 | NESTED, *_attribute(first, source), *_attribute(first + 1, destination)),
-        *_attribute(
-            2 | NESTED,
-            *_attribute(1, bytes([protocol])),
-            *_attribute(2, source_port),
-            *_attribute(3, destination_port),
-        ),
+    addresses = _attribute(
+        _TUPLE_IP | NESTED, *_attribute(first, source), *_attribute(first + 1, destination)
     )
+    ports = _attribute(
+        _TUPLE_PROTO | NESTED,
+        *_attribute(_PROTO_NUM, bytes([protocol])),
+        *_attribute(_PROTO_SRC_PORT, source_port),
+        *_attribute(_PROTO_DST_PORT, destination_port),
+    )
+    return _attribute(kind | NESTED, *addresses, *ports)
 
 
 def _translation(kind: int, address: _Gap, port: _Gap) -> list[_Part]:
     first = 1 if address.format == "4s" else 4  # CTA_NAT_V4_MINIP, CTA_NAT_V6_MINIP
-    ports = _attribute(3 | NESTED, *_attribute(1, port))  # a range without a maximum has one value
+    ports = _attribute(
+        _NAT_PROTO | NESTED, *_attribute(_PORT_MIN, port)
+    )  # a range without a maximum has one value
     return _attribute(kind | NESTED, *_attribute(first, address), *ports)
 
 

@@ -1,5 +1,8 @@
 """ctnetlink: many entries of the table at once, with their times. Pure.
 
+Session replication reads the whole table with it. `columns.decode_groups` cuts one *row* of bytes out of each
+entry: its `Record`, then DETAILS, then LABEL. `_find_layout` says where an entry has those bytes.
+
 Standards: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_tcp.h.
 """
 
@@ -25,7 +28,9 @@ from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
 TIMESTAMP: Final = 20  # ctattr_type
-FLAGS_ORIGINAL, FLAGS_REPLY = 36, 44  # offsets in the PROTOINFO of TCP, after the state and the window scales
+# Offsets in the PROTOINFO of TCP, after the state and the window scales.
+FLAGS_ORIGINAL: Final = 36
+FLAGS_REPLY: Final = 44
 NO_HEADERS: Final = bytes(HEADER.size + NETFILTER.size)
 PROTOCOLS: Final = frozenset(map(int, Protocol))
 DETAILS: Final = struct.Struct("!IIBBQ")  # status, timeout, both flags, start
@@ -41,11 +46,16 @@ def decode_entries(
 ) -> Iterator[Row]:
     """Take the attributes of entries. Yield the connections that were established, are translated and have
     one of these states, in any order. With `attempts_too`, only the state counts."""
-    for _, rows in decode_groups([NO_HEADERS + each for each in entries], _find_layout):
-        length = len(rows[0]) - DETAILS.size - LABEL.size
-        width = SIZES[length] + 2
-        virtual, server = slice(1 + width, 1 + 2 * width), slice(1 + 3 * width, 1 + 4 * width)
-        for row in rows if rows[0][0] in PROTOCOLS else ():
+    messages = [NO_HEADERS + entry for entry in entries]
+    for _, rows in decode_groups(messages, _find_layout):
+        protocol = rows[0][0]  # the same in all rows of a group
+        if protocol not in PROTOCOLS:
+            continue
+        length = len(rows[0]) - DETAILS.size - LABEL.size  # of the Record, whose last byte is the state
+        width = SIZES[length] + 2  # of an address with its port
+        virtual = slice(1 + width, 1 + 2 * width)
+        server = slice(1 + 3 * width, 1 + 4 * width)
+        for row in rows:
             if row[length - 1] in states:
                 status, left, client_flags, server_flags, start = DETAILS.unpack_from(row, length)
                 is_session = bool(status & ASSURED) and row[virtual] != row[server]
@@ -56,11 +66,13 @@ def decode_entries(
 
 def _find_layout(entry: bytes) -> Layout | None:
     attributes = locate_attributes(entry)
-    if not (record := locate_record(attributes)):
+    record = locate_record(attributes)
+    if not record:
         return None
 
     def locate(kind: int, offset: int, size: int) -> list[int]:
-        """A negative offset counts from the end of the attribute."""
+        """Return the offsets of a field's bytes, or those of zeros if the entry lacks it. A negative `offset`
+        counts from the end of the attribute."""
         start, length = attributes.get(kind, (0, 0))
         is_there = length >= max(offset, 0) + size
         return expand((start + offset % length, size)) if is_there else [ZERO_OFFSET] * size

@@ -1,5 +1,8 @@
 """ctnetlink: events of tracked connections. Pure.
 
+Events come by the thousand, so `columns.decode_groups` decodes them in groups that have the same layout. The
+functions that *locate* something return the offsets of its bytes in a message.
+
 Standards: linux/netfilter/nfnetlink_conntrack.h, linux/filter.h.
 """
 
@@ -24,7 +27,8 @@ from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
 ADDRESS_SIZES: Final = {52: 4, 76: 16}  # by the length of a tuple with ports
-TYPE_OFFSET, PORT_OFFSET = 4, 12  # in the header
+TYPE_OFFSET: Final = 4  # in the netlink header
+PORT_OFFSET: Final = 12  # of the sender, in the netlink header
 ZERO_OFFSET: Final = HEADER.size + 1  # the version of nfnetlink, which is 0
 STATE_OFFSET: Final = 12  # in PROTOINFO: the first attribute in the nest of the protocol
 FIND_ATTRIBUTE: Final = 0xFFFFF00C  # SKF_AD_OFF + SKF_AD_NLATTR
@@ -56,18 +60,25 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
     the change of labels that the kernel reports with the next packet."""
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
-        is_end, state = kind == SUBSYSTEM << 8 | DELETE, records[0][-1]
+        is_end = kind == (SUBSYSTEM << 8 | DELETE)
+        # All records of a group have the same protocol and state.
+        protocol = records[0][0]
+        state = records[0][-1]
         if not is_end and not state and LABELS in locate_attributes(event):
             continue
-        is_open = records[0][0] == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
-        yield is_end, DELETED if is_end and sender and is_open else state, records
+        is_open = protocol == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
+        if is_end and sender and is_open:
+            state = DELETED
+        yield is_end, state, records
 
 
 def _find_layout(event: bytes) -> Layout | None:
     attributes = locate_attributes(event)
-    if not (record := locate_record(attributes)):
+    record = locate_record(attributes)
+    if not record:
         return None
-    original, details = attributes[TUPLE_ORIG][0], attributes.get(PROTOINFO, (0, 0))[0]
+    original, _ = attributes[TUPLE_ORIG]
+    details, _ = attributes.get(PROTOINFO, (0, 0))
     headers = expand((TYPE_OFFSET, 2), (PORT_OFFSET, 4), (original, 2), (details, ATTRIBUTE.size))
     return Layout([*headers, record[0], record[-1]], record)
 
@@ -87,6 +98,10 @@ def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
 
 def _locate_ends(start: int, size: int) -> tuple[int, list[int], list[int]]:
     """Return the offsets of protocol, source and destination of a tuple (see conntrack.TUPLE4)."""
-    protocol = start + 24 + 2 * size
-    source = expand((start + 12, size), (protocol + 8, 2))
-    return protocol, source, expand((start + 16 + size, size), (protocol + 16, 2))
+    # Each nest and each attribute has a header of 4 bytes, and a value is padded to 4 bytes.
+    source_address = start + 12  # behind three headers
+    destination_address = source_address + size + 4
+    protocol = destination_address + size + 8  # behind the headers of its nest and of itself
+    source = expand((source_address, size), (protocol + 8, 2))
+    destination = expand((destination_address, size), (protocol + 16, 2))
+    return protocol, source, destination

@@ -15,7 +15,19 @@ from keepalive_py.kernel.codecs.conntrack_changes import NEW, Ends, find
 from keepalive_py.kernel.codecs.netlink import HEADER
 from keepalive_py.kernel.codecs.nftables import attributes, nest, number
 
-SEQ_ADJ_REPLY, SYNPROXY = 16, 24  # ctattr_type
+# enum ctattr_type
+SEQ_ADJ_REPLY: Final = 16
+SYNPROXY: Final = 24
+# enum ctattr_seqadj
+CORRECTION_POSITION: Final = 1
+OFFSET_BEFORE: Final = 2
+OFFSET_AFTER: Final = 3
+# enum ctattr_synproxy
+COOKIE: Final = 1  # CTA_SYNPROXY_ISN
+FIRST_TIMESTAMP: Final = 2
+TIMESTAMP_OFFSET: Final = 3
+
+SUBSYSTEM_MASK: Final = 0xFF00  # in the type of a message
 OFFSETS: Final = struct.Struct("!III")  # of sequence numbers, the cookie, of timestamps
 
 
@@ -24,16 +36,25 @@ def decode(entry: bytes) -> bytes:
     top = dict(attributes(entry))
     if SEQ_ADJ_REPLY not in top or SYNPROXY not in top:
         return b""
-    sequence, proxy = (dict(attributes(top[kind])) for kind in (SEQ_ADJ_REPLY, SYNPROXY))
-    return sequence[3] + proxy[1] + proxy[3]
+    adjustment = dict(attributes(top[SEQ_ADJ_REPLY]))
+    proxy = dict(attributes(top[SYNPROXY]))
+    return adjustment[OFFSET_AFTER] + proxy[COOKIE] + proxy[TIMESTAMP_OFFSET]
 
 
 def assign(ends: Ends, offsets: bytes, size: int, sequence: int) -> bytes:
     """Encode the change of an existing entry. `size` is that of an address."""
     shift, cookie, timestamp = OFFSETS.unpack(offsets)
+    # The request that finds the entry names it as a change must, so it only gets another command.
     lookup = find(ends, size, sequence)
     _, kind, *rest = HEADER.unpack_from(lookup)
     body = lookup[HEADER.size :]
-    body += nest(SEQ_ADJ_REPLY, number(1, 0), number(2, shift), number(3, shift))
-    body += nest(SYNPROXY, number(1, cookie), number(2, 0), number(3, timestamp))
-    return HEADER.pack(HEADER.size + len(body), kind & 0xFF00 | NEW, *rest) + body
+    body += nest(
+        SEQ_ADJ_REPLY,
+        number(CORRECTION_POSITION, 0),
+        number(OFFSET_BEFORE, shift),
+        number(OFFSET_AFTER, shift),
+    )
+    body += nest(
+        SYNPROXY, number(COOKIE, cookie), number(FIRST_TIMESTAMP, 0), number(TIMESTAMP_OFFSET, timestamp)
+    )
+    return HEADER.pack(HEADER.size + len(body), kind & SUBSYSTEM_MASK | NEW, *rest) + body

@@ -1,5 +1,8 @@
 """ctnetlink: entries with their times and counters, from answers and from the events of their end. Pure.
 
+`columns.decode_groups` cuts one *row* of bytes out of each message: its `Record`, then DETAILS.
+`_find_layout` says where a message has those bytes.
+
 Standards: linux/netfilter/nfnetlink_conntrack.h.
 """
 
@@ -15,10 +18,12 @@ from keepalive_py.kernel.codecs.conntrack_entries import FLAGS_ORIGINAL, TIMESTA
 from keepalive_py.kernel.codecs.conntrack_events import PORT_OFFSET, ZERO_OFFSET, locate_record
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, ATTRIBUTE_TYPE, aligned
 
-COUNTERS_ORIGINAL, COUNTERS_REPLY = 9, 10  # ctattr_type
+COUNTERS_ORIGINAL: Final = 9  # ctattr_type
+COUNTERS_REPLY: Final = 10
 BYTES: Final = 2  # ctattr_counters
-START, STOP = 1, 2  # ctattr_tstamp
-DETAILS: Final = struct.Struct("!IBIQQQQ")
+START: Final = 1  # ctattr_tstamp
+STOP: Final = 2
+DETAILS: Final = struct.Struct("!IBIQQQQ")  # the fields of Usage after `record`
 
 
 class Usage(NamedTuple):

@@ -5,6 +5,9 @@ from the kernel. Ports, IPv4 masks and the port of a tunnel are in network order
 machine's. `decode_x(encode_x(v)) == v` for every value that the kernel accepts. The few numbers that differ
 between kernels are in a `Flavour`.
 
+For speed, most messages are packed by one `struct`. In its arguments each attribute is three values: its
+length in bytes, its type, and its value. A nest has only the first two.
+
 Standard: linux/ip_vs.h.
 """
 
@@ -91,7 +94,8 @@ STATS = range(1, 11)
 # IPVS_DAEMON_ATTR_*
 DAEMON_STATE, DAEMON_INTERFACE, DAEMON_SYNC_ID, DAEMON_MAXLEN = range(1, 5)
 DAEMON_GROUP, DAEMON_GROUP6, DAEMON_PORT, DAEMON_TTL = range(5, 9)
-DAEMON_MASTER, DAEMON_BACKUP = 1, 2
+DAEMON_MASTER = 1
+DAEMON_BACKUP = 2
 METHOD_MASK: Final = 7  # IP_VS_CONN_F_FWD_MASK
 LOCAL_NODE: Final = 1  # IP_VS_CONN_F_LOCALNODE
 
@@ -202,7 +206,8 @@ def encode_key(key: ServiceKey) -> bytes:
             # The kernel would read it as the address 0.0.0.0.
             raise OutOfRange("0 is not a firewall mark")
         return _FWMARK_KEY.pack(20, SERVICE, 6, SVC_AF, key.family, 8, SVC_FWMARK, key.fwmark)
-    address, port = key.endpoint.address.packed, htons(key.endpoint.port)
+    address = key.endpoint.address.packed
+    port = htons(key.endpoint.port)
     return _ADDRESS_KEY.pack(
         48, SERVICE, 6, SVC_AF, key.family, 6, SVC_PROTOCOL, key.protocol,
         20, SVC_ADDR, address, 6, SVC_PORT, port,
@@ -213,7 +218,8 @@ def encode_service(service: Service, flavour: Flavour = MAINLINE) -> bytes:
     """Encode a service for NEW_SERVICE and SET_SERVICE. Raises Inexpressible."""
     try:
         settings = _settings(service, flavour)
-        parts = [encode_key(service.key)[4:], settings, _name(SVC_SCHEDULER, service.scheduler)]
+        key = encode_key(service.key)[ATTRIBUTE.size :]  # without the header of its nest
+        parts = [key, settings, _name(SVC_SCHEDULER, service.scheduler)]
     except (struct.error, OverflowError) as error:
         raise OutOfRange(f"{service.key}: {error}") from None
     if flavour.rate_limits:
@@ -355,7 +361,8 @@ def settings_layout(payload: memoryview) -> struct.Struct:
     length from the same kernel. Raises WireError."""
     _nest(payload, DEST)  # checks the lengths
     offset = GENERIC.size + ATTRIBUTE.size
-    layout, end = "=", 0  # of the last counter
+    layout = "="
+    end = 0  # of the last counter
     while offset < len(payload):
         length, kind = ATTRIBUTE.unpack_from(payload, offset)
         if kind & ATTRIBUTE_TYPE in DEST_COUNTERS:
@@ -427,7 +434,8 @@ def _forwarding(value: memoryview, flavour: Flavour) -> Forwarding:
 def _decode_tunnel(attrs: Attributes) -> Tunnel:
     if DEST_TUNNEL_TYPE not in attrs:
         return _PLAIN
-    kind, checksum = number(attrs[DEST_TUNNEL_TYPE]), number(attrs[DEST_TUNNEL_FLAGS])
+    kind = number(attrs[DEST_TUNNEL_TYPE])
+    checksum = number(attrs[DEST_TUNNEL_FLAGS])
     port = _port(attrs[DEST_TUNNEL_PORT])
     if not (kind or port or checksum):
         return _PLAIN
