@@ -22,7 +22,10 @@ TIMER_INTERVAL: Final = 0.5  # seconds
 
 
 class AutoPriority(Component):
-    """`set_priority` sets the realtime priority; it may raise OSError."""
+    """The component that measures how late timers fire, and raises the priority.
+
+    `set_priority` sets the realtime priority; it may raise OSError.
+    """
 
     name: ClassVar[str] = "auto_priority"
 
@@ -38,7 +41,8 @@ class AutoPriority(Component):
         settings = config.global_defs
         self._max_priority = settings.max_auto_priority
         self._max_delay = settings.min_auto_priority_delay / 1e6
-        if (configured := settings.checker_rt_priority or 0) != self._configured:  # the process has it now
+        configured = settings.checker_rt_priority or 0
+        if configured != self._configured:  # the process has just been given this priority
             self.priority = self._configured = configured
         if self.priority < self._max_priority and (self._task is None or self._task.done()):
             self._task = start_loop(self._run, "auto priority")

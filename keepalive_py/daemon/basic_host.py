@@ -1,4 +1,8 @@
-"""The ways to the host that every node needs. `host` has the others, and the rule for both."""
+"""The access to the operating system that every node needs, also one that runs only VRRP.
+
+The daemon's parts call these methods instead of the system, so that the test kit can replace them. `host`
+adds the methods of a load balancer, and explains the rule.
+"""
 
 from __future__ import annotations
 
@@ -30,11 +34,11 @@ class BasicHost(VrrpHost):
     def load_config(
         self, options: Options, capture: ConfigSnapshot | None = None, known: KnownBlocks | None = None
     ) -> LoadedConfig:
-        """Its result has the paths and listening addresses that the components use."""
+        """Load the configuration. It has the paths and listening addresses that the components use."""
         return load(options, capture, known)
 
     def create_engine(self, options: Options, credentials: ScriptCredentials) -> Engine:
-        """It runs the checks, and all scripts but those of `create_launcher`."""
+        """Create the engine that runs the checks, and all scripts but those of `create_launcher`."""
         ring = open_ring(options.probe_engine, log.event)
         return Engine(registry=REGISTRY, on_error=log.checker_error, resolve=credentials, ring=ring)
 

@@ -1,4 +1,7 @@
-"""The host of `--checks-only`. `reload.only_checks` has removed the features that use its other methods."""
+"""The `Host` for `--checks-only`, a mode that runs the health checks and leaves the machine unchanged.
+
+Only some methods are overridden: `reload.only_checks` has removed the features that use the others.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Removes what a daemon has left in this network namespace, after a kill or a stop that kept the table.
 
-Addresses go first, because they attract clients, and the access lists go last. Every nftables table whose
-name begins with `keepalive_py` is found by that.
+Addresses go first, because they attract clients, and the access lists go last. Our nftables tables are
+recognized by their names, which begin with `keepalive_py`. Each step yields a line for the user about each
+thing that it has removed or left.
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from keepalive_py.vrrp.interface.linux import LinuxKernel
 
 __all__ = ["clean_up"]
 
+# The files in the state directory that list our addresses, each with the mark of these addresses.
 ADDRESS_RECORDS: Final = {
     address_ownership.FILE.name: VIRTUAL,
     bound_addresses.FILE: bound_addresses.MARK,
@@ -54,9 +56,15 @@ DUMMIES: Final = ("kavip", "kadrain", "kahold", LOCAL_INTERFACE)
 
 
 async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[str]:
-    """Return the failures. Raises ConflictError while a daemon may use these things."""
-    for manager in (*find_managers(), *_other_daemons()):
-        raise ConflictError(f"{manager} runs in this network namespace: stop it first; nothing was removed")
+    """Remove everything, pass each line of progress to `tell`, and return the failures.
+
+    Raises ConflictError while a daemon runs that may still use these things.
+    """
+    managers = [*find_managers(), *_other_daemons()]
+    if managers:
+        raise ConflictError(
+            f"{managers[0]} runs in this network namespace: stop it first; nothing was removed"
+        )
     failures = []
     for step in (_vrrp, _addresses, _services, _settings):
         try:
@@ -68,18 +76,19 @@ async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[s
 
 
 def _other_daemons() -> Iterator[Manager]:
-    """Yield those that may only run VRRP."""
-    found = [Manager(each.name, each.main_pid) for each in processes()]
+    """Yield the daemons in this network namespace, including those that run only VRRP."""
+    daemons = [Manager(process.name, process.main_pid) for process in processes()]
     for entry in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # the process has ended
             words = (entry / "cmdline").read_text(errors="replace").split("\0")
             is_named = not PROGRAMS.isdisjoint(map(os.path.basename, words[:4]))
             if is_named and identity.catches_our_signal(int(entry.name)) and is_trusted(entry.stat().st_uid):
-                found.append(Manager(OURS, int(entry.name)))
-    for each in found:
+                daemons.append(Manager(OURS, int(entry.name)))
+    for daemon in daemons:
         with contextlib.suppress(OSError):
-            if os.path.samefile(f"/proc/{each.pid}/net/netlink", thread_net() / "netlink"):
-                yield each
+            # Two processes share a network namespace if they see the same file here.
+            if os.path.samefile(f"/proc/{daemon.pid}/net/netlink", thread_net() / "netlink"):
+                yield daemon
 
 
 async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
@@ -114,7 +123,7 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
                 raise KeepaliveError("; ".join(outcome.refused))
             for address in outcome.moved:
                 yield f"removed the address {address}"
-        in_use = {each.ifindex for each in kernel.addresses() if not each.address.is_link_local}
+        in_use = {own.ifindex for own in kernel.addresses() if not own.address.is_link_local}
         for link in filter(None, map(links.get, DUMMIES)):
             if link.kind == "dummy" and link.ifindex not in in_use:
                 with iproute(f"remove the interface {link.name}") as route:
@@ -123,8 +132,9 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
 
 
 def _return_adopted(placement: AddressPlacement[str], record: address_ownership.Ownership) -> Iterator[str]:
-    """Leave to the host the addresses that it had before the daemon. One that the daemon has withdrawn is
-    not put back, because the routing daemon would announce it for a node without services."""
+    """Leave to the host the addresses that it had before the daemon adopted them. An address that the daemon
+    has withdrawn is not put back, because the routing daemon would announce it for a node without services.
+    """
     placement.found()
     in_place = set()
     for address, origin in sorted(record.adopted, key=str):
@@ -140,7 +150,8 @@ def _return_adopted(placement: AddressPlacement[str], record: address_ownership.
 
 
 async def _services(state: StateDirectory) -> AsyncIterator[str]:
-    """If a service cannot be removed, the tables stay, and with them its lists."""
+    """Remove our services and nftables tables. If a service cannot be removed, the tables stay, so that it
+    keeps its access lists."""
     has_nftables = nft_inventory.generation(None) is not None
     if _has_ipvs():
         async with _opened(IPVS) as ipvs:
@@ -150,16 +161,16 @@ async def _services(state: StateDirectory) -> AsyncIterator[str]:
             for refusal in await ipvs.apply([DeleteService(key) for key in ours]):
                 raise KernelError(str(refusal.step), refusal.errno, refusal.hint)
         for key in sorted(table, key=str):
-            yield (
-                f"removed the service {key}"
-                if key in ours
-                else f"left the service {key}: not recorded as ours"
-            )
+            if key in ours:
+                yield f"removed the service {key}"
+            else:
+                yield f"left the service {key}: not recorded as ours"
     if has_nftables:
         signed = nft_inventory.signed(VRRP_CHAINS | GROUPS_CHAINS, None)
-        nft_inventory.remove(tables := sorted((*nft_inventory.named(None), *signed)), None)
-        for each in tables:
-            yield f"removed the nftables table {each}"
+        tables = sorted((*nft_inventory.named(None), *signed))
+        nft_inventory.remove(tables, None)
+        for nft_table in tables:
+            yield f"removed the nftables table {nft_table}"
     async for line in _dpvs_services(state):
         yield line
     remember_owned(state, ())
@@ -195,7 +206,7 @@ async def _settings(state: StateDirectory) -> AsyncIterator[str]:
 
 
 def _has_ipvs() -> bool:
-    """Opening IPVS would load its module."""
+    """Return whether IPVS is loaded. This looks in /proc, because opening IPVS would load its module."""
     return (thread_net() / "ip_vs").exists()
 
 

@@ -35,7 +35,11 @@ C = TypeVar("C", bound=Component)
 
 
 class Components:
-    """Calls each component in turn. An exception of one is a problem and does not reach the others."""
+    """A list of components, whose methods call each component in turn.
+
+    An exception of one component is logged or reported as a problem, and does not affect the others.
+    `_keeper` is the process's registry of problems.
+    """
 
     def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:
         self._config = config
@@ -62,10 +66,10 @@ class Components:
         """Return the reasons of all components, or only those of the first that rules the reload out."""
         reasons: list[Reason] = []
         for component in self:
-            found = await component.review_reload(config)
-            if any(reason.kind in FINAL_KINDS for reason in found):
-                return list(found)
-            reasons += found
+            own_reasons = await component.review_reload(config)
+            if any(reason.kind in FINAL_KINDS for reason in own_reasons):
+                return list(own_reasons)
+            reasons += own_reasons
         return reasons
 
     async def prepare(self, config: Config) -> None:
@@ -79,8 +83,8 @@ class Components:
     async def _apply(
         self, name: str, step: str, apply: Callable[[Config], Awaitable[None]], config: Config
     ) -> None:
-        """Hold an exception as a problem until the same step succeeds. Only a reload repeats the step,
-        because components rely on the order of the steps."""
+        """Run one step of one component. An exception is reported as a problem until the same step succeeds.
+        Only a reload repeats the step, because components rely on the order of the steps."""
         try:
             await apply(config)
         except Exception as error:
@@ -97,7 +101,7 @@ class Components:
         for component in self:
             try:
                 await component.prepare_pools(change)
-            except Exception as error:  # the next change does not make up for it, and a reload does
+            except Exception as error:  # only a reload repairs this; the next change of pools does not
                 self._hold_failure(component.name, "prepare", error)
 
     async def follow_pools(self, change: PoolChange) -> None:
@@ -116,9 +120,10 @@ class Components:
         self._keeper.hold((name, step), [problem])
 
     def on_events(self, events: Sequence[Event]) -> None:
-        """Pass the events together, because a component may look at all services for each call.
+        """Pass on the events as one batch, because a component may look at all services in each call.
 
-        Without events the table alone has changed."""
+        An empty batch means that only the table has changed.
+        """
         for component in self:
             if type(component).on_events is not Component.on_events:
                 with log.attempt(component.name, "events"):
@@ -144,11 +149,10 @@ class Components:
                 what = "its state is unknown"
                 problems.append(Problem("internal_error", what, component.name, remedy="see the log"))
         listed = set(problems)
-        problems += merged(each for each in self._keeper.problems() if each not in listed)
+        problems += merged(problem for problem in self._keeper.problems() if problem not in listed)
         expected = self._config().global_defs.expected_problems
-        return sorted(
-            (each.unless_expected(expected) for each in problems), key=lambda each: each.severity.rank
-        )
+        problems = [problem.unless_expected(expected) for problem in problems]
+        return sorted(problems, key=lambda problem: problem.severity.rank)
 
     async def release(self, *, keep_table: bool) -> None:
         """Release in reverse order: the control API goes first, so that no request arrives during the
@@ -166,7 +170,10 @@ class Components:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BasicParts:
-    """`started_at` is Unix time, which may be changed; `started_monotonic` gives the uptime."""
+    """The parts that every node has, also one that runs only VRRP.
+
+    `started_at` is Unix time, which jumps when the clock is set; `started_monotonic` gives the uptime.
+    """
 
     started_at: float
     started_monotonic: float
@@ -184,6 +191,6 @@ class BasicParts:
     control_socket: ControlSocketService
 
     def components(self) -> Components:
-        """Return those of a node that only runs VRRP. Their order is the same as in `assembly`."""
+        """Return the parts that are components. Their order is the same as in `assembly`."""
         parts = (getattr(self, field.name) for field in fields(self))
         return Components(*(part for part in parts if isinstance(part, Component)))

@@ -1,4 +1,8 @@
-"""The daemon as the control API sees it."""
+"""Answers the requests of the control API from the state of the load balancer and the components.
+
+The handlers in `control.resources` call `ControlBackend`. `wanted` is the arguments of a request, and `by` is
+the name of its caller. A context (`status.context`) is the state plus the kernel's counters.
+"""
 
 from __future__ import annotations
 
@@ -71,7 +75,7 @@ __all__ = ["ControlBackend"]
 BLOCK_SIZE: Final = 500  # servers whose metrics are compressed together
 MAX_COUNTER_AGE: Final = 1.0  # seconds
 
-# With these, a feature on which the handover of clients depends is configured, but off.
+# The kinds of problems which mean that a feature needed to hand clients over is configured, but not working.
 FEATURE_OFF: Final = frozenset((
     "replication_off", "sync_daemon_off", "key_missing", "vrrp_process_silent", "announcer_off", "bfd_off",
     "bfd_conflict", "component_failed",
@@ -79,8 +83,11 @@ FEATURE_OFF: Final = frozenset((
 
 
 class ControlBackend:
-    """Implements `control.backend.Backend`. `started`: start of the daemon on the monotonic clock.
-    Readers are charged by `processor_time`."""
+    """The implementation of `control.backend.Backend`.
+
+    `started` is the daemon's start on the monotonic clock. `processor_time` is the clock with which the
+    response cache measures the cost of a request.
+    """
 
     def __init__(
         self,
@@ -110,13 +117,14 @@ class ControlBackend:
         return cast(Backend, self.create_team_backend(names))
 
     async def refresh(self) -> None:
-        if self._cached_for != self._configurations.applied_at:  # by a signal, for example
+        if self._cached_for != self._configurations.applied_at:  # there was a reload, perhaps by a signal
             self._cached_for = self._configurations.applied_at
             self.response_cache.clear(forgives=True)
         await self._components.refresh()
 
     def unready_reasons(self) -> list[str]:
-        writer, reasons = self._balancer.writer, []
+        writer = self._balancer.writer
+        reasons = []
         if not self._balancer.table_task.is_running:
             reasons.append("the table writer does not run")
         if writer.refused:
@@ -129,8 +137,10 @@ class ControlBackend:
         return reasons
 
     def status(self) -> shapes.Status:
-        balancer, status = self._balancer, self._components.status()
-        modules, problems = status[ModuleKeeper.name], self._components.problems()
+        balancer = self._balancer
+        status = self._components.status()
+        modules = status[ModuleKeeper.name]
+        problems = self._components.problems()
         return {
             **node_fields(self._context, problems),
             "host": os.uname().nodename,
@@ -140,7 +150,9 @@ class ControlBackend:
             "overrides": len(balancer.overrides.overrides.by_key),
             "configuration": self._configurations.summary(),
             "announcer": announcer_summary(status[Announcer.name]),
-            "vrrp": dict(Counter(each["state"] for each in status[VrrpComponent.name].get("instances", ()))),
+            "vrrp": dict(
+                Counter(instance["state"] for instance in status[VrrpComponent.name].get("instances", ()))
+            ),
             "drains": sorted(self._components.get(Node).drains.active(time.time())),
             "modules": {name: module["state"] for name, module in modules.items()},
             "local_addresses_full": self._components.get(Capacity).port_usage()["full"],
@@ -153,6 +165,7 @@ class ControlBackend:
         return self._components.get(Diagnosis).handshakes().as_json()
 
     async def copy_config(self, token: str) -> Json:
+        """Write the running configuration into the caller's private file (`reload.private_files`)."""
         snapshot = self._balancer.running.loaded.capture
         socket = self._components.get(ControlSocketService).path or ""
 
@@ -221,7 +234,7 @@ class ControlBackend:
         return await self.add_services(out, context, self._balancer.services, servers=servers)
 
     async def metrics_context(self, *, servers: bool) -> SnapshotContext:
-        counters = await self._read_counters(servers=servers)  # not kept: they are as large as the table
+        counters = await self._read_counters(servers=servers)  # not cached: they are as large as the table
         return dataclasses.replace(self._context, counters=counters, history=False)
 
     async def add_services(
@@ -229,13 +242,15 @@ class ControlBackend:
     ) -> CompressedBody:
         """Add the metrics of these virtual servers, and return the whole text."""
         time_slice = TimeSlice()
-        waiting = 0
+        uncompressed = 0
         for service in services:
             service_metrics(out, measured_service(service, context, servers=servers))
-            waiting += 1 + servers * len(service.servers)
-            if waiting >= BLOCK_SIZE:
+            uncompressed += 1
+            if servers:
+                uncompressed += len(service.servers)
+            if uncompressed >= BLOCK_SIZE:
                 out.compress()
-                waiting = 0
+                uncompressed = 0
             await time_slice.checkpoint()
         return out.chunks()
 
@@ -258,14 +273,16 @@ class ControlBackend:
         return await self._context_of(await keys_named_by(self._balancer, overrides))
 
     def _reads_single_services(self) -> bool:
-        """The other dataplanes read all counters at once, so their result is worth keeping."""
+        """Return whether the dataplane can read the counters of single services. The others read all counters
+        at once, so their result is worth caching."""
         return self._balancer.writer.dataplane.name == IPVS
 
     async def _context_of(self, keys: list[ServiceKey]) -> SnapshotContext:
         return dataclasses.replace(self._context, counters=await self._read_counters(keys=keys))
 
     async def _selected_keys(self, selector: Selector) -> list[ServiceKey]:
-        selected, time_slice = [], TimeSlice()
+        selected = []
+        time_slice = TimeSlice()
         for service in selector.services(self._balancer.services):
             if not selector.server or any(selector.servers(service)):
                 selected.append(service)
@@ -275,19 +292,20 @@ class ControlBackend:
     async def _read_counters(
         self, *, servers: bool = True, keys: list[ServiceKey] | None = None
     ) -> AllCounters:
-        dataplane = self._balancer.writer.dataplane  # that of another program may lack the argument
+        dataplane = self._balancer.writer.dataplane
         with contextlib.suppress(KeepaliveError, OSError):
-            return await (
-                estimate_counters(dataplane, keys) if servers else dataplane.counters(servers=False)
-            )
+            if servers:  # a dataplane from another program may lack the argument `servers`
+                return await estimate_counters(dataplane, keys)
+            return await dataplane.counters(servers=False)
         return NO_COUNTERS
 
     def run_checks(self, service: str, server: str, names: frozenset[str] | None = None) -> int:
         """Run the checks of these servers at once. Returns their number."""
-        selector, probes = self._balancer.select(service, server, names=names), self._balancer.probes
+        selector = self._balancer.select(service, server, names=names)
+        probes = self._balancer.probes
         started = 0
-        for each in selector.services(self._balancer.services):
-            for state in selector.servers(each):
+        for selected in selector.services(self._balancer.services):
+            for state in selector.servers(selected):
                 for checker in state.checkers:
                     subscription = probes.subscriptions.get(checker)
                     if subscription is not None and not subscription.suspended:
@@ -311,7 +329,8 @@ class ControlBackend:
             return {**await self._drains.create(wanted, by), **self.reach()}
         if not wanted["force"]:
             self._check_departure(membership)
-        reason, seconds = wanted["reason"], wanted["seconds"]
+        reason = wanted["reason"]
+        seconds = wanted["seconds"]
         await membership.begin_outage(DRAINED, by, reason, seconds, force=wanted["force"])
         try:
             return await self._drains.create(wanted, by)
@@ -328,23 +347,27 @@ class ControlBackend:
         return {**deleted, **self.reach()}
 
     def reach(self) -> Json:
+        """Return the field that warns of other nodes which an override of this node does not reach."""
         return {"peers_not_reached": [] if self._membership else shared_by(self._context.config)}
 
     def _check_departure(self, membership: Membership) -> None:
+        """Raise ApiError if another node is out of service, or too few others can serve our addresses."""
         membership.check_departure(self._components.get(Node).addresses())
 
     def _stop_obstacle(self, problems: Iterable[Problem]) -> str:
         """Return why this node should not stop now, or ""."""
-        lost = ""
-        if (membership := self._membership) is not None:
+        etcd_failure = ""
+        membership = self._membership
+        if membership is not None:
             try:
                 self._check_departure(membership)
             except ApiError as error:
                 return error.message
-            lost = membership.etcd_error and f"etcd is not reachable: {membership.etcd_error}"
-        off = next((str(problem) for problem in problems if problem.kind in FEATURE_OFF), "")
-        uncopied = self._components.get(SessionReplicator).stop_obstacle
-        return off or self._components.get(Announcer).stop_obstacle or uncopied or lost
+            if membership.etcd_error:
+                etcd_failure = f"etcd is not reachable: {membership.etcd_error}"
+        feature_off = next((str(problem) for problem in problems if problem.kind in FEATURE_OFF), "")
+        unreplicated = self._components.get(SessionReplicator).stop_obstacle
+        return feature_off or self._components.get(Announcer).stop_obstacle or unreplicated or etcd_failure
 
     @property
     def _membership(self) -> Membership | None:
@@ -387,7 +410,7 @@ def count_servers(services: list[ServiceState], emptied_by_override: int) -> sha
 
 
 def cluster_summary(status: Mapping[str, Any]) -> Json | None:
-    """Return what the page shows: without the servers that each node names."""
+    """Return the cluster's status for the dashboard, without each node's lists of servers."""
     if not status:
         return None
     shown = (

@@ -1,4 +1,4 @@
-"""D-Bus in the daemon: which instances are on the bus, and their states."""
+"""The daemon's D-Bus component: it publishes the VRRP instances and their states on the bus."""
 
 from __future__ import annotations
 
@@ -19,12 +19,16 @@ if TYPE_CHECKING:
 
 
 class DbusComponent(Component):
-    """`actions` are the methods of the daemon's object, by name."""
+    """The component that starts, updates and stops `dbus.service.BusService`.
+
+    `actions` are the methods of the daemon's object on the bus, by name.
+    """
 
     name: ClassVar[str] = "dbus"
 
     def __init__(self, vrrp: VrrpComponent, actions: Mapping[str, Callable[[], None]]) -> None:
-        self._vrrp, self._actions = vrrp, actions
+        self._vrrp = vrrp
+        self._actions = actions
         self._service: BusService | None = None
         self._is_reloading = False
         self._missing: Problem | None = None
@@ -47,12 +51,12 @@ class DbusComponent(Component):
         if self._service is not None:
             self._service.use_instances(
                 (
-                    each.name,
-                    each.interface or defs.dbus_no_interface_name,
-                    each.virtual_router_id,
-                    6 if each.family is Family.INET6 else 4,
+                    instance.name,
+                    instance.interface or defs.dbus_no_interface_name,
+                    instance.virtual_router_id,
+                    6 if instance.family is Family.INET6 else 4,
                 )
-                for each in config.vrrp_instances.values()
+                for instance in config.vrrp_instances.values()
             )
             if not self._is_reloading:
                 self._on_instances(self._vrrp.status().get("instances", ()))
@@ -76,7 +80,8 @@ class DbusComponent(Component):
             yield self._missing
 
     async def close(self, *, keep_table: bool) -> None:
-        service, self._service = self._service, None
+        service = self._service
+        self._service = None
         if service is not None:
             await service.close()
 

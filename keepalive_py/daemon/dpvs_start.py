@@ -23,16 +23,19 @@ __all__ = ["DpvsStart"]
 
 INTERVAL: Final = 0.5  # s
 PATIENCE: Final = 5.0  # s for the restart of an agent, if nothing else tells whether DPVS runs
-LASTING: Final = (errno.EPROTO, errno.EACCES, errno.EPERM)  # another program, or no right to ask
+# Errors that waiting cannot end: another program answers, or permission is denied.
+LASTING: Final = (errno.EPROTO, errno.EACCES, errno.EPERM)
 
 
 class DpvsStart:
-    """Holds the start back, and meanwhile withdraws the addresses that an earlier daemon has left announced.
+    """Delays the start, and meanwhile withdraws the addresses that an earlier daemon has left announced.
 
-    After a crash or an upgrade they would attract clients to a dead DPVS for as long as the wait lasts,
-    because the unit that withdraws them runs only when a start has failed. All services of the node pay, and
-    other nodes take their clients. The addresses stay while the control socket shows that DPVS runs, and
-    while another daemon does. The announcer brings them back after the start."""
+    After a crash or an upgrade, these addresses would attract clients to a dead DPVS for as long as the wait
+    lasts, because the systemd unit that withdraws them runs only when a start has failed. The withdrawal
+    affects all services of the node, and other nodes take their clients. The addresses stay while the control
+    socket shows that DPVS runs, and while another daemon runs. The announcer brings them back after the
+    start.
+    """
 
     def __init__(self, dataplane: DpvsDataplane, announcer: BgpAnnouncer | None) -> None:
         self._dataplane = dataplane

@@ -1,8 +1,9 @@
-"""The seam between the daemon and its host, which the test kit replaces with `testing.host.SimulatedHost`.
+"""The daemon's access to the operating system, which the test kit replaces with `testing.host.SimulatedHost`.
 
-A component gets its way to sockets, netlink, processes and peers from a method here. The exceptions are those
-that only work beside a dataplane of the kernel, and files, whose paths come from `load_config`. Under the kit
-any other way is refused (`testing.sandbox`), and tests/unit/testing/test_closed.py fails.
+A component opens sockets, netlink, processes and connections to peers only through a method of `Host`. There
+are two exceptions: components that work only with a dataplane of the kernel, and files, whose paths come from
+`load_config`. In the test kit any other access is refused (`testing.sandbox`), and
+tests/unit/testing/test_closed.py fails.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ __all__ = ["Host"]
 
 
 class Host(BasicHost):
-    """Linux. The test kit overrides every method, those of the base classes too."""
+    """A real Linux host. The test kit overrides every method, those of the base classes too."""
 
     async def open_dataplane(self, config: Config, options: Options, state: StateDirectory) -> Dataplane:
         """Raises KeepaliveError, OSError."""

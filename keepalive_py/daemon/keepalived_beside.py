@@ -1,6 +1,7 @@
 """Leave VRRP to a `keepalived -P` that runs the same file, whichever of the two programs starts first.
 
-Both would remove the other's addresses. The first release had no VRRP, and its manual describes this pair.
+If both ran VRRP, each would remove the other's addresses. Such a pair exists because our first release had no
+VRRP, and its manual described this setup.
 """
 
 from __future__ import annotations
@@ -22,14 +23,17 @@ from keepalive_py.system import disk, forked, log
 from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 POLL_INTERVAL: Final = 1.0  # seconds
+# `-f FILE` or `--use-file FILE` in a command line whose words are separated by NUL. Group 1 is the file.
 FILE_OPTION: Final = re.compile(r"(?:^|\0)(?:--use-file[=\0]|-[a-zA-Z]*?f\0?)([^\0]+)")
-VRRP_SOCKET: Final = re.compile(
-    r"^ *\d+: \w+:0070 .* 0 +(\d+) \d+ \w+ \d+$", re.MULTILINE
-)  # in /proc/net/raw
+# A line of /proc/net/raw for protocol 112 (0x70), which is VRRP. Group 1 is the socket's inode.
+VRRP_SOCKET: Final = re.compile(r"^ *\d+: \w+:0070 .* 0 +(\d+) \d+ \w+ \d+$", re.MULTILINE)
 
 
 class KeepalivedBeside(Component):
-    """`is_on_host` False never looks."""
+    """The component that looks for such a keepalived, and then turns our VRRP off.
+
+    It does nothing if `is_on_host` is False.
+    """
 
     name: ClassVar[str] = "keepalived beside"
 
@@ -40,7 +44,9 @@ class KeepalivedBeside(Component):
 
     async def before_start(self) -> None:
         running = self._reloader.running
-        if self._can_clash(running.config) and (loaded := await self._without_vrrp()):
+        if not self._can_clash(running.config):
+            return
+        if loaded := await self._without_vrrp():
             running.replace(loaded)
             forked.dismiss()
 
@@ -60,14 +66,16 @@ class KeepalivedBeside(Component):
         while self._can_clash(self._reloader.running.config):
             await asyncio.sleep(POLL_INTERVAL)
             with contextlib.suppress(OSError):  # without descriptors, look again later
-                if (sockets := vrrp_sockets()) != known:
+                sockets = vrrp_sockets()
+                if sockets != known:
                     async with self._reloader.lock:
                         if loaded := await self._without_vrrp():
                             await self._reloader.activate(loaded)
                     known = sockets
 
     async def _without_vrrp(self) -> LoadedConfig | None:
-        """Return the running configuration without VRRP, if keepalived runs that. Later ones lack it too."""
+        """If keepalived runs VRRP, turn it off for all later reloads, and return the running configuration
+        without it. Otherwise return None."""
         reloader = self._reloader
         other = await disk.run_reader(lambda: find_keepalived(reloader.options.config_file))
         if other is None:
@@ -90,11 +98,12 @@ def find_keepalived(config_file: str) -> Process | None:
     """Return a process of keepalived in this network namespace that runs only VRRP of this file. Blocks."""
     for process in processes():
         if process.name == KEEPALIVED and any(map(VRRP_ONLY.fullmatch, process.words)):
-            named = FILE_OPTION.search("\0".join(process.words))
+            option = FILE_OPTION.search("\0".join(process.words))
+            its_file = option[1] if option else DEFAULT_CONFIG
             # The process may have ended, or its file may not be here.
             with disk.using(config_file), contextlib.suppress(OSError):
-                if os.path.samefile(named[1] if named else DEFAULT_CONFIG, config_file) and os.path.samefile(
-                    f"/proc/{process.pid}/net/netlink", "/proc/net/netlink"
-                ):
+                if not os.path.samefile(its_file, config_file):
+                    continue
+                if os.path.samefile(f"/proc/{process.pid}/net/netlink", "/proc/net/netlink"):  # our namespace
                     return process
     return None

@@ -1,7 +1,15 @@
-"""Carries out what the rosters of `pools` decide: the one path by which servers come and go without a reload.
+"""Adds and removes real servers without a reload, as DNS and the cluster's registrations change.
 
-A start, a reload, a registration, an answer of DNS and the passing of time are all only reasons to review
-rosters. Each review gives the configuration that is to run, and `Reloader.change_pools` moves to it.
+Terms, from `pools.roster`:
+
+- A roster is the membership of one virtual server: its listed servers, and those that are leaving.
+- A listing is what one `dns_pool` has answered. A follower repeats its DNS query.
+- A leaver has left its source. It may first stand in, which means that it serves until enough listed servers
+  are up. Then it is drained.
+- A review updates a roster from the latest answers, health and connection counts.
+
+A start, a reload, a registration, a DNS answer and the passing of time all lead to a review. Its result is
+the configuration that is to run, and `Reloader.change_pools` applies that.
 """
 
 from __future__ import annotations
@@ -71,9 +79,10 @@ Counters = Mapping[ServiceKey, ServiceCounters]
 
 
 class LivePools(Component):
-    """Keeps the real servers of the running configuration in step with their sources.
+    """The component that keeps the real servers of the running configuration in step with their sources.
 
-    It is idle while no virtual server has a pool. `pools.roster.Roster` says why its actions do no harm."""
+    It is idle while no virtual server has a pool. `pools.roster.Roster` explains why its actions are safe.
+    """
 
     name: ClassVar[str] = "pools"
 
@@ -105,7 +114,8 @@ class LivePools(Component):
         self._clock_offset = time.time() - asyncio.get_running_loop().time()
 
     def _now(self) -> float:
-        """Return Unix time, which the next process understands, without the steps of the system's clock."""
+        """Return Unix time, so that saved times mean the same to the next process, but without the jumps of
+        the system's clock."""
         return asyncio.get_running_loop().time() + self._clock_offset
 
     # ------------------------------------------------------------ start and reload
@@ -122,7 +132,8 @@ class LivePools(Component):
         running.replace(loaded, self._rosters.effective())
 
     async def _restore(self, written: Config) -> None:
-        """Begin with the saved servers. The table may have newer ones, or there may be no state directory."""
+        """Fill the rosters with the saved servers, then with those in the kernel's table. The table may have
+        newer servers, and there may be no state directory."""
         time_slice = TimeSlice()
         for key, saved in self._saved.items():
             roster = self._rosters.by_key.get(key)
@@ -255,6 +266,7 @@ class LivePools(Component):
         is_needed = any(
             roster.needs_connections(began, is_shared=self._is_shared(roster)) for roster in rosters
         )
+        # With `is_shared`, a roster needs the counts only once a drain has reached its timeout.
         is_timed_out = any(roster.needs_connections(began, is_shared=True) for roster in rosters)
         if not is_timed_out and (not is_needed or began < self._next_count):
             return {}
@@ -268,8 +280,9 @@ class LivePools(Component):
             self._next_count = began + self._count_pace.after(self._now() - began)
 
     def _is_shared(self, roster: Roster) -> bool:
-        """Return whether a drain has to last equally long on all nodes. A server with weight 0 still has its
-        share of the hashes, and the removal of a server deletes the copies of its connections."""
+        """Return whether a drain has to last equally long on all nodes. That is so with a hashing scheduler,
+        where a server with weight 0 still has its share of the hashes, and with replication, where the
+        removal of a server deletes the replicas of its connections."""
         return roster.written.scheduler in HASHING or self._is_replicated
 
     # ------------------------------------------------------------ reviews
@@ -281,12 +294,12 @@ class LivePools(Component):
             roster = self._rosters.by_key[key]
             service = services.get(key)
             self._take_replies(key, roster)
-            seen = self._observe(roster, service, counters)
-            is_changed = roster.review(seen)
+            observations = self._observe(roster, service, counters)
+            is_changed = roster.review(observations)
             if service is not None:
                 if is_changed:
                     log_changes(service.vs, roster.effective)
-                self._remove_finished(roster, service, seen)
+                self._remove_finished(roster, service, observations)
             await time_slice.checkpoint()
 
     def _followed(self, roster: Roster) -> Iterator[tuple[Listing, Follower]]:
@@ -296,6 +309,7 @@ class LivePools(Component):
                 yield listing, follower
 
     def _take_replies(self, key: str, roster: Roster) -> None:
+        """Pass the latest DNS answers and failures to the roster, if there are new ones."""
         if key not in self._with_news:
             return
         self._with_news.discard(key)
@@ -315,8 +329,8 @@ class LivePools(Component):
         connections = self._count_connections(service, counters) if counters else {}
         return Observations(now, service, connections, self._is_shared(roster), failures, is_pending)
 
-    def _remove_finished(self, roster: Roster, service: ServiceState, seen: Observations) -> None:
-        finished = roster.find_finished(seen, self._clock_offset)
+    def _remove_finished(self, roster: Roster, service: ServiceState, observations: Observations) -> None:
+        finished = roster.find_finished(observations, self._clock_offset)
         for server in finished:
             server.finishing_since = None
         if finished:

@@ -23,27 +23,28 @@ __all__ = ["is_vrrp_only", "starts_vrrp_only"]
 
 def is_vrrp_only(config: Config, options: Options) -> bool:
     """Tell whether the configuration has VRRP, and nothing for the load balancer or another feature."""
-    settings, defaults = config.global_defs, GlobalDefs()
+    if not config.vrrp_instances or options.dataplane != AUTO or options.snmp:
+        return False
+    settings = config.global_defs
+    defaults = GlobalDefs()
+    # Without the blocks of VRRP and the global settings, the configuration must be empty.
     rest = replace(
         without_vrrp(config), global_defs=defaults, vrrp_scripts={}, vrrp_processes={}, track_groups={},
         garp_groups=(), link_delays=(),
     )  # fmt: skip
-    return bool(config.vrrp_instances) and not (
-        rest != Config()
-        or any(
-            getattr(settings, field.name) != getattr(defaults, field.name)
-            for field in (*fields(IpvsSettings), *fields(MonitoringSettings))
-        )
-        or config.tracked_checks()
-        or settings.net_namespace_ipvs is not None
-        or any(each.sync_daemon_interface for each in config.vrrp_instances.values())
-        or options.dataplane != AUTO
-        or options.snmp
-    )
+    if rest != Config():
+        return False
+    for field in (*fields(IpvsSettings), *fields(MonitoringSettings)):
+        if getattr(settings, field.name) != getattr(defaults, field.name):
+            return False
+    if config.tracked_checks() or settings.net_namespace_ipvs is not None:
+        return False
+    return not any(instance.sync_daemon_interface for instance in config.vrrp_instances.values())
 
 
 def _has_balancer_tables() -> bool:
-    """A saved ruleset can bring them back long after the last virtual server has gone."""
+    """Return whether the kernel has nftables tables of the load balancer. A saved ruleset can bring them back
+    long after the last virtual server has gone."""
     try:
         with contextlib.closing(NfTables()) as kernel:
             return any(name.startswith(FULLNAT_TABLE) for name in kernel.table_flags())
@@ -52,7 +53,8 @@ def _has_balancer_tables() -> bool:
 
 
 def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
-    """The configuration that ran last counts, too: what it has left on the host must be undone."""
+    """Tell whether the daemon can start without the load balancer. The configuration that ran last counts
+    too, because what it has left on the host must be undone."""
     if loaded.config is None or not is_vrrp_only(loaded.config, options):
         return False
     if options.serve_checkers and not loaded.config.global_defs.instance and _has_balancer_tables():
@@ -62,5 +64,7 @@ def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
     if last is None or last.digest == loaded.capture.digest:
         return True
     texts = generations.texts(last.number)
-    former = None if texts is None else read_recorded(options, texts, KnownBlocks())[0].config
-    return former is not None and is_vrrp_only(former, options)
+    if texts is None:
+        return False
+    former, _ = read_recorded(options, texts, KnownBlocks())
+    return former.config is not None and is_vrrp_only(former.config, options)

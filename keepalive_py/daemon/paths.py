@@ -21,7 +21,7 @@ PID_NAMES = {"balancer": ("keepalived", "checkers"), "realserver": ("keepalive_p
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """`parent_data`, `check_data`, `check_json`, `statistics` are overwritten at each dump."""
+    """The files of one daemon. The dump files are overwritten at each dump."""
 
     pid: str
     checkers_pid: str
@@ -66,7 +66,8 @@ def control_path(options: Options, settings: GlobalDefs, namespace: str | None) 
 
 def control_name(namespace: str | None = None, instance: str | None = None) -> str:
     directory = f"{CONTROL_DIR}/{namespace}" if namespace else CONTROL_DIR
-    return f"{directory}/control{f'_{instance}' if instance else ''}.sock"
+    suffix = f"_{instance}" if instance else ""
+    return f"{directory}/control{suffix}.sock"
 
 
 def run_directory(settings: GlobalDefs, namespace: str | None) -> str:
@@ -82,6 +83,7 @@ def pid_path(process: str, settings: GlobalDefs, namespace: str | None) -> str:
 
 
 def dump_base(options: Options, settings: GlobalDefs, namespace: str | None) -> tuple[str, str]:
+    """Return the start of the dump files' paths, and the suffix that goes before their extension."""
     directory = options.dump_dir or os.environ.get("TMPDIR") or "/tmp"
     if not settings.data_use_instance:
         return f"{directory}/keepalived", ""

@@ -1,4 +1,4 @@
-"""Keeps the daemon's own process as a start with the running configuration would have set it up."""
+"""Applies the settings of the daemon's own process at each reload, as a start would have applied them."""
 
 from __future__ import annotations
 
@@ -13,9 +13,12 @@ __all__ = ["ProcessKeeper"]
 
 
 class ProcessKeeper(Component):
-    """`process` is None for a daemon inside another program. `hold_checkers_pid` writes the pid file of the
-    checks, which keepalived has from the first virtual server on. `on_running` is called when the start can
-    no longer fail, and at each reload."""
+    """The component that configures the process and its pid files.
+
+    `process` is None for a daemon inside another program. `hold_checkers_pid` writes the checkers' pid file,
+    which keepalived has only when there is a virtual server. `on_running` is called when the start can no
+    longer fail, and at each reload.
+    """
 
     name: ClassVar[str] = "process"
 

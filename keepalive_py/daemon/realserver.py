@@ -1,7 +1,7 @@
 """`keepalive-py --role realserver`: the daemon of a real server.
 
-It keeps the modules of the `toa` block loaded and answers the checks of the load balancer. HUP reloads, TERM
-and INT stop.
+It keeps the kernel modules of the `toa` block loaded, and answers the load balancer's checks of them. HUP
+reloads, TERM and INT stop.
 """
 
 from __future__ import annotations
@@ -95,13 +95,13 @@ class RealServer:
             log.event(f"Unable to reopen {self.options.log_file}: {error.strerror}")
         if self.watch is not None:
             self.watch.mark()
-        ready = await asyncio.to_thread(load, self.options)
-        log.log_diagnostics(ready.diagnostics)
-        if why := judge(self.options, self.ready, ready).refusal:
+        loaded = await asyncio.to_thread(load, self.options)
+        log.log_diagnostics(loaded.diagnostics)
+        if why := judge(self.options, self.ready, loaded).refusal:
             log.info(f"Cannot apply the configuration: {why}; correct that, or restart")
             log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
             return
-        await self.configure(ready)
+        await self.configure(loaded)
         await self.modules.wait_checked()
         log.info("Reload complete")
 

@@ -66,7 +66,9 @@ if TYPE_CHECKING:
 
 __all__ = ["DaemonRuntime"]
 
-EXIT_OK, EXIT_FATAL, EXIT_PERMISSION = 0, 1, 4
+EXIT_OK = 0
+EXIT_FATAL = 1
+EXIT_PERMISSION = 4
 NOT_PERMITTED: Final = {errno.EPERM, errno.EACCES}
 SIGNAL_CLEAR: Final = signal.SIGRTMAX - 1
 DBUS_METHODS: Final = {
@@ -97,7 +99,8 @@ class DaemonRuntime:
         self.running = RunningConfig(loaded)
         self.paths = paths
         self.systemd = systemd
-        self.started_at, self.started_monotonic = time.time(), time.monotonic()
+        self.started_at = time.time()
+        self.started_monotonic = time.monotonic()
         self.credentials = ScriptCredentials(loaded.policy)
         self.state = state_directory(options)
         self.history = ConfigHistory(self.state, options.config_history)
@@ -116,10 +119,12 @@ class DaemonRuntime:
             await self.build()
             if upgrade.NEEDS_STARTUP_SCRIPT:
                 await self.run_boundary_script("startup")
-            if self.assembly and not await self.assembly.wait_for_dataplane(
-                self.stopping, self.systemd.status, keep_table=self.options.keep_table
-            ):
-                return await self.stop_before_start(self.assembly)
+            if self.assembly:
+                is_ready = await self.assembly.wait_for_dataplane(
+                    self.stopping, self.systemd.status, keep_table=self.options.keep_table
+                )
+                if not is_ready:
+                    return await self.stop_before_start(self.assembly)
             with gc_frozen_after():
                 await self.start()
         except (KeepaliveError, OSError) as error:
@@ -221,7 +226,7 @@ class DaemonRuntime:
         assert self.assembly is not None
         return self.assembly.balancer
 
-    # ------------------------------------------------------------ the late boundary
+    # ------------------------------------------------------------ from VRRP only to all parts
 
     def starts_vrrp_only(self) -> bool:
         return starts_vrrp_only(self.running.loaded, self.options) and not succession.is_waiting("BFD")
@@ -231,14 +236,18 @@ class DaemonRuntime:
         from keepalive_py.daemon.assembly import Assembly
         from keepalive_py.daemon.host import Host
 
-        host, handlers = self.host if isinstance(self.host, Host) else Host(), self.signal_handlers()
+        host = self.host if isinstance(self.host, Host) else Host()
+        handlers = self.signal_handlers()
         dataplane = await host.open_dataplane(self.running.config, self.options, self.state)
         actions = {name: handlers[number] for name, number in DBUS_METHODS.items()}
         return Assembly(self.basic, self.reloader, self.life_cycle, host, dataplane, actions)
 
     async def grow(self) -> Assembly:
-        """Add the rest to a node that only runs VRRP, wholly or not at all. It starts with the running
-        configuration, which has no work for it. The caller holds `reloader.lock`. Raises KeepaliveError."""
+        """Add the load balancer and all other parts to a node that runs only VRRP, wholly or not at all. They
+        start with the running configuration, which has no work for them yet.
+
+        The caller holds `reloader.lock`. Raises KeepaliveError.
+        """
         if self.assembly is None:
             if self.stopping.is_set():
                 raise KeepaliveError("the daemon is stopping")
@@ -249,7 +258,8 @@ class DaemonRuntime:
                 raise
             except (KeepaliveError, OSError) as error:
                 raise KeepaliveError(f"cannot open the dataplane: {error}") from None
-            self.assembly, running = assembly, self.components
+            self.assembly = assembly
+            running = self.components
             self.reloader.use(assembly.components, assembly.balancer, assembly.pools)
             await assembly.start(running)
         return self.assembly
@@ -257,10 +267,12 @@ class DaemonRuntime:
     async def grow_for(self, config: Config) -> None:
         """Get ready for a reload. Raises KeepaliveError."""
         if not is_vrrp_only(config, self.options):
-            await (await self.grow()).import_libraries()
+            assembly = await self.grow()
+            await assembly.import_libraries()
 
     async def require(self) -> Assembly:
-        """Return all parts for a reader, who may give up meanwhile. Raises KeepaliveError."""
+        """Return the assembly for a request or a dump, and create it if necessary. Cancelling the caller does
+        not interrupt that. Raises KeepaliveError."""
 
         async def grow() -> Assembly:
             async with self.reloader.lock:
@@ -283,10 +295,12 @@ class DaemonRuntime:
         return assembly.dumps
 
     async def upgrade_obstacle(self) -> str:
-        """Return why an upgrade is refused, or "" when no other node of the cluster is upgraded any more."""
+        """Return why an upgrade is refused, or "". In a cluster, wait until no other node is upgrading."""
         check = partial(upgrade_obstacle, self.reloader, self.life_cycle)
         why = await check()
-        return why if why or self.assembly is None else await self.assembly.cluster.wait_turn(check)
+        if why or self.assembly is None:
+            return why
+        return await self.assembly.cluster.wait_turn(check)
 
     # ------------------------------------------------------------ signals
 
@@ -361,10 +375,13 @@ class DaemonRuntime:
         return EXIT_OK
 
     async def run_boundary_script(self, title: str) -> None:
+        """Run the "startup" or the "shutdown" script."""
         settings = self.running.config.global_defs
-        script, timeout = settings.shutdown_script, settings.shutdown_script_timeout
+        script = settings.shutdown_script
+        timeout = settings.shutdown_script_timeout
         if title == "startup":
-            script, timeout = settings.startup_script, settings.startup_script_timeout
+            script = settings.startup_script
+            timeout = settings.startup_script_timeout
         await run_boundary_script(self.engine, title, script, timeout, self.basic.notifier.scripts.failures)
 
     def start_loop(self, work: Callable[[], Coroutine[Any, Any, None]], name: str) -> None:

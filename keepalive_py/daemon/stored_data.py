@@ -1,4 +1,8 @@
-"""The directories of stored data: which files cannot be read or written, and which daemon they belong to."""
+"""Looks after the directories in which the daemon stores data.
+
+It retries failed writes, reports files that cannot be written or read, and records in the announcer's
+directory which daemon uses it.
+"""
 
 from __future__ import annotations
 
@@ -42,7 +46,7 @@ class Owner:
 
 
 def owner_of(directory: StateDirectory) -> Owner | None:
-    """Return the daemon that used the directory of an announcer last, for commands that name only that."""
+    """Return the daemon that last used an announcer's directory, for commands that know only that path."""
     return directory.load(
         OWNER, lambda saved: Owner(typed(saved["control"], str), typed(saved["state_directory"], str))
     )
@@ -76,7 +80,8 @@ class StoredData(Component):
     async def _retry(self) -> None:
         pause = 0.0
         while self._state.unsaved:
-            await asyncio.sleep(pause := next_pause(pause))
+            pause = next_pause(pause)
+            await asyncio.sleep(pause)
             await asyncio.to_thread(self._state.retry)
             await self._history.retry()
         log.info("The state directory is up to date again")
@@ -88,7 +93,8 @@ class StoredData(Component):
             await asyncio.to_thread(self._state.retry)
 
     async def configure(self, config: Config) -> None:
-        block = cast("BgpAnnouncer | None", next(iter(config.extensions.get("bgp_announcer", ())), None))
+        blocks = config.extensions.get("bgp_announcer", ())
+        block = cast("BgpAnnouncer", blocks[0]) if blocks else None
         if block is not None and block.state_directory != self._announcer_directory:
             self._announcer_directory = block.state_directory
             directory = StateDirectory(block.state_directory)

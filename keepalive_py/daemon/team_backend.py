@@ -1,4 +1,7 @@
-"""The daemon as a token sees it that is limited to named services."""
+"""The control API's backend for a team: a token that is limited to named virtual servers.
+
+A spelling is a virtual server as the log or the table writes it, as opposed to its `name`.
+"""
 
 from __future__ import annotations
 
@@ -32,11 +35,12 @@ NO_VRRP: Final[Json] = {"instances": [], "groups": {}, "drained": ""}
 
 
 class TeamBackend:
-    """Has the part of `control.backend.Backend` that resources with the scope SERVICES use, for the virtual
-    servers with one of these `names`.
+    """The part of `control.backend.Backend` that resources with the scope SERVICES use, limited to the
+    virtual servers with one of these `names`.
 
     It does not extend `ControlBackend`, and lists each field that it returns. So a method or field that the
-    daemon gains stays hidden from limited tokens until it is added here."""
+    daemon gains stays hidden from limited tokens until it is added here.
+    """
 
     def __init__(self, backend: ControlBackend, context: SnapshotContext, names: frozenset[str]) -> None:
         self._backend = backend
@@ -47,7 +51,7 @@ class TeamBackend:
 
     @property
     def event_log(self) -> EventLog:
-        """The resource selects the events, since a stream outlasts the request."""
+        """The log of all events. The resource filters it, because a stream outlasts the request."""
         return self._backend.event_log
 
     def _select(self, service: str = "", server: str = "", state: str = "") -> Selector:

@@ -1,4 +1,4 @@
-"""Requests to continue as the program that is installed now."""
+"""Requests for an upgrade in place: the daemon continues as the program that is installed now."""
 
 from __future__ import annotations
 
@@ -20,7 +20,8 @@ from keepalive_py.system.late_imports import ProgramReplaced
 
 
 class UpgradeRequests:
-    """Sets `stopping` when a request is accepted: the new program starts in the same process."""
+    """The loop that serves these requests. It sets `stopping` when it accepts one, and the new program then
+    starts in the same process."""
 
     def __init__(self, stopping: asyncio.Event) -> None:
         self.requested = asyncio.Event()
@@ -34,7 +35,7 @@ class UpgradeRequests:
             log.info("Upgrading ...")
             try:
                 why = await obstacle()
-            except Exception as error:  # the boundary: a bug must not end the load balancer
+            except Exception as error:  # a bug must not end the load balancer
                 log.internal_error("upgrade", error)
                 continue
             if why:
@@ -47,7 +48,7 @@ class UpgradeRequests:
 
 
 async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
-    """Return an error of the new program or of the present files, or ""."""
+    """Return why the upgrade must be refused, such as an error of the new program or of the files, or ""."""
     why = ""
     await life_cycle.wait_for_trial()
     with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
@@ -63,7 +64,8 @@ async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
 
 
 async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: LoadedConfig) -> str:
-    """An upgrade is no start, so it must not apply files that a reload refuses. It puts none on hold."""
+    """Return why a reload would refuse the files, or "". Unlike a start, an upgrade must not apply such
+    files. No files are put on hold here."""
     if reloader.history.is_saved and await life_cycle.holds_on(files):
         return ""  # the new program finds the hold, and continues with the running generation
     running = reloader.running.loaded

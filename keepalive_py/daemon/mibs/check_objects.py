@@ -1,4 +1,8 @@
-"""The tables of virtual servers, their groups and real servers in keepalived's MIB."""
+"""The tables of virtual servers, their groups and real servers in keepalived's MIB.
+
+The keys of SERVICES, SERVERS and the other tables are the numbers of the columns in KEEPALIVED-MIB; `common`
+explains the form. `check_columns` binds the tables to the present state.
+"""
 
 from __future__ import annotations
 
@@ -37,8 +41,9 @@ from keepalive_py.snmp.tree import Column, Columns, Content, Setter, table
 from keepalive_py.system.switch_interval import TimeSlice
 from keepalive_py.wire.agentx import UINT32, Oid, Type
 
-SERVICE_ENTRY, SERVER_ENTRY = (*CHECK, 3, 1), (*CHECK, 4, 1)
-WEIGHT: Final = 7
+SERVICE_ENTRY = (*CHECK, 3, 1)
+SERVER_ENTRY = (*CHECK, 4, 1)
+WEIGHT: Final = 7  # the column of a real server that SET can change
 SCHEDULERS: Final = {
     name: number
     for number, name in enumerate(
@@ -54,10 +59,12 @@ TOTALS: Final = ("connections", "packets_in", "packets_out")
 
 
 class Service:
-    """A row. `counters` is None if they cannot be read."""
+    """A row of the table of virtual servers. `counters` is None if they cannot be read."""
 
     def __init__(self, state: ServiceState, context: SnapshotContext) -> None:
-        self.state, self.vs, self.context = state, state.vs, context
+        self.state = state
+        self.vs = state.vs
+        self.context = context
 
     @cached_property
     def slots(self) -> tuple[Slot, ...]:
@@ -70,18 +77,22 @@ class Service:
         return service_counters(self.slots, self.context) or {}
 
     def default(self, name: str, otherwise: float = 0, scale: int = 1) -> int:
+        """Return a default that the virtual server gives its checks and servers, times `scale`."""
         return int(round(dict(self.vs.defaults).get(name, otherwise) * scale, 3))
 
     def has_flag(self, flag: str, scheduler: str = "") -> int:
+        """Return as a TruthValue whether the flag is set, and the scheduler matches if one is named."""
         flags = self.vs.scheduler_flags
         return truth(flags & type(flags)[flag] and scheduler in ("", self.vs.scheduler))
 
 
 class Server:
-    """A row. The sorry server has no `state`."""
+    """A row of the table of real servers. The sorry server has no `state`."""
 
     def __init__(self, service: Service, config: RealServer | SorryServer, state: ServerState | None) -> None:
-        self.service, self.config, self.state = service, config, state
+        self.service = service
+        self.config = config
+        self.state = state
 
     @cached_property
     def counters(self) -> Mapping[str, int] | None:
@@ -91,7 +102,8 @@ class Server:
         return server_counters(self.config, service.slots, service.context) or {}
 
     def weight(self) -> int | None:
-        """Return its weight in the table. As with keepalived, a server that health keeps out has its own."""
+        """Return the weight in the table. As in keepalived, a server that is down or waiting shows the weight
+        that it would have."""
         if self.state is None:
             return None
         state, weight = shown(self.service.state, self.state)
@@ -99,24 +111,27 @@ class Server:
 
 
 def _counter(kind: Type, name: str, shift: int = 0, mask: int = -1) -> tuple[Type, Callable[[Any], Content]]:
+    """Return a column with a counter of the row. `shift` and `mask` select one half of its 64 bits."""
     return kind, lambda row: None if row.counters is None else row.counters.get(name, 0) >> shift & mask
 
 
-def _counters(packets: int, totals: int) -> Columns[Any]:
-    """Both tables have the same two runs of counters, which begin at these columns."""
-    short = [
+def _counters(first_column: int, first_64_bit_column: int) -> Columns[Any]:
+    """Return the two runs of counter columns that virtual servers and real servers both have."""
+    first_run = [
         *(_counter(Type.COUNTER32, name) for name in ("packets_in", "packets_out")),
         *(_counter(Type.COUNTER64, name) for name in ("bytes_in", "bytes_out")),
         *(_counter(GAUGE, name) for name in RATES),
     ]
-    long = [
-        *(_counter(Type.COUNTER64, name) for name in TOTALS),
-        *(_counter(GAUGE, name, shift, UINT32) for name in RATES for shift in (0, 32)),
-    ]
-    return {**dict(enumerate(short, packets)), **dict(enumerate(long, totals))}
+    second_run = [_counter(Type.COUNTER64, name) for name in TOTALS]
+    for name in RATES:  # a gauge has 32 bits, so each rate has a low and a high column
+        second_run.append(_counter(GAUGE, name, shift=0, mask=UINT32))
+        second_run.append(_counter(GAUGE, name, shift=32, mask=UINT32))
+    return dict(enumerate(first_run, first_column)) | dict(enumerate(second_run, first_64_bit_column))
 
 
 def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
+    """Return the columns of a tunnel's type, port and checksum. `config` gets the settings from a row."""
+
     def read(value: Callable[[Any], Content]) -> Callable[[Any], Content]:
         return lambda row: value(config(row).tunnel) if config(row).forwarding.name == "TUN" else None
 
@@ -128,7 +143,24 @@ def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
 
 
 def _real(value: Callable[[ServerState], Content]) -> Callable[[Server], Content]:
+    """Read a value that the sorry server does not have."""
     return lambda row: None if row.state is None else value(row.state)
+
+
+def _service_type(row: Service) -> int:
+    if row.vs.endpoint:
+        return 2  # ip
+    if row.vs.group:
+        return 3  # group
+    return 1  # fwmark
+
+
+def _member_type(member: GroupMember) -> int:
+    if member.addresses is None:
+        return 1  # fwmark
+    if _is_single(member):
+        return 2  # ip
+    return 3  # range
 
 
 def _check(name: str, scale: int = 1) -> Callable[[Server], Content]:
@@ -151,7 +183,7 @@ def _netmask(row: Service) -> Content:
 
 
 SERVICES: Final[Columns[Service]] = {
-    2: (INTEGER, lambda row: 2 if row.vs.endpoint else 3 if row.vs.group else 1),
+    2: (INTEGER, _service_type),
     3: (STRING, lambda row: row.vs.group),
     4: (GAUGE, lambda row: row.vs.fwmark),
     5: (INTEGER, lambda row: 2 if row.vs.family is Family.INET6 else 1),
@@ -233,7 +265,7 @@ SERVERS: Final[Columns[Server]] = {
     55: (STRING, _real(lambda state: state.rs.snmp_name)),
 }
 MEMBERS: Final[Columns[GroupMember]] = {
-    2: (INTEGER, lambda row: 1 if row.addresses is None else 2 if _is_single(row) else 3),
+    2: (INTEGER, _member_type),
     3: (GAUGE, lambda row: row.fwmark if row.addresses is None else None),
     4: (INTEGER, lambda row: None if row.addresses is None else address_type(row.addresses.first)),
     5: (STRING, lambda row: row.addresses.first if row.addresses is not None and _is_single(row) else None),
@@ -276,14 +308,18 @@ def _servers(service: Service) -> Iterator[Server]:
 
 
 async def check_columns(context: SnapshotContext, set_weight: Setter) -> list[Column]:
-    """Make the rows in slices, between which the checks run."""
-    groups, defs = context.config.groups, context.config.global_defs
-    services, servers, time_slice = dict[Oid, Service](), dict[Oid, Server](), TimeSlice()
+    """Return all columns. The rows are built in time slices, between which the checks run."""
+    groups = context.config.groups
+    defs = context.config.global_defs
+    services = dict[Oid, Service]()
+    servers = dict[Oid, Server]()
+    time_slice = TimeSlice()
     for number, state in enumerate(context.balancer.services, 1):
-        services[number,] = service = Service(state, context)
+        service = Service(state, context)
+        services[(number,)] = service
         await time_slice.checkpoint()
-        for place, server in enumerate(_servers(service), 1):
-            servers[number, place] = server
+        for server_number, server in enumerate(_servers(service), 1):
+            servers[number, server_number] = server
             await time_slice.checkpoint()
     return [
         *table((*CHECK, 1, 1), numbered(groups), {2: (STRING, str)}),

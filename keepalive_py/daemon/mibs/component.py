@@ -1,4 +1,8 @@
-"""SNMP in the daemon: which subtrees are served, where their values come from, and what SET changes."""
+"""The daemon's SNMP component: which subtrees it serves, how SET is applied, and when traps are sent.
+
+The other modules of this package define the objects. A part is one of the four groups of objects that can be
+enabled: "vrrp", "checker", "rfcv2" and "rfcv3".
+"""
 
 from __future__ import annotations
 
@@ -43,39 +47,43 @@ from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.instance import Instance
 from keepalive_py.vrrp.protocol.settings import OWNER_PRIORITY
 
-MAX_AGE: Final = 1.0  # s, of what VRRP reports without a change
+MAX_AGE: Final = 1.0  # s for which the values of VRRP are cached, unless a state changes
 VRRP_TIMEOUT: Final = 3.0  # s
-BY: Final = "snmp"
+BY: Final = "snmp"  # the author of the overrides that SET creates
 
 
 class SnmpComponent(Component):
     name: ClassVar[str] = "snmp"
 
     def __init__(self, context: SnapshotContext, vrrp: VrrpComponent, options: Options) -> None:
-        self._context, self._options = context, options
+        self._context = context
+        self._options = options
         self._vrrp = vrrp
         self._config = context.config
         self._agent: Subagent | None = None
         self._parts: frozenset[str] = frozenset()
-        self._settings: object = None
+        self._settings: object = None  # those with which the agent was started
         self._blocks: dict[str, VrrpInstance] = {}  # also those that a reload has just deleted
-        self._services: dict[str, ServiceState | None] = {}
+        self._services: dict[str, ServiceState | None] = {}  # a cache for traps, by name; None: removed
         self._up_since: dict[str, float] = {}
-        self._new_masters: set[str] = set()
+        self._new_masters: set[str] = set()  # instances whose traps of the RFCs are not sent yet
         self._reporter: asyncio.Task[None] | None = None
 
     async def prepare(self, config: Config) -> None:
         """Connect before the table and VRRP start, so that their first states cause traps."""
         if self._settings is None:
             self._vrrp.observers.append(self._on_vrrp)
-        defs, options = config.global_defs, self._options
+        defs = config.global_defs
+        options = self._options
         parts = SNMP_PARTS if options.snmp else defs.snmp_parts()
         if not config.vrrp_instances:
             parts &= {"checker"}
         if not config.virtual_servers:
             parts -= {"checker"}
         self._blocks = {**self._config.vrrp_instances, **config.vrrp_instances}
-        self._config, self._parts, self._services = config, parts, {}
+        self._config = config
+        self._parts = parts
+        self._services = {}
         socket = options.snmp_socket or defs.snmp_socket or DEFAULT_SOCKET
         ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
         counter_age = min(age for age in ages if age)
@@ -98,24 +106,28 @@ class SnmpComponent(Component):
 
     async def close(self, *, keep_table: bool) -> None:
         await cancel_and_wait([self._reporter] if self._reporter else [])
-        agent, self._agent = self._agent, None
+        agent = self._agent
+        self._agent = None
         if agent is not None:
             await agent.close()
 
     # ------------------------------------------------------------ reading
 
     def _subtrees(self, counter_age: float) -> list[Subtree]:
-        every = {
+        by_part = {
             "vrrp": Subtree(VRRP, self._read_vrrp, MAX_AGE),
             "checker": Subtree(CHECK, self._read_check, counter_age),
             "rfcv2": Subtree(rfc.V2, self._read_v2, MAX_AGE),
             "rfcv3": Subtree(rfc.V3, self._read_v3, MAX_AGE),
         }
         shared = [Subtree(GLOBAL, self._read_global, MAX_AGE)] if self._parts & {"vrrp", "checker"} else []
-        return [*shared, *(every[part] for part in self._parts)]
+        return [*shared, *(by_part[part] for part in self._parts)]
 
     def _expire(self, *, but: object = None) -> None:
-        for subtree in self._agent.requests.subtrees if self._agent else ():
+        """Drop the cached values of all subtrees, except the subtree whose root is `but`."""
+        if self._agent is None:
+            return
+        for subtree in self._agent.requests.subtrees:
             if subtree.root != but:
                 subtree.expire()
 
@@ -150,9 +162,8 @@ class SnmpComponent(Component):
         for name, status in state.dump.status.instances.items():  # these were up before SNMP was
             if status["state"] in ("BACKUP", "MASTER"):
                 self._up_since.setdefault(name, now - status["age_seconds"])
-        return list(
-            rfc.routers(state, self._up_since, self._agent.master_started_at if self._agent else 0, now)
-        )
+        master_started_at = self._agent.master_started_at if self._agent else 0
+        return list(rfc.routers(state, self._up_since, master_started_at, now))
 
     async def _read_v2(self) -> list[Column]:
         state = await self._read_state()
@@ -165,20 +176,23 @@ class SnmpComponent(Component):
     # ------------------------------------------------------------ SET
 
     async def _set_weight(self, row: Server, weight: int) -> Undo:
-        """Create an override on this node. The weight of the configuration ends it."""
-        balancer, vs, endpoint = self._context.balancer, row.service.vs, row.config.endpoint
+        """Set a weight by an override on this node. Setting the configured weight deletes the override."""
+        balancer = self._context.balancer
+        vs = row.service.vs
+        endpoint = row.config.endpoint
         request = {
             "action": "weight", "service": vs_name(vs), "server": str(endpoint), "weight": weight,
             "reason": "", "seconds": 0, "local": True, "force": False,
         }  # fmt: skip
-        requests, present = OverrideRequests(balancer, None), balancer.overrides.overrides.of(vs, endpoint)
-        is_own_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
+        requests = OverrideRequests(balancer, None)
+        present = balancer.overrides.overrides.of(vs, endpoint)
+        is_configured_weight = row.state is not None and weight == row.state.weight == row.state.rs.weight
         store = balancer.overrides
         before = list(store.overrides)
         try:
-            if is_own_weight and present is not None and present.by == BY:
+            if is_configured_weight and present is not None and present.by == BY:
                 await requests.delete(request, BY)
-            elif present is not None or not is_own_weight:
+            elif present is not None or not is_configured_weight:
                 await requests.create(request, BY)
         except ApiError as error:
             raise KeepaliveError(error.message) from None
@@ -186,11 +200,11 @@ class SnmpComponent(Component):
 
         async def undo() -> None:
             """Restore the overrides themselves: a weight does not tell who set it, nor until when."""
-            wanted = {
-                key: [override for override in before if override.key == key]
-                for key in changed
-                if all(override.by == BY or override in before for override in store.overrides.all_of(key))
-            }
+            wanted = {}
+            for key in changed:
+                # Leave a server alone if someone else has given it an override meanwhile.
+                if all(override.by == BY or override in before for override in store.overrides.all_of(key)):
+                    wanted[key] = [override for override in before if override.key == key]
             if wanted:
                 await store.change(wanted, BY)
 
@@ -210,18 +224,23 @@ class SnmpComponent(Component):
     # ------------------------------------------------------------ traps
 
     def _traps(self, *parts: str) -> bool:
+        """Return whether traps are enabled for any of these parts."""
         return self._config.global_defs.enable_traps and not self._parts.isdisjoint(parts)
 
     def _send(self, trap: traps.Trap) -> None:
         if self._agent is not None:
             router_id = variables(GLOBAL, GLOBALS, self._config.global_defs, ROUTER_ID, index=SCALAR)
-            self._agent.send_trap(trap[0], [*trap[1], *router_id])
+            oid, trap_variables = trap
+            self._agent.send_trap(oid, [*trap_variables, *router_id])
 
     def on_events(self, events: Sequence[Event]) -> None:
-        for event in filter(traps.has_trap, events if self._traps("checker") else ()):
+        if not self._traps("checker"):
+            return
+        for event in filter(traps.has_trap, events):
             name = vs_name(event.vs)
             if name not in self._services:
-                self._services = {name: None, **{vs_name(s.vs): s for s in self._context.balancer.services}}
+                self._services = {vs_name(state.vs): state for state in self._context.balancer.services}
+                self._services.setdefault(name, None)
             if service := self._services[name]:
                 with log.guard(self.name):
                     self._send(traps.of_event(event, Service(service, self._context)))
@@ -249,9 +268,11 @@ class SnmpComponent(Component):
                 self._reporter = asyncio.create_task(self._report_masters(), name="snmp traps")
 
     async def _report_masters(self) -> None:
-        """The traps of the RFCs need the interface and the address, which the VRRP process has."""
+        """Send the RFCs' traps for new masters. They need the interface and the address, which must be
+        fetched from the VRRP process."""
         while self._new_masters:
-            names, self._new_masters = self._new_masters, set()
+            names = self._new_masters
+            self._new_masters = set()
             try:
                 rows = self._routers(await self._read_state())
             except KeepaliveError as error:

@@ -1,4 +1,7 @@
-"""The global objects of keepalived's MIB."""
+"""The global objects of keepalived's MIB.
+
+The keys of the tables are the numbers of the objects in KEEPALIVED-MIB; `common` explains the form.
+"""
 
 from __future__ import annotations
 

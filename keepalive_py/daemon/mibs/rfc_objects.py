@@ -1,4 +1,7 @@
-"""The VRRP MIBs of RFC 2787 (instances of version 2) and RFC 6527 (all instances). Pure."""
+"""The VRRP MIBs of RFC 2787 (instances of version 2) and RFC 6527 (all instances). Pure.
+
+The keys of the tables are the numbers of the columns in these MIBs; `common` explains the form.
+"""
 
 from __future__ import annotations
 
@@ -15,19 +18,28 @@ from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.instance import Instance, instances
 from keepalive_py.wire.agentx import Oid, Type
 
-V2, V3 = (1, 3, 6, 1, 2, 1, 68), (1, 3, 6, 1, 2, 1, 207)
-V2_ENTRY, V3_ENTRY, V3_STATISTICS_ENTRY = (*V2, 1, 3, 1), (*V3, 1, 1, 1, 1), (*V3, 1, 2, 5, 1)
+V2 = (1, 3, 6, 1, 2, 1, 68)
+V3 = (1, 3, 6, 1, 2, 1, 207)
+V2_ENTRY = (*V2, 1, 3, 1)
+V3_ENTRY = (*V3, 1, 1, 1, 1)
+V3_STATISTICS_ENTRY = (*V3, 1, 2, 5, 1)
 STATES: Final = {"INIT": 1, "FAULT": 1, "BACKUP": 2, "MASTER": 3}
 ACTIVE: Final = 1  # RowStatus
-NEVER_MASTER, BY_PRIORITY, NO_RESPONSE = 0, 1, 3
+# The reasons why a router has become master.
+NEVER_MASTER = 0
+BY_PRIORITY = 1
+NO_RESPONSE = 3
 PROTOCOL_ERRORS: Final = {"ip_ttl_err": 1, "version_err": 2, "checksum_err": 3}
 SHARED_ERRORS: Final = ("checksum_err", "version_err", "vrid_err")
 REFRESH_RATE: Final = 1000  # ms
 
 
 class Router(NamedTuple):
-    """A row. `up_at` is the uptime of the master agent at which it began to work, `up_for` the time since
-    then, both in seconds."""
+    """A row: one VRRP instance.
+
+    `up_at` is the uptime of the SNMP master agent when the instance began to work, and `up_for` is the time
+    since then. Both are in seconds.
+    """
 
     instance: Instance
     ifindex: int
@@ -41,11 +53,14 @@ class Router(NamedTuple):
 
     @property
     def v3_index(self) -> Oid:
-        return *self.v2_index, 2 if self.instance.router.family is Family.INET6 else 1
+        address_type = 2 if self.instance.router.family is Family.INET6 else 1
+        return *self.v2_index, address_type
 
     def address(self, field: str) -> Content:
         text = self.instance.status[field]
-        return ip_address(text) if text else bytes(16 if self.instance.router.family is Family.INET6 else 4)
+        if text:
+            return ip_address(text)
+        return bytes(16 if self.instance.router.family is Family.INET6 else 4)  # all zeros
 
     def master(self) -> Content:
         return self.address("source" if self.instance.is_master else "master")
@@ -122,11 +137,13 @@ def routers(state: State, up_since: Mapping[str, float], master_since: float, no
 
 
 def _addresses(entry: Oid, rows: Mapping[Oid, Router]) -> list[Column]:
-    """As in keepalived, the index has the bytes of the address without their number."""
-    found = {
-        (*key, *each.packed): ACTIVE for key, row in rows.items() for each in row.instance.router.addresses
-    }
-    return table(entry, found, {2: (INTEGER, int)})
+    """Return the table of addresses. As in keepalived, an index has the bytes of the address without a length
+    before them."""
+    row_statuses: dict[Oid, int] = {}
+    for index, row in rows.items():
+        for address in row.instance.router.addresses:
+            row_statuses[(*index, *address.packed)] = ACTIVE
+    return table(entry, row_statuses, {2: (INTEGER, int)})
 
 
 def _errors(entry: Oid, kind: Type, errors: Mapping[str, int]) -> list[Column]:
@@ -135,8 +152,8 @@ def _errors(entry: Oid, kind: Type, errors: Mapping[str, int]) -> list[Column]:
     return table(entry, {SCALAR: counts}, columns)
 
 
-def v2_columns(every: list[Router], errors: Mapping[str, int], sends_traps: bool) -> list[Column]:
-    rows = {row.v2_index: row for row in every if row.instance.router.version == 2}
+def v2_columns(all_routers: list[Router], errors: Mapping[str, int], sends_traps: bool) -> list[Column]:
+    rows = {row.v2_index: row for row in all_routers if row.instance.router.version == 2}
     counters = {number: _count(Type.COUNTER32, name) for number, name in enumerate(V2_COUNTERS, 1)}
     return [
         *table((*V2, 1), {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
@@ -147,8 +164,8 @@ def v2_columns(every: list[Router], errors: Mapping[str, int], sends_traps: bool
     ]
 
 
-def v3_columns(every: list[Router], errors: Mapping[str, int]) -> list[Column]:
-    rows = {row.v3_index: row for row in every}
+def v3_columns(all_routers: list[Router], errors: Mapping[str, int]) -> list[Column]:
+    rows = {row.v3_index: row for row in all_routers}
     return [
         *table(V3_ENTRY, rows, V3_ROUTERS),
         *_addresses((*V3, 1, 1, 2, 1), rows),

@@ -1,4 +1,8 @@
-"""The tables of routes, next hops and rules in keepalived's MIB. Pure."""
+"""The tables of routes, next hops and rules in keepalived's MIB. Pure.
+
+The keys of ROUTES, HOPS and RULES are the numbers of the columns in KEEPALIVED-MIB; `common` explains the
+form. The private functions build the readers of these columns.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,11 @@ LOCKS: Final = ("mtu", "advmss", "rtt", "rttvar", "reordering", "cwnd", "ssthres
 
 
 class Row(NamedTuple):
-    """A route, next hop or rule. `values` are its attributes and metrics, `link` is {} without one."""
+    """A route, next hop or rule.
+
+    `item` is its configuration, and `values` are its attributes and metrics by name. `link` describes its
+    interface, or is {}. `is_set` says whether it is installed.
+    """
 
     item: Any
     values: Mapping[str, Any]
@@ -40,19 +48,23 @@ class Row(NamedTuple):
 
 
 def _value(name: str, default: int | None = None) -> Callable[[Row], Content]:
+    """Read an attribute as it is."""
     return lambda row: row.values.get(name, default)
 
 
 def _part(name: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
+    """Read an attribute through `read`, if the row has it."""
     return lambda row: read(row.values[name]) if name in row.values else None
 
 
 def _prefix(field: str, read: Callable[[Any], Content]) -> Callable[[Row], Content]:
+    """Read a prefix of the row's `item` through `read`, if it is set."""
     return lambda row: None if getattr(row.item, field) is None else read(getattr(row.item, field))
 
 
 def _table(name: int | str) -> int | None:
-    """Other names are resolved only by the process that sets the route."""
+    """Return the number of a routing table. Names outside TABLES are resolved only by the process that sets
+    the route."""
     return name if isinstance(name, int) else TABLES.get(name)
 
 
@@ -62,16 +74,20 @@ def _scope(row: Row) -> int:
 
 
 def _metric(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content]]]]:
+    """Yield the column of a metric with its number, and the column of its lock if it has one."""
+
+    def is_locked(row: Row) -> Content:
+        if name not in row.values:
+            return None
+        return truth(row.values.get("lock", 0) & (1 << LOCKABLE[name]))
+
     yield METRICS[name], (GAUGE, _part(name, lambda value: value // TIMES.get(name, 1)))
     if name in LOCKS:
-        bit = 1 << LOCKABLE[name]
-        yield (
-            METRICS[name] + 1,
-            (INTEGER, lambda row: truth(row.values.get("lock", 0) & bit) if name in row.values else None),
-        )
+        yield METRICS[name] + 1, (INTEGER, is_locked)
 
 
 def _realms(first: int) -> Columns[Row]:
+    """Return the columns of the two realms, which are the low and the high 16 bits of `flow`."""
     return {
         first: (GAUGE, _part("flow", lambda flow: flow & 0xFFFF)),
         first + 1: (GAUGE, _part("flow", lambda flow: flow >> 16 or None)),
@@ -79,6 +95,7 @@ def _realms(first: int) -> Columns[Row]:
 
 
 def _selector(first: int, field: str) -> Columns[Row]:
+    """Return the columns of a rule's prefix: address type, address and length."""
     return {
         first: (INTEGER, _prefix(field, lambda prefix: address_type(prefix.ip))),
         first + 1: (STRING, _prefix(field, lambda prefix: prefix.ip)),
@@ -87,6 +104,7 @@ def _selector(first: int, field: str) -> Columns[Row]:
 
 
 def _range(first: int, name: str) -> Columns[Row]:
+    """Return the columns of the two ends of a range."""
     return {
         first: (GAUGE, _part(name, lambda ends: ends[0])),
         first + 1: (GAUGE, _part(name, lambda ends: ends[1])),
@@ -94,8 +112,16 @@ def _range(first: int, name: str) -> Columns[Row]:
 
 
 def _destination(row: Row) -> Content:
-    prefix = row.item.destination
-    return bytes(4 if row.item.family is Family.INET else 16) if prefix is None else prefix.ip
+    if row.item.destination is None:  # a default route
+        return bytes(4 if row.item.family is Family.INET else 16)
+    address: Content = row.item.destination.ip
+    return address
+
+
+def _route_type(row: Row) -> Content:
+    if row.item.next_hops:
+        return SEVERAL_HOPS
+    return ROUTE_TYPES.get(row.values.get("type", "unicast"))
 
 
 ROUTES: Final[Columns[Row]] = {
@@ -106,12 +132,7 @@ ROUTES: Final[Columns[Row]] = {
     7: (STRING, _value("prefsrc")),
     8: (GAUGE, _value("priority", 0)),
     9: (INTEGER, _scope),
-    10: (
-        INTEGER,
-        lambda row: (
-            SEVERAL_HOPS if row.item.next_hops else ROUTE_TYPES.get(row.values.get("type", "unicast"))
-        ),
-    ),
+    10: (INTEGER, _route_type),
     11: (INTEGER, lambda row: row.link.get("ifindex")),
     12: (STRING, lambda row: row.item.interface),
     13: (GAUGE, lambda row: _table(row.values.get("table", "main"))),
@@ -165,9 +186,12 @@ RULES: Final[Columns[Row]] = {
 
 def route_columns(state: State) -> list[Column]:
     """Static routes and rules have the instance number 0."""
-    config, links, present = state.config, links_of(state), state.dump.routes
+    config = state.config
+    links = links_of(state)
+    present = state.dump.routes
     owners = [(None, config.static_routes, config.static_rules)] + [
-        (each.router.name, each.block.virtual_routes, each.block.virtual_rules) for each in instances(state)
+        (instance.router.name, instance.block.virtual_routes, instance.block.virtual_rules)
+        for instance in instances(state)
     ]
     routes: dict[Oid, Row] = {}
     hops: dict[Oid, Row] = {}
@@ -177,9 +201,9 @@ def route_columns(state: State) -> list[Column]:
             values = dict((*route.attributes, *route.metrics))
             link = links.get(route.interface or "", {})
             routes[owner, number] = Row(route, values, link, (name, route.text) in present)
-            for place, hop in enumerate(route.next_hops, 1):
+            for hop_number, hop in enumerate(route.next_hops, 1):
                 values = {"flow": hop.realms} if hop.realms else {}
-                hops[owner, number, place] = Row(hop, values, links.get(hop.interface or "", {}))
+                hops[owner, number, hop_number] = Row(hop, values, links.get(hop.interface or "", {}))
         for number, rule in enumerate(its_rules, 1):
             rules[owner, number] = Row(rule, dict(rule.attributes), {}, (name, rule.text) in present)
     return [

@@ -1,4 +1,8 @@
-"""The traps, each as its name and its variables. Those of keepalived's MIB name columns without an index."""
+"""Builds the SNMP traps, each as its OID and its variables. `component` sends them.
+
+The traps of keepalived's MIB name their columns without an index. A bare number here is a column of the table
+that stands beside it, from `check_objects`, `vrrp_objects` or `rfc_objects`.
+"""
 
 from __future__ import annotations
 
@@ -47,7 +51,8 @@ def of_instance(block: VrrpInstance, state: str) -> Trap:
 
 def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
     if "rfcv2" in parts and row.instance.router.version == 2:
-        yield (*rfc.V2, 0, 1), [*variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, 7, index=row.v2_index)]
+        address = variables(rfc.V2_ENTRY, rfc.V2_ROUTERS, row, 7, index=row.v2_index)
+        yield (*rfc.V2, 0, 1), list(address)
     if "rfcv3" in parts:
         address = variables(rfc.V3_ENTRY, rfc.V3_ROUTERS, row, 3, index=row.v3_index)
         reason = variables(rfc.V3_STATISTICS_ENTRY, rfc.V3_STATISTICS, row, 2, index=row.v3_index)
@@ -55,6 +60,7 @@ def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
 
 
 def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap]:
+    """Yield the traps for a refused advert. That of RFC 2787 exists only for a sender with IPv4."""
     if "rfcv2" in parts and error in AUTHENTICATION_ERRORS and ":" not in sender:
         source = Variable((*rfc.V2, 1, 5, 0), Type.IP_ADDRESS, ip_address(sender).packed)
         yield (*rfc.V2, 0, 2), [source, Variable((*rfc.V2, 1, 6, 0), INTEGER, AUTHENTICATION_ERRORS[error])]
@@ -63,18 +69,22 @@ def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap
 
 
 def has_trap(event: events.Event) -> bool:
-    return type(event) in QUORUM_STATES or (
-        isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False) and not event.rs.is_leaving
-    )
+    if type(event) in QUORUM_STATES:
+        return True
+    return isinstance(event, SERVER_EVENTS) and not getattr(event, "quiet", False) and not event.rs.is_leaving
 
 
 def of_event(event: events.Event, service: Service) -> Trap:
-    place = (5, 6, 7) if service.vs.endpoint else (3, 4)
-    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, *place, 8)
-    counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)
+    """Return the trap for a change of a real server's state, or of a quorum."""
+    # The service's type, then its address and port, or its group and firewall mark, and then its protocol.
+    location_columns = (5, 6, 7) if service.vs.endpoint else (3, 4)
+    identity = variables(SERVICE_ENTRY, SERVICES, service, 2, *location_columns, 8)
+    counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)  # the servers that are up, and all servers
     if isinstance(event, events.ServerEvent):
-        server = variables(SERVER_ENTRY, SERVERS, Server(service, event.rs, None), 3, 4, 5)
+        server_row = Server(service, event.rs, None)
+        server = variables(SERVER_ENTRY, SERVERS, server_row, 3, 4, 5)  # address type, address and port
         status = Variable((*SERVER_ENTRY, 6), INTEGER, truth(isinstance(event, events.ServerUp)))
         return (*CHECK, 5, 0, 1), [*server, status, *identity, *counts]
     status = Variable((*SERVICE_ENTRY, 23), INTEGER, QUORUM_STATES[type(event)])
-    return (*CHECK, 5, 0, 2), [*identity, status, *variables(SERVICE_ENTRY, SERVICES, service, 22), *counts]
+    quorum = variables(SERVICE_ENTRY, SERVICES, service, 22)
+    return (*CHECK, 5, 0, 2), [*identity, status, *quorum, *counts]

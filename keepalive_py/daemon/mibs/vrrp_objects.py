@@ -1,4 +1,7 @@
-"""The tables of VRRP in keepalived's MIB, but those of `route_objects`. Pure."""
+"""The tables of VRRP in keepalived's MIB, except routes and rules, which are in `route_objects`. Pure.
+
+The keys of the tables are the numbers of the columns in KEEPALIVED-MIB; `common` explains the form.
+"""
 
 from __future__ import annotations
 
@@ -27,12 +30,16 @@ from keepalive_py.wire.agentx import Oid
 
 Links = Mapping[str, Mapping[str, Any]]
 
-GROUP_ENTRY, INSTANCE_ENTRY = (*VRRP, 1, 1), (*VRRP, 3, 1)
-PRIORITY, PREEMPT = 7, 13
+GROUP_ENTRY = (*VRRP, 1, 1)
+INSTANCE_ENTRY = (*VRRP, 3, 1)
+# The columns of an instance that SET can change.
+PRIORITY = 7
+PREEMPT = 13
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 5, "DELETED": 6}
 SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}  # of the kernel to InetScopeType: global, site, link, host
 PARAMETER_MATCHES: Final = {None: 0, "exact": 1, "partial": 2, "initial": 3}
-# What is tracked: the table for instances, that for sync groups, and the column of the name.
+# For each kind of tracked thing: the number of the instances' table, the number of the sync groups' table,
+# and the column of the name in both.
 TRACKED: Final = {
     "interface": (4, 14, 1), "script": (5, 15, 2), "file": (12, 16, 2), "bfd": (17, 19, 2),
     "process": (20, 22, 2),
@@ -40,11 +47,19 @@ TRACKED: Final = {
 
 
 class Placed(NamedTuple):
-    """An address with the link that it belongs on; {} if that does not exist."""
+    """A row of the table of addresses. `link` describes its interface, or is {} if that does not exist."""
 
     line: VirtualAddress
     link: Mapping[str, Any]
     is_advertised: bool
+
+
+class TrackLine(NamedTuple):
+    """A row of a table of tracked things."""
+
+    name: str
+    weight: int
+    reverse: bool
 
 
 def initial_state(block: VrrpInstance) -> int:
@@ -62,6 +77,7 @@ def _has_scripts(block: VrrpInstance | SyncGroup) -> int:
 
 
 def _syncs(row: Instance) -> str | None:
+    """Return the interface of the IPVS sync daemon, if the daemon follows this instance."""
     daemon = row.defs.lvs_sync_daemon
     return daemon.interface if daemon and daemon.instance == row.router.name else None
 
@@ -122,16 +138,17 @@ def links_of(state: State) -> Links:
 
 
 def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
-    every, links = list(instances(state)), links_of(state)
-    addresses = nested(_addresses(each, links) for each in every)
+    all_instances = list(instances(state))
+    links = links_of(state)
+    addresses = nested(_addresses(instance, links) for instance in all_instances)
     default = state.settings.interfaces.default_interface
     for number, line in enumerate(state.config.static_addresses, 1):
         addresses[0, number] = Placed(line, links.get(line.interface or default, {}), False)
     return [
-        *table(INSTANCE_ENTRY, numbered(every), INSTANCES, setters),
+        *table(INSTANCE_ENTRY, numbered(all_instances), INSTANCES, setters),
         *table((*VRRP, 6, 1), addresses, ADDRESSES),
         *_groups(state),
-        *_tracking(state, every),
+        *_tracking(state, all_instances),
         *_trackers(state),
     ]
 
@@ -148,7 +165,8 @@ def _sync_groups(state: State) -> list[SyncGroup]:
 
 
 def _groups(state: State) -> list[Column]:
-    defs, states = state.config.global_defs, state.dump.status.groups
+    defs = state.config.global_defs
+    states = state.dump.status.groups
     columns: Columns[SyncGroup] = {
         2: (STRING, lambda row: row.name),
         3: (INTEGER, lambda row: STATES[states.get(row.name, "INIT")]),
@@ -170,31 +188,36 @@ def _groups(state: State) -> list[Column]:
     ]
 
 
-def _tracking(state: State, every: list[Instance]) -> Iterator[Column]:
-    """Yield the tables of what each instance and each sync group names."""
+def _tracking(state: State, all_instances: list[Instance]) -> Iterator[Column]:
+    """Yield the tables of the `track_*` lines of the instances and the sync groups."""
     config = state.config
     blocks: Mapping[str, Mapping[str, Any]] = {
         "interface": {}, "script": config.vrrp_scripts, "file": config.track_files,
         "bfd": config.bfd_instances, "process": config.vrrp_processes,
     }  # fmt: skip
-    for kind, (own, shared, first) in TRACKED.items():
-        columns: Columns[tuple[str, int, bool]] = {
-            first: (STRING, lambda row: row[0]),
-            first + 1: (INTEGER, lambda row: row[1]),
-            first + 2: (INTEGER, lambda row: truth(row[2])),
+    instance_blocks = [instance.block for instance in all_instances]
+    for kind, (instance_table, group_table, name_column) in TRACKED.items():
+        columns: Columns[TrackLine] = {
+            name_column: (STRING, lambda row: row.name),
+            name_column + 1: (INTEGER, lambda row: row.weight),
+            name_column + 2: (INTEGER, lambda row: truth(row.reverse)),
         }
-        for number, users in ((own, [each.block for each in every]), (shared, _sync_groups(state))):
-            rows: dict[Oid, tuple[str, int, bool]] = {}
-            for (user, place), line in nested(getattr(each, f"track_{kind}") for each in users).items():
+        for table_number, users in ((instance_table, instance_blocks), (group_table, _sync_groups(state))):
+            lines = nested(getattr(user, f"track_{kind}") for user in users)
+            rows: dict[Oid, TrackLine] = {}
+            for index, line in lines.items():
+                # What the line does not set comes from the tracked block.
                 block = blocks[kind].get(line.name)
                 weight = first_set(line.weight, getattr(block, "weight", 0))
                 reverse = first_set(line.reverse, getattr(block, "reverse", False))
-                rows[user, place] = line.name, weight, reverse
-            yield from table((*VRRP, number, 1), rows, columns)
+                rows[index] = TrackLine(line.name, weight, reverse)
+            yield from table((*VRRP, table_number, 1), rows, columns)
 
 
 def _trackers(state: State) -> Iterator[Column]:
-    config, values = state.config, state.values
+    """Yield the tables of the scripts, files, BFD instances and processes that can be tracked."""
+    config = state.config
+    values = state.values
     yield from table((*VRRP, 9, 1), numbered(config.vrrp_scripts.values()), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: quoted(row.script)),
@@ -205,7 +228,7 @@ def _trackers(state: State) -> Iterator[Column]:
         8: (GAUGE, lambda row: row.fall),
         9: (INTEGER, lambda row: truth(row.reverse)),
     })  # fmt: skip
-    files = (each for each in config.track_files.values() if ("file", each.name) in values)
+    files = (file for file in config.track_files.values() if ("file", file.name) in values)
     yield from table((*VRRP, 13, 1), numbered(files), {
         2: (STRING, lambda row: row.name),
         3: (STRING, lambda row: row.path),

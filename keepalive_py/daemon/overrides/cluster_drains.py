@@ -28,7 +28,7 @@ def drain_name(override: Override) -> str:
 
 
 class ClusterDrains(Component):
-    """The component. It counts connections only while such a drain has some."""
+    """The component that counts the remaining connections of cluster-wide drains, until each has none."""
 
     name: ClassVar[str] = "cluster drains"
 
@@ -43,13 +43,16 @@ class ClusterDrains(Component):
         """Return the names of the drains that are known to be complete, and start to count the others."""
         overrides = list(self._balancer.overrides.overrides)
         if overrides != self._overrides:  # a server may have been back meanwhile
-            self._overrides, self._complete = overrides, set()
+            self._overrides = overrides
+            self._complete = set()
         if self._pending() and (self._task is None or self._task.done()):
             self._task = start_loop(self._count, self.name)
         return sorted(map(drain_name, self._complete))
 
     def _pending(self) -> list[Override]:
-        drains = (each for each in self._overrides if each.cluster and each.action is Action.DRAIN)
+        drains = (
+            override for override in self._overrides if override.cluster and override.action is Action.DRAIN
+        )
         return [drain for drain in drains if drain not in self._complete]
 
     async def _count(self) -> None:
@@ -61,7 +64,8 @@ class ClusterDrains(Component):
             await asyncio.sleep(pace.after(time.monotonic() - began))
 
     async def _count_once(self, pending: list[Override]) -> None:
-        overrides, writer = self._overrides, self._balancer.writer
+        overrides = self._overrides
+        writer = self._balancer.writer
         await writer.wait_synced()
         try:
             counters = await read_counters(self._balancer, pending)

@@ -1,4 +1,8 @@
-"""Requests of operators to drain a virtual address, or all of them: BGP withdraws them, and VRRP yields."""
+"""Requests of operators to drain a virtual address, or all of them.
+
+BGP withdraws a drained address, and VRRP gives it to a peer. An address can have several drains, with
+different reasons. `control_backend` passes the requests here, and `Node.drains` stores the result.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +26,8 @@ Json = dict[str, Any]
 
 
 class DrainRequests:
-    """Requests name a `vip`, or the `node` for all addresses. They raise ApiError."""
+    """The handlers of these requests. A request names a `vip`, or the `node` for all addresses. The methods
+    raise ApiError."""
 
     def __init__(
         self, node: Node, event_log: EventLog, unmanaged_exports: Callable[[], Iterable[Address]] = tuple
@@ -37,11 +42,13 @@ class DrainRequests:
                 "bad-target",
                 f"an address and the node can be drained; `{request['action']}` is for a server",
             )
-        name, now = _name(request), time.time()
+        name = _name(request)
+        now = time.time()
         self._check_held(name)
         expires_at = now + request["seconds"] if request["seconds"] else 0.0
         drain = Drain(by, request["reason"], now, expires_at)
-        present, keep_others = self._node.drains.all_of(name, now), bool(request.get("keep_others"))
+        present = self._node.drains.all_of(name, now)
+        keep_others = bool(request.get("keep_others"))
         replaced = [other for other in present if replaces(drain, other, keep_others=keep_others)]
         self._node.drains.set(name, [*(other for other in present if other not in replaced), drain])
         reason = f": {drain.reason}" if drain.reason else ""
@@ -55,7 +62,7 @@ class DrainRequests:
         }
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
-        """End the drain of one reason. Those of other reasons stay, and the answer names them."""
+        """End the drain with one reason. Drains with other reasons stay, and the answer names them."""
         name = _name(request)
         drains = self._node.drains.all_of(name, time.time())
         if not drains:
@@ -77,6 +84,7 @@ class DrainRequests:
         }
 
     def describe(self) -> list[shapes.Json]:
+        """Return all drains, each with the state of its addresses and of their export by BGP."""
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = {
             str(held.address): {"state": held.export.state.value, "evidence": held.export.evidence}
@@ -87,17 +95,17 @@ class DrainRequests:
             if vip not in states:
                 evidence = f"{vip} is still exported, and in no `prefix` of bgp_announcer"
                 exports[vip] = {"state": ExportState.NOT_VERIFIED.value, "evidence": evidence}
-        return [
-            {
-                **_as_json(name, drain),
-                "states": {vip: state for vip, state in states.items() if name in (vip, ALL)},
-                "exports": {vip: export for vip, export in exports.items() if name in (vip, ALL)},
-            }
-            for name in self._node.drains.current
-            for drain in self._node.drains.all_of(name, time.time())
-        ]
+        described: list[shapes.Json] = []
+        for name in self._node.drains.current:
+            for drain in self._node.drains.all_of(name, time.time()):
+                row = _as_json(name, drain)
+                row["states"] = {vip: state for vip, state in states.items() if name in (vip, ALL)}
+                row["exports"] = {vip: export for vip, export in exports.items() if name in (vip, ALL)}
+                described.append(row)
+        return described
 
     def _check_held(self, name: str) -> None:
+        """Raise ApiError unless BGP or VRRP manages this address on this node."""
         if not self._node.has_holders:
             raise unavailable(
                 "no address is announced here: there is no bgp_announcer and no vrrp_instance",
@@ -109,7 +117,7 @@ class DrainRequests:
 
 
 def _name(request: Mapping[str, Any]) -> str:
-    """Return the name that the drains have for the target."""
+    """Return the key under which the request's drain is stored: the address, or ALL for the node."""
     try:
         return ALL if request["node"] else str(parse_address(str(request["vip"])))
     except ValueError:

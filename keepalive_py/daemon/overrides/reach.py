@@ -1,4 +1,4 @@
-"""The other nodes that an override of this node does not reach."""
+"""Finds out whether other nodes share this node's clients, so that an override here does not reach them."""
 
 from __future__ import annotations
 

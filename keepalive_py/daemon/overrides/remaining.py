@@ -1,4 +1,4 @@
-"""The clients that a drained server still has on this node. What is not known is not counted as none."""
+"""Counts the connections that a drained server still has on this node. An unknown count is never 0."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["Remaining", "count_of_server", "count_remaining", "keys_named_by", "keys_of", "read_counters"]
 
-# Their inactive connections are being closed. Flows of UDP, which a fwmark can have, are never active.
+# For these protocols only active connections count, because the inactive ones are being closed. UDP flows,
+# which a fwmark service can also have, are never active, so there the inactive ones count too.
 WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
 
 
 class Remaining(NamedTuple):
-    """`connections` is None if it is not known, or can still grow; `obstacle` then says why."""
+    """A count of connections. It is None if it is unknown or can still grow; `obstacle` then says why."""
 
     connections: int | None
     obstacle: str = ""
@@ -31,15 +32,19 @@ class Remaining(NamedTuple):
 
 def keys_of(balancer: LoadBalancer, services: Iterable[ServiceState]) -> list[ServiceKey]:
     """Return the services of the table that belong to these virtual servers."""
-    config, marks = balancer.running.config, balancer.desired.fwmarks
+    config = balancer.running.config
+    marks = balancer.desired.fwmarks
     return [slot.service.key for service in services for slot in slots(service.vs, config, marks)]
 
 
 async def keys_named_by(balancer: LoadBalancer, overrides: Iterable[Override]) -> list[ServiceKey]:
     """Return the services of the table in which these overrides name a server."""
     targets = {override.key for override in overrides}
-    named, time_slice = [], TimeSlice()
-    for service in balancer.services if targets else ():
+    if not targets:
+        return []
+    named = []
+    time_slice = TimeSlice()
+    for service in balancer.services:
         name = vs_name(service.vs)
         if any(targets & _targets_of(name, rs.endpoint) for rs in service.vs.real_servers):
             named.append(service)
@@ -56,7 +61,10 @@ async def read_counters(
 
 def _targets_of(service: str, server: Endpoint) -> set[Key]:
     """Return the keys of the overrides that would apply to a server of this virtual server."""
-    return {(each, spelled) for each in (service, "") for spelled in (str(server), str(server.address))}
+    with_port = str(server)
+    any_port = str(server.address)
+    any_service = ""
+    return {(service, with_port), (service, any_port), (any_service, with_port), (any_service, any_port)}
 
 
 async def count_remaining(
@@ -65,20 +73,26 @@ async def count_remaining(
     counters: Mapping[ServiceKey, ServiceCounters],
     services: Iterable[ServiceState] | None = None,
 ) -> list[Remaining]:
-    """Count for each override the connections of all servers that it names, also of those for which
-    another one is in force. With `services`, only their servers count."""
-    results, time_slice = [Remaining(0)] * len(overrides), TimeSlice()
+    """Count for each override the connections of all servers that it names, also of servers for which another
+    override is in force. With `services`, only their servers count."""
+    results = [Remaining(0)] * len(overrides)
+    time_slice = TimeSlice()
     positions = {override.key: position for position, override in enumerate(overrides)}
-    for service in balancer.services if services is None else services:
+    if services is None:
+        services = balancer.services
+    for service in services:
         name = vs_name(service.vs)
         for index, rs in enumerate(service.vs.real_servers):
             for key in positions.keys() & _targets_of(name, rs.endpoint):
-                total = results[positions[key]]
-                if total.connections is not None:
-                    own = count_of_server(balancer, service, index, counters)
-                    results[positions[key]] = (
-                        own if own.connections is None else Remaining(total.connections + own.connections)
-                    )
+                position = positions[key]
+                total = results[position].connections
+                if total is None:  # one unknown count makes the sum unknown
+                    continue
+                own = count_of_server(balancer, service, index, counters)
+                if own.connections is None:
+                    results[position] = own
+                else:
+                    results[position] = Remaining(total + own.connections)
         await time_slice.checkpoint()
     return [results[positions[override.key]] for override in overrides]
 
@@ -86,11 +100,14 @@ async def count_remaining(
 def count_of_server(
     balancer: LoadBalancer, service: ServiceState, index: int, counters: Mapping[ServiceKey, ServiceCounters]
 ) -> Remaining:
+    """Count the connections of the real server at `index`, in all IPVS services of its virtual server."""
     if obstacle := balancer.writer.error or balancer.flow_expiry.obstacle(service):
         return Remaining(None, obstacle)
-    rs, count = service.vs.real_servers[index], 0
+    rs = service.vs.real_servers[index]
+    count = 0
     for slot in slots(service.vs, balancer.running.config, balancer.desired.fwmarks):
-        key, endpoint = slot.service.key, place_in(slot, rs.endpoint, rs.forwarding)
+        key = slot.service.key
+        endpoint = place_in(slot, rs.endpoint, rs.forwarding)
         entry = balancer.writer.mirror.present.get(key)
         if entry is None or endpoint is None or endpoint not in entry.destinations:
             continue
@@ -101,5 +118,7 @@ def count_of_server(
             return Remaining(None, f"the dataplane has no counters for {endpoint} of {key}")
         if not counters[key].knows_open_connections:
             return Remaining(None, f"{balancer.writer.dataplane.name} does not report open connections")
-        count += own.active_connections + (0 if key.protocol in WITH_STATES else own.inactive_connections)
+        count += own.active_connections
+        if key.protocol not in WITH_STATES:
+            count += own.inactive_connections
     return Remaining(count)

@@ -1,4 +1,9 @@
-"""Requests of operators to drain, disable or weight real servers: checked, then applied by `overrides`."""
+"""Validates the requests to drain, disable or weight real servers, and passes them to the `store`.
+
+An override's key is a pair of texts: the virtual server ("" for all of them) and the real server (an address,
+with or without a port). A server can have several overrides with different reasons, and the strictest one
+prevails. A team is a token that is limited to some virtual servers.
+"""
 
 from __future__ import annotations
 
@@ -55,11 +60,15 @@ def no_such_reason(target: str, reason: str, present: Iterable[str]) -> ApiError
 
 
 class OverrideRequests:
-    """Requests name a `server`, and optionally a `service`. They raise ApiError. With a `membership` they
-    change all nodes of the cluster, unless they are `local`.
+    """The handlers of these requests. A request names a `server`, and optionally a `service`. The methods
+    raise ApiError.
 
-    With `names` they know only the virtual servers of these names. An override for all virtual servers then
-    becomes one for each of those, so that it leaves other users of the same server alone."""
+    With a `membership`, a request changes all nodes of the cluster, unless it is `local`.
+
+    `names` are the virtual servers of a team, and no others are visible then. A team's override for all
+    virtual servers becomes one override for each of its own, so that it does not affect other users of the
+    same real server.
+    """
 
     def __init__(
         self, balancer: LoadBalancer, membership: Membership | None, names: frozenset[str] | None = None
@@ -80,7 +89,8 @@ class OverrideRequests:
         action = Action(request["action"])
         if (action is Action.WEIGHT) != (request["weight"] is not None):
             raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
-        now, seconds = time.time(), request["seconds"]
+        now = time.time()
+        seconds = request["seconds"]
         created_at = self._store.overrides.next_stamp(now)
         overrides = [
             Override(
@@ -123,15 +133,16 @@ class OverrideRequests:
         }
 
     async def delete(self, request: Mapping[str, Any], by: str) -> Json:
-        """End the overrides of one reason. Those of other reasons stay, and the answer names them."""
+        """End the overrides with one reason. Overrides with other reasons stay, and the answer names them."""
         keys = self._find_existing(str(request["service"]), str(request["server"]))
         deleted = self._find_to_delete(keys, request, by)
         shared = [override.key for override in deleted if override.cluster]
         if self._membership is not None and shared and not request["local"]:
             await self._membership.delete_overrides(shared, by, deleted[0].reason)
         overrides = self._store.overrides
-        if left := [override for override in deleted if override in overrides.all_of(override.key)]:
-            await self._store.delete(left, by)
+        still_stored = [override for override in deleted if override in overrides.all_of(override.key)]
+        if still_stored:
+            await self._store.delete(still_stored, by)
         prevailing = dict.fromkeys(self._applying(overrides, deleted))
         return {
             "deleted": [override.as_json() for override in deleted],
@@ -143,24 +154,24 @@ class OverrideRequests:
 
     def _find_to_delete(self, keys: Sequence[Key], request: Mapping[str, Any], by: str) -> list[Override]:
         """Return at least one override of these targets; all have the same reason."""
-        found = [override for key in keys for override in self._store.overrides.all_of(key)]
-        if not found:
+        candidates = [override for key in keys for override in self._store.overrides.all_of(key)]
+        if not candidates:
             raise not_found("override of", str(request["server"]))  # a similar name is another server
         if reason := request.get("reason"):
-            reasons = [override.reason for override in found]
+            reasons = [override.reason for override in candidates]
             if reason not in reasons:
                 raise no_such_reason(str(request["server"]), reason, reasons)
-            found = [override for override in found if override.reason == reason]
+            candidates = [override for override in candidates if override.reason == reason]
         if self._names is not None:
             self._refuse_shared(keys)
-            unlocked = [override for override in found if not override.is_locked_for_team(by)]
+            unlocked = [override for override in candidates if not override.is_locked_for_team(by)]
             if not unlocked:
-                self._refuse_locked(found, by)
-            found = unlocked
+                self._refuse_locked(candidates, by)
+            candidates = unlocked
         action = Action(request.get("prefer") or "drain")
-        preferred = [override for override in found if override.action is action]
-        reason = reason_to_end(preferred or found, by)
-        return [override for override in found if override.reason == reason]
+        preferred = [override for override in candidates if override.action is action]
+        reason = reason_to_end(preferred or candidates, by)
+        return [override for override in candidates if override.reason == reason]
 
     async def describe(self, context: SnapshotContext, selector: Selector) -> list[shapes.ListedOverride]:
         """Return the overrides, each with the number of its servers and of their connections."""
@@ -168,17 +179,18 @@ class OverrideRequests:
         counts: dict[Key, Counter[str]] = {key: Counter() for key in overrides.by_key}
         if counts:
             await self._count(context, overrides, counts)
-        is_known = all(each.knows_open_connections for each in context.counters.values())
+        is_known = all(counted.knows_open_connections for counted in context.counters.values())
         services = {"", selector.service, *self._spellings(selector)}
         own = self._spellings(Selector())
-        selected = [
-            override
-            for override in overrides
-            if override.key in counts
-            if self._names is None or counts[override.key]["servers"] or override.service in own
-            if not selector.server or _is_same(selector.server, override.server)
-            if not selector.service or override.service in services
-        ]
+        selected = []
+        for override in overrides:
+            if override.key not in counts:  # it was created during the counting
+                continue
+            is_visible = self._names is None or counts[override.key]["servers"] or override.service in own
+            has_server = not selector.server or _is_same(selector.server, override.server)
+            has_service = not selector.service or override.service in services
+            if is_visible and has_server and has_service:
+                selected.append(override)
         return [
             {
                 **override.as_json(),
@@ -194,8 +206,8 @@ class OverrideRequests:
         ]
 
     async def _remaining(self, overrides: list[Override], context: SnapshotContext) -> list[Remaining]:
-        """Count what `drain --wait` waits for. The counters of the context may be older than a drain, so new
-        ones have to confirm that it is complete."""
+        """Count the connections that `drain --wait` waits for. The context's counters may be older than a
+        drain, so a count of 0 is confirmed with fresh counters."""
         if not overrides:
             return []
         results = await count_remaining(self._balancer, overrides, context.counters, self._services)
@@ -216,7 +228,10 @@ class OverrideRequests:
             return own
         # Nodes of earlier releases know only the first drain of a target, and it has the same connections.
         others = self._store.overrides.all_of(override.key)
-        first = next((each for each in others if each.cluster and each.action is Action.DRAIN), override)
+        first = next(
+            (override for override in others if override.cluster and override.action is Action.DRAIN),
+            override,
+        )
         obstacle = self._membership.drain_obstacle(drain_name(first))
         return Remaining(None, f"none on this node, {obstacle}") if obstacle else own
 
@@ -255,10 +270,12 @@ class OverrideRequests:
         if not keys:
             services = list(selector.services(self._services))
             if not services:
-                names = [vs_name(each.vs) for each in self._services[:MAX_CHOICES]]
+                names = [vs_name(known.vs) for known in self._services[:MAX_CHOICES]]
                 names += [known.vs.name for known in self._services[:MAX_CHOICES] if known.vs.name]
                 raise not_found("virtual server", service, names)
-            names = [str(each.rs.endpoint) for service in services[:50] for each in service.servers]
+            names = []
+            for selected in services[:50]:
+                names += [str(state.rs.endpoint) for state in selected.servers]
             raise not_found("real server", server, names[:MAX_CHOICES])
         if not service and self._names is None:
             return [("", name) for name in dict.fromkeys(name for _, name in keys)]
@@ -274,14 +291,14 @@ class OverrideRequests:
             service_names = service_names | {service} if service else {""}
         server_names = {name for _, name in _matching_keys(self._narrow(services, [server]), server)}
         return [
-            key
-            for key in self._store.overrides.by_key
-            if key[0] in service_names and (key[1] in server_names or _is_same(server, key[1]))
+            (its_service, its_server)
+            for its_service, its_server in self._store.overrides.by_key
+            if its_service in service_names and (its_server in server_names or _is_same(server, its_server))
         ]
 
     def _refuse_shared(self, keys: Iterable[Key]) -> None:
-        """Raise ApiError if an override would also hold for a virtual server with another name. Two blocks
-        can have one spelling, as a firewall mark in both families has."""
+        """Raise ApiError if a team's override would also apply to a virtual server that is not the team's.
+        Two blocks can have the same spelling in a key, such as a firewall mark in both families."""
         names = self._names or frozenset()
         foreign = {vs_name(service.vs) for service in self._balancer.services if service.vs.name not in names}
         for service, _ in keys:
@@ -289,15 +306,21 @@ class OverrideRequests:
                 raise out_of_scope(f"{service} also stands for a virtual server that is not this token's")
 
     def _refuse_locked(self, present: Iterable[Override], by: str) -> None:
-        """Raise ApiError if this is a team's request, and an operator has taken a server out by these."""
-        for override in present if self._names is not None else ():
+        """Raise ApiError if this is a team's request, and an operator has taken the server out."""
+        if self._names is None:
+            return
+        for override in present:
             if override.is_locked_for_team(by):
                 where = override.service or "all virtual servers"
                 raise out_of_scope(f"{override.by} has taken {override.server} out of {where}")
 
     def _find_prevailing(self, new: Sequence[Override], by: str) -> list[Override]:
-        """Return the overrides that would hold against the new ones, which all want the same. Raise ApiError
-        if they do everywhere, unless the servers are to be out: that must outlast a stricter override."""
+        """Return the overrides that would prevail over the new ones, which all have the same action and
+        weight.
+
+        Raises ApiError if the new ones would have no effect anywhere. A request to take servers out is
+        accepted even then, because it must outlast the stricter override.
+        """
         after = self._store.overrides.after(new)
         applying = dict.fromkeys(self._applying(after, new))
         prevailing = [override for override in applying if override.wants() != new[0].wants()]
@@ -309,27 +332,31 @@ class OverrideRequests:
         return prevailing
 
     def _applying(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
-        """Yield those of `overrides` that apply to the servers which the `named` ones are for."""
+        """Yield the one of `overrides` that is in force, for each server of the `named` overrides."""
         asked = Overrides()
         asked.by_key = {override.key: override for override in named}
         servers = {server for _, server in asked.by_key}
         addresses = {parse_name(server).address for server in servers}
-        for service in self._narrow(self._services, servers) if overrides.by_key else ():
-            for endpoint in (server.rs.endpoint for server in service.servers):
-                is_named = endpoint.address in addresses and asked.of(service.vs, endpoint)
-                if is_named and (applying := overrides.of(service.vs, endpoint)):
+        if not overrides.by_key:
+            return
+        for service in self._narrow(self._services, servers):
+            for state in service.servers:
+                endpoint = state.rs.endpoint
+                if endpoint.address not in addresses or not asked.of(service.vs, endpoint):
+                    continue
+                if applying := overrides.of(service.vs, endpoint):
                     yield applying
 
     def _refuse_to_empty(self, new: Sequence[Override]) -> None:
         """Raise ApiError if a virtual server would lose its last usable server."""
         present = self._store.overrides
         after = present.after(new)
-        emptied = [
-            vs_name(service.vs)
-            for service in self._narrow(self._services, [override.server for override in new])
-            if service.reported_tier is not Tier.SORRY
-            if _has_a_server(service, present) and not _has_a_server(service, after)
-        ]
+        emptied = []
+        for service in self._narrow(self._services, [override.server for override in new]):
+            if service.reported_tier is Tier.SORRY:
+                continue
+            if _has_a_server(service, present) and not _has_a_server(service, after):
+                emptied.append(vs_name(service.vs))
         if emptied:
             raise ApiError(
                 409,
@@ -371,8 +398,10 @@ def _in_table(service: ServiceState) -> list[Endpoint]:
 
 def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
     """Return whether a real server could serve under these overrides. A suppressed one would return."""
-    able = (each for each in service.servers if (each.alive or each.held) and each.ejection is None)
-    return any(permitted_weight(overrides.of(service.vs, each.rs.endpoint), each.weight) for each in able)
+    able = (server for server in service.servers if (server.alive or server.held) and server.ejection is None)
+    return any(
+        permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight) for server in able
+    )
 
 
 def _matching_keys(services: Sequence[ServiceState], text: str) -> list[Key]:
@@ -389,7 +418,8 @@ def _matching_keys(services: Sequence[ServiceState], text: str) -> list[Key]:
 
 def _is_same(text: str, server: str) -> bool:
     """Return whether `text` names the server of an override. An address without a port matches every port."""
-    name, known = parse_name(text), parse_name(server)
+    name = parse_name(text)
+    known = parse_name(server)
     if name.address is None:
         return text == server
     return name.address == known.address and name.port in (None, known.port)

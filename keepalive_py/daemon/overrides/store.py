@@ -38,7 +38,10 @@ TIMER_SLACK: Final = 0.01  # seconds that a timer may be early
 
 
 class OverrideStore(Component):
-    """`on_change` takes the overrides whose real servers need another weight now."""
+    """The component that holds this node's overrides.
+
+    `on_change` gets the overrides whose real servers need another weight now.
+    """
 
     name: ClassVar[str] = "overrides"
 
@@ -59,12 +62,12 @@ class OverrideStore(Component):
         self._clock = clock
         self._loaded = False
         self._late_restore: asyncio.Task[None] | None = None
-        self._in_grace: list[Override] = []
+        self._in_grace: list[Override] = []  # overrides whose `ends_flows_at` has not come yet
         self._write_lock = asyncio.Lock()
         self._writes: set[asyncio.Task[bool]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._retry_timer: asyncio.TimerHandle | None = None
-        self._pause = 0.0
+        self._pause = 0.0  # seconds until the next attempt to save
 
     async def prepare(self, config: Config) -> None:
         """At the start, load the overrides of the last process that have not expired."""
@@ -84,12 +87,11 @@ class OverrideStore(Component):
     def _restore(self, saved: Iterable[Override]) -> list[Override]:
         """Add the saved overrides that no newer one has replaced, and return them."""
         now = self._clock()
-        restored = [
-            override
-            for override in saved
-            if override.is_active(now)
-            if not any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
-        ]
+        restored = []
+        for override in saved:
+            is_replaced = any(newer.replaces(override) for newer in self.overrides.all_of(override.key))
+            if override.is_active(now) and not is_replaced:
+                restored.append(override)
         for override in restored:
             self.overrides.set(override.key, [override, *self.overrides.all_of(override.key)])
             log.info(f"Override restored: {_describe(override)}", server=override.server)
@@ -114,11 +116,12 @@ class OverrideStore(Component):
         assign_overrides(service, self.overrides, self._clock())
 
     def report_empty_pool(self, service: ServiceState) -> None:
+        """Report when overrides leave a virtual server without a usable server, and when that ends."""
         if service.usable and not self.emptied:
             return
         name = vs_name(service.vs)
-        staying = (each for each in service.servers if not each.rs.is_leaving)
-        is_empty = not service.usable and any(each.serving and each.weight for each in staying)
+        staying = (server for server in service.servers if not server.rs.is_leaving)
+        is_empty = not service.usable and any(server.serving and server.weight for server in staying)
         if is_empty and name not in self.emptied:
             self.emptied.add(name)
             text = f"VS {name}: every server that is up is drained or disabled"
@@ -131,7 +134,7 @@ class OverrideStore(Component):
     # ------------------------------------------------------------ requests
 
     async def put(self, *overrides: Override) -> bool:
-        """Apply these. Returns whether they are saved for a restart."""
+        """Apply these overrides. Returns whether they are saved for a restart."""
         after = self.overrides.after(overrides)
         return await self.change({override.key: after.all_of(override.key) for override in overrides}, "")
 
@@ -143,8 +146,10 @@ class OverrideStore(Component):
         await self.change(wanted, by)
 
     async def change(self, wanted: Mapping[Key, Sequence[Override]], by: str) -> bool:
-        """Give these targets exactly these overrides. `by` deletes those that go without a replacement.
-        Returns whether they are saved for a restart."""
+        """Give each key exactly the wanted overrides. Returns whether they are saved for a restart.
+
+        `by` is logged as the author of the deletion of overrides that nothing replaces.
+        """
         changed: list[Override] = []
         for key, overrides in wanted.items():
             present = self.overrides.all_of(key)
@@ -189,8 +194,9 @@ class OverrideStore(Component):
             self._expiry_timer.cancel()
             self._expiry_timer = None
         now = self._clock()
-        if moved := [override for override in self._in_grace if override.ends_flows_at <= now]:
-            self._on_change(moved)
+        grace_ended = [override for override in self._in_grace if override.ends_flows_at <= now]
+        if grace_ended:
+            self._on_change(grace_ended)
         self._in_grace = self.overrides.in_grace(now)
         times = [override.ends_flows_at for override in self._in_grace]
         end = min(filter(None, (self.overrides.next_end(), *times)), default=None)
@@ -221,8 +227,10 @@ class OverrideStore(Component):
         """Return whether the overrides are on the disk."""
         async with self._write_lock:
             # Earlier releases keep the last override of each target, so the prevailing one comes last.
-            targets = map(self.overrides.all_of, self.overrides.by_key)
-            value = {"overrides": [each.as_json() for overrides in targets for each in reversed(overrides)]}
+            entries: list[Any] = []
+            for key in self.overrides.by_key:
+                entries += (override.as_json() for override in reversed(self.overrides.all_of(key)))
+            value = {"overrides": entries}
             saved = self.is_persistent and await asyncio.to_thread(self._state.save, FILE, value)
         self._on_saved(successful=saved or not self.is_persistent)
         return saved
@@ -241,7 +249,8 @@ class OverrideStore(Component):
                 "state_not_saved",
                 "Cannot save overrides: a restart would restore the previous ones; retrying",
             )
-        self.unsaved, self._pause = not successful, 0.0 if successful else next_pause(self._pause)
+        self.unsaved = not successful
+        self._pause = 0.0 if successful else next_pause(self._pause)
         if self._retry_timer is not None:
             self._retry_timer.cancel()
             self._retry_timer = None

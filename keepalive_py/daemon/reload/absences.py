@@ -1,4 +1,8 @@
-"""How something that a new configuration lacks would change the nature of what runs. Pure."""
+"""Finds lines or files whose absence in a new configuration would silently change what runs. Pure.
+
+For example, a forgotten `protocol` turns a UDP service into a TCP service. `reload_checks` refuses such a
+reload. A virtual server's head is what its first line names: an address and port, a group or a mark.
+"""
 
 from __future__ import annotations
 
@@ -19,23 +23,27 @@ Finding = tuple[Span | None, str]
 def changes_by_absence(
     old: Config, new: Config, texts: Mapping[str, bytes], lost_file: str
 ) -> Iterator[Finding]:
-    """Yield each change with its place. `texts` are the new files, `lost_file` a deleted side file."""
+    """Yield each change with its location. `texts` are the new files, `lost_file` a deleted side file."""
     yield from _turned_to_multicast(old, new)
-    marked = set(_heads_with_default_protocol(texts))
-    suspects = [vs for vs in new.virtual_servers if vs.unwritten or lost_file or marked]
+    defaulted = set(_heads_with_default_protocol(texts))
+    suspects = [vs for vs in new.virtual_servers if vs.unwritten or lost_file or defaulted]
     if not suspects:
         return
     running = {(_head(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
-    ended = dict(running.keys() - {(_head(vs), vs.protocol) for vs in new.virtual_servers})
+    staying = {(_head(vs), vs.protocol) for vs in new.virtual_servers}
+    removed_protocols = dict(running.keys() - staying)  # by head
     for vs in suspects:
         before = running.get((_head(vs), vs.protocol))
         if before is None:
-            is_marked = vs.where is not None and (vs.where.file, vs.where.line) in marked
-            if (is_marked or "protocol" in vs.unwritten) and (protocol := ended.get(_head(vs))):
+            is_defaulted = vs.where is not None and (vs.where.file, vs.where.line) in defaulted
+            protocol = removed_protocols.get(_head(vs))
+            if protocol and (is_defaulted or "protocol" in vs.unwritten):
                 effect = f"so the running {protocol.name} service would be lost"
                 text = f"no protocol is set: {service_name(vs)} is used, {effect}: add `protocol`"
-                yield None if is_marked else vs.where, text
-        elif "forwarding" in vs.unwritten and (method := _replaced_method(before, vs)):
+                yield None if is_defaulted else vs.where, text
+            continue
+        method = _replaced_method(before, vs) if "forwarding" in vs.unwritten else ""
+        if method:
             effect = f"{service_name(vs)} would turn from {method} to {vs.forwarding.value}"
             yield vs.where, f"no lb_kind is set, so {effect}: add `lb_kind`"
         elif lost_file and before.allow_list and not vs.allow_list:
@@ -58,7 +66,7 @@ def _heads_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[s
 
 
 def _replaced_method(before: VirtualServer, vs: VirtualServer) -> str:
-    """Return the method that the default would replace, or "". Servers may have their own."""
+    """Return the forwarding method that the default would replace, or "". A server may have its own."""
     old_methods = _methods_by_server(before)
     new_methods = _methods_by_server(vs)
     if not new_methods:

@@ -15,10 +15,15 @@ __all__ = ["read_bfd_passwords"]
 
 
 def read_bfd_passwords(loaded: Loaded) -> Loaded:
-    """Fill in the passwords that stand in files. An instance whose file cannot be used is left out, with an
-    error: a BFD_CHECK that follows it then keeps its server as it is."""
+    """Fill in the passwords that are kept in files. An instance whose file cannot be used is left out, with
+    an error: a BFD_CHECK that follows the instance then leaves its server as it is."""
     config = loaded.config
-    if config is None or not any(key.file for each in config.bfd_instances.values() for key in each.keys):
+    if config is None:
+        return loaded
+    files: set[str] = set()
+    for instance in config.bfd_instances.values():
+        files.update(escaped(key.file) for key in instance.keys if key.file)
+    if not files:
         return loaded
     instances: dict[str, BfdInstance] = {}
     errors: list[Diagnostic] = []
@@ -29,7 +34,6 @@ def read_bfd_passwords(loaded: Loaded) -> Loaded:
             errors.append(_make_error(instance, str(error)))
         else:
             instances[name] = replace(instance, keys=keys)
-    files = {escaped(key.file) for each in config.bfd_instances.values() for key in each.keys if key.file}
     return replace(
         loaded,
         config=replace(config, bfd_instances=instances),

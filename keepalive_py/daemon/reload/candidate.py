@@ -1,7 +1,8 @@
-"""A file that is not installed yet, and its way from a command to the daemon.
+"""A candidate: a new text for a configuration file, which the daemon previews before it is installed.
 
-The daemon's unit may hide the original. So the command puts a copy beside the control socket, and names only
-its token. A client of the API thus cannot make the daemon read a text of its own.
+The sandbox of the daemon's systemd unit may hide the user's file. So the command puts a copy beside the
+control socket (`private_files`), and its request names only the copy's token. A client of the API therefore
+cannot make the daemon read a text of the client's choice.
 """
 
 from __future__ import annotations
@@ -43,6 +44,6 @@ class Candidate(FileSystem):
 
     @classmethod
     def fetch(cls, socket: str, token: str) -> Candidate:
-        """Raises OSError, also for a copy that another user has written."""
+        """Read the copy that `offered` has written. Raises OSError, also if another user has written it."""
         path, _, text = content_of(find_private_file(socket, token), 2 * MAX_FILE_BYTES).partition(b"\0")
         return cls(os.fsdecode(path), text)

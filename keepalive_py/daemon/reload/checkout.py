@@ -1,4 +1,4 @@
-"""What changes in a configuration that is read from a checkout in place of /etc/keepalived."""
+"""Adapts a configuration that is read from a checkout: a directory that stands for /etc/keepalived."""
 
 from __future__ import annotations
 
@@ -18,7 +18,8 @@ T = TypeVar("T")
 
 
 def require_includes(loaded: Loaded, checkout: CheckoutFiles) -> Loaded:
-    """Name the directory that was read. Without one of its includes, the result has no configuration."""
+    """Add a note that names the checkout, and make each missing include an error that leaves no
+    configuration."""
     watched = tuple(map(checkout.pattern, loaded.watched))
     meaning = f"{checkout.directory} stands for {CONFIG_DIRECTORY}"
     remedy = f"{meaning}: add the files there, or read this host's with --installed-includes"
@@ -43,7 +44,7 @@ def require_includes(loaded: Loaded, checkout: CheckoutFiles) -> Loaded:
 
 
 def with_programs_of(checkout: CheckoutFiles, config: Config) -> Config:
-    """Let checks and trackers use the scripts, functions and authorities that the checkout has."""
+    """Let checks and trackers use the checkout's copies of scripts, Python files and CA certificates."""
 
     def find(path: str) -> str:
         own = checkout.path(path)

@@ -50,7 +50,8 @@ class ConfigRequests:
         return self._reloader.applied_at
 
     def reload_state(self) -> ReloadState:
-        generation, rejected = self._reloader.history.current, self._life_cycle.rejected
+        generation = self._reloader.history.current
+        rejected = self._life_cycle.rejected
         return ReloadState(
             generation.number if generation else 0,
             self._reloader.running.loaded.capture.digest,
@@ -58,8 +59,11 @@ class ConfigRequests:
         )
 
     def status(self) -> Json:
-        reloader, life_cycle = self._reloader, self._life_cycle
-        running, rejected, options = reloader.running.loaded, life_cycle.rejected, reloader.options
+        reloader = self._reloader
+        life_cycle = self._life_cycle
+        running = reloader.running.loaded
+        rejected = life_cycle.rejected
+        options = reloader.options
         pending = rejected.verdict.pending if rejected is not None else None
         return {
             "file": options.template or options.config_file,
@@ -86,7 +90,8 @@ class ConfigRequests:
         }
 
     def _running(self) -> Json:
-        running, generation = self._reloader.running.loaded, self._reloader.history.current
+        running = self._reloader.running.loaded
+        generation = self._reloader.history.current
         return {
             "digest": running.capture.digest,
             "applied_at": round(self._reloader.applied_at, 3),
@@ -132,7 +137,7 @@ class ConfigRequests:
         with loading_config():
             preview = await asyncio.to_thread(describe, running, loaded, verdict)
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
-        failures = [] if is_on_trial else [each.text for each in self._life_cycle.hold_reasons(loaded)]
+        failures = [] if is_on_trial else [reason.text for reason in self._life_cycle.hold_reasons(loaded)]
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
         return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
 
@@ -152,7 +157,9 @@ class ConfigRequests:
             return reloader.running.loaded, loaded, await reloader.verdict(loaded)
 
     def _load(self, token: str) -> LoadedConfig:
-        reloader, options = self._reloader, self._reloader.options
+        """Load the files, with the candidate of this token if there is one. Blocks."""
+        reloader = self._reloader
+        options = self._reloader.options
         if not token:
             return reloader.with_offered_pools(reloader.load_config(options, None))
         try:
@@ -194,7 +201,7 @@ class ConfigRequests:
             "state": "failed" if result.failure else "passed",
             "failure": result.failure,
             "unverified": list(result.unverified),
-            "effects": [{"kind": kind, "where": place} for kind, place in result.effects[:MAX_SHOWN]],
+            "effects": [{"kind": kind, "where": where} for kind, where in result.effects[:MAX_SHOWN]],
         }
 
     def submit(self, request: ReloadRequest) -> Reload:
@@ -204,13 +211,15 @@ class ConfigRequests:
         self._life_cycle.stop_trials(reason)
 
     async def refusal_of_files(self) -> str:
+        """Return why a reload of the files would be refused, or "". The life cycle records a refusal."""
         running, loaded, verdict = await self._judge(lambda: self._load(""))
         if verdict.refusal and running is not None:
             await self._life_cycle.note_refusal(loaded, verdict)
         return verdict.refusal
 
     async def runs_text(self, path: str, content: bytes) -> bool:
-        """Raises OSError if the disk does not answer: the file may be read through a link."""
+        """Return whether the running configuration has this content for the file. Following links touches the
+        disk, so this raises OSError if the disk does not answer."""
         capture = self._reloader.running.loaded.capture
         return await disk.run(path, lambda: has_text(capture, path, content))
 
@@ -223,6 +232,7 @@ class ConfigRequests:
         return await self._reloader.offer_pools(pools)
 
     async def _answer(self, reload: Reload) -> Json:
+        """Wait for the reload, at most RELOAD_TIMEOUT, and return the status."""
         finished, _ = await asyncio.wait((reload.outcome,), timeout=RELOAD_TIMEOUT)
         if reload.outcome.cancelled():
             raise unavailable(STOPPING)

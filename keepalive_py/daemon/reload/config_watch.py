@@ -17,8 +17,11 @@ __all__ = ["ConfigWatch"]
 
 
 class ConfigWatch(Component):
-    """Calls `reload` after a change. It is told about every configuration that was read, also a rejected one:
-    that one is repaired next."""
+    """The component that calls `reload` after a change of the files.
+
+    It is told about every configuration that was read, also a rejected one, because the operator will correct
+    those files next.
+    """
 
     name: ClassVar[str] = "config_watch"
 

@@ -1,4 +1,7 @@
-"""Which files operators have changed between two snapshots of a configuration."""
+"""Finds the edit between two snapshots of a configuration: the files that operators have changed.
+
+`holds` stores edits, and later asks which of their files still have the same text.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ class WrittenFiles:
         self._digests: dict[str, str] = {}
 
     def edit_since(self, before: WrittenFiles) -> Edit:
-        """Leave out registered servers and our own templates, which change by themselves. Blocks."""
+        """Return the files that differ from `before`. Blocks.
+
+        Registered servers and our bundled templates are left out, because they change by themselves.
+        """
         paths = sorted({*self.texts, *before.texts})
         changed = [path for path in paths if self.texts.get(path) != before.texts.get(path)]
         return {
@@ -36,7 +42,7 @@ class WrittenFiles:
         }
 
     def unchanged(self, edit: Edit) -> Edit:
-        """Return the part of an edit that these files have. A deleted file counts while it is included."""
+        """Return the files of an edit that still have its text. A deleted file counts while included."""
         same = {path: digest for path, digest in edit.items() if self._digest(path) == digest}
         return {path: digest for path, digest in same.items() if digest != ABSENT or self._is_included(path)}
 
@@ -45,7 +51,7 @@ class WrittenFiles:
         return path in capture.problems or any(fnmatchcase(path, pattern) for pattern in capture.matches)
 
     def lacking(self, edit: Edit) -> Edit:
-        """Return the part of an edit that these files do not have."""
+        """Return the files of an edit that have another text here."""
         return {path: digest for path, digest in edit.items() if self._digest(path) != digest}
 
     def _digest(self, path: str) -> str:

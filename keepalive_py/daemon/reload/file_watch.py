@@ -1,18 +1,19 @@
 """Watch the files of the configuration for changes.
 
-The directories of every file, of the targets of symbolic links and of every pattern are watched, so that
-an editor's rename, a swapped link (`..data` of a mounted ConfigMap) and a new file are noticed. An event
-only triggers a comparison: after a quiet period the files are compared with their earlier identity, size,
-times and mode. Other files in the same directory do not count. The files
-are also polled, because some changes have no event here: a mount, a write to a bind-mounted file by its
-other name, a write by another client of NFS.
+The directories of every file, of the targets of symbolic links and of every pattern are watched, so that an
+editor's rename, a swapped link (`..data` of a mounted ConfigMap) and a new file are noticed. An event only
+triggers a comparison: after a quiet period the files are compared with their earlier signature, which is the
+inode, size, times and mode of each. Other files in the same directory do not count. The files are also
+polled, because some changes have no event here: a mount, a write to a bind-mounted file by its other name, a
+write by another client of NFS.
 
-A change counts once no writer has the file open. Where the kernel does not tell that, the events do.
+A change counts once no writer has the file open. Where the kernel cannot tell that, the events decide.
+
 If a file of the running configuration is gone, its directory is probably being replaced. The change then
 counts when all files are back, or after a much longer quiet period.
 
-The event loop has only the timers. All that touches a file runs in one queue of `disk`, which alone uses what
-is known about the files.
+The event loop runs only the timers. All code that touches a file runs as jobs in one queue of `disk`, and
+only these jobs use the recorded signatures.
 
 See inotify(7), glob(7).
 """
@@ -49,7 +50,7 @@ WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
 MAX_WRITER_PAUSE = 60.0
 POLL = 4.0  # seconds between looks without an event
 # Without "opened" and "closed after reading": every program that starts does that in /etc.
-STIRRING: list[type[FileSystemEvent]] = [
+WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     events.DirCreatedEvent,
     events.DirDeletedEvent,
     events.DirModifiedEvent,
@@ -64,8 +65,9 @@ STIRRING: list[type[FileSystemEvent]] = [
 ]
 TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 
-Identity = tuple[int, int, int, int, int, int]
-Signature = dict[str, Identity | None]
+Identity = tuple[int, int, int, int, int, int]  # device, inode, size, mtime, mode, ctime
+CONTENT_FIELDS = slice(4)  # of an Identity: those that a change of the mode or the owner leaves alone
+Signature = dict[str, Identity | None]  # by path; None: the file is missing
 DELETED: Identity = (0, 0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
 
 
@@ -78,9 +80,11 @@ class _Absence(NamedTuple):
 
 
 class FileWatch:
-    """Calls `changed` in the event loop. `configure` says what to watch; it may be called again.
+    """A watch that calls `changed` in the event loop. `configure` says what to watch, and may be called
+    again.
 
-    `trouble` gets a sentence when something cannot be watched; it is only polled then.
+    `trouble` gets a message when a reload is delayed, and when something cannot be watched and is only
+    polled.
     """
 
     def __init__(
@@ -99,14 +103,15 @@ class FileWatch:
         self._seen: Signature = {}
         self._marked: dict[str, Signature] = {}  # by pattern
         self._observer: BaseObserver | None = None
-        self._wanted: set[str] = set()  # directories, there or not
-        self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}  # which it is
+        self._wanted: set[str] = set()  # the directories to watch, also missing ones
+        # By directory: its device and inode, and its watch, which is None if it cannot be watched.
+        self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
-        self._poll_timer = self._loop.call_later(poll, self._look_now_and_then)
-        self._latest = 0.0
-        self._written: dict[str, float] = {}  # real paths that were not closed since, with the time
-        self._events: dict[str, float | None] = {}  # the loop's news for that; None: closed
+        self._poll_timer = self._loop.call_later(poll, self._on_poll_timer)
+        self._latest = 0.0  # the time by which the comparison must run, even if events continue
+        self._written: dict[str, float] = {}  # by real path: the last write that no close has followed
+        self._events: dict[str, float | None] = {}  # new writes for `_written`; None: closed
         self._comparison: disk.Job[None] | None = None
         self._is_closed = False
         self._warn_at: float | None = None  # while a writer is waited for
@@ -120,13 +125,15 @@ class FileWatch:
             self._observer.start()
         except (OSError, RuntimeError) as error:  # no inotify instance is left, or no thread
             self._observer = None
-            self._report_no_events(f"Files cannot be watched: {said(error)}")
+            self._report_no_events(f"Files cannot be watched: {_error_text(error)}")
 
     def configure(self, patterns: Iterable[str], read: int = 0, files: Iterable[str] = ()) -> None:
-        """Watch these files and glob(7) patterns. Only changes after the last `mark`, or from now on,
-        count. `read`: the time when reading began, in nanoseconds of Unix time: a file without a mark
-        that changed since then may have been read half-written. `files` were read then, so one that is
-        missing now counts as a change."""
+        """Watch these files and glob(7) patterns. Only changes after the last `mark`, or from now on, count.
+
+        `read` is the time when the reading began, in nanoseconds of Unix time. A file without a mark that has
+        changed since then may have been read half-written. `files` are the files of that reading, so one that
+        is missing now counts as a change.
+        """
         absolute = tuple(dict.fromkeys(map(os.path.abspath, patterns)))
         self._start("configure", partial(self._configure, absolute, read, tuple(files))).wait()
 
@@ -161,8 +168,9 @@ class FileWatch:
         self._watch_directories()
 
     def on_applied(self, files: Iterable[str]) -> None:
-        """A configuration with these files runs now. Wait for them if they go, and for all others that were
-        there at its reading, such as scripts."""
+        """Note that a configuration with these files runs now. If one of them vanishes, the reload waits for
+        its return. The same holds for all other watched files that existed at the reading, such as scripts.
+        """
         running = set(map(os.path.abspath, files))
 
         def remember() -> None:
@@ -193,24 +201,32 @@ class FileWatch:
         """Watch the directories that exist. A directory that was replaced needs a new watch."""
         if self._observer is None:
             return
-        there = {each: which for each in self._wanted if (which := _which(each)) is not None}
-        for path in [each for each, (which, _) in self._watched.items() if there.get(each) != which]:
-            if (gone := self._watched.pop(path)[1]) is not None:
-                self._observer.unschedule(gone)
-        for path in sorted(there.keys() - self._watched.keys()):
+        existing = {}
+        for path in self._wanted:
+            directory_id = _directory_id(path)
+            if directory_id is not None:
+                existing[path] = directory_id
+        for path, (watched_id, old_watch) in list(self._watched.items()):
+            if existing.get(path) != watched_id:
+                del self._watched[path]
+                if old_watch is not None:
+                    self._observer.unschedule(old_watch)
+        for path in sorted(existing.keys() - self._watched.keys()):
             watch = None
             try:
-                watch = self._observer.schedule(_ChangeHandler(self._stirred), path, event_filter=STIRRING)
+                watch = self._observer.schedule(
+                    _ChangeHandler(self._on_watchdog_event), path, event_filter=WATCHED_EVENTS
+                )
                 self._in_loop(self._settle)  # for changes before the watch existed
             except (OSError, RuntimeError) as error:
-                self._report_no_events(f"Unable to watch {path}: {said(error)}")
-            self._watched[path] = there[path], watch
+                self._report_no_events(f"Unable to watch {path}: {_error_text(error)}")
+            self._watched[path] = existing[path], watch
 
     def _report_no_events(self, why: str) -> None:
         self._trouble(f"{why}; the configuration is looked at every {self._poll:g} s")
 
-    def _look_now_and_then(self) -> None:
-        self._poll_timer = self._loop.call_later(self._poll, self._look_now_and_then)
+    def _on_poll_timer(self) -> None:
+        self._poll_timer = self._loop.call_later(self._poll, self._on_poll_timer)
         if self._timer is None:
             self._start("poll", self._settle_if_changed)
 
@@ -222,7 +238,7 @@ class FileWatch:
         is_same = all(signature.get(path) == was for path, was in self._seen.items())
         return not (is_same and signature.keys() <= self._seen.keys())
 
-    def _stirred(self, event: FileSystemEvent) -> None:
+    def _on_watchdog_event(self, event: FileSystemEvent) -> None:
         """Schedule a comparison, from the thread of watchdog."""
         self._in_loop(partial(self._on_event, event))
 
@@ -252,7 +268,8 @@ class FileWatch:
     def _look(self) -> None:
         self._timer = None
         if self._comparison is None or self._comparison.is_done:
-            news, self._events = self._events, {}
+            news = self._events
+            self._events = {}
             self._comparison = self._start("compare", partial(self._compare, news))
         else:
             self._settle()
@@ -276,9 +293,10 @@ class FileWatch:
         if self._waits_for_missing(signature):
             self._in_loop(self._settle)
             return
-        if unfinished := next((path for path in signature if self._is_open(path, signature[path])), None):
-            self._wait_for_writer(unfinished)
-            return
+        for path, identity in signature.items():
+            if self._is_open(path, identity):
+                self._wait_for_writer(path)
+                return
         self._warn_at = self._absence = None
         self._seen = signature
         self._wanted = _directories(self._patterns, signature)
@@ -298,8 +316,11 @@ class FileWatch:
         return now < min(self._absence.changed_at + REMOVAL_TIME, self._absence.began_at + MAX_REMOVAL_TIME)
 
     def _is_open(self, path: str, identity: Identity | None) -> bool:
+        """Return whether the file has new content, and a writer still has it open."""
         before = self._seen.get(path)
-        if identity is None or (before is not None and before[:4] == identity[:4]):  # at most another mode
+        if identity is None:
+            return False
+        if before is not None and before[CONTENT_FIELDS] == identity[CONTENT_FIELDS]:
             return False
         with disk.using(path):
             is_open = has_writer(path)
@@ -316,11 +337,11 @@ class FileWatch:
 
 
 class _ChangeHandler(FileSystemEventHandler):
-    def __init__(self, stirred: Callable[[FileSystemEvent], None]) -> None:
-        self._tell = stirred
+    def __init__(self, callback: Callable[[FileSystemEvent], None]) -> None:
+        self._callback = callback
 
     def on_any_event(self, event: FileSystemEvent) -> None:
-        self._tell(event)
+        self._callback(event)
 
 
 def _stop(observer: BaseObserver) -> None:
@@ -328,7 +349,7 @@ def _stop(observer: BaseObserver) -> None:
     observer.join(5)
 
 
-def said(error: OSError | RuntimeError) -> str:
+def _error_text(error: OSError | RuntimeError) -> str:
     return getattr(error, "strerror", None) or str(error)
 
 
@@ -375,7 +396,7 @@ def _changed_at(path: str) -> int:
         return 0
 
 
-def _which(directory: str) -> tuple[int, int] | None:
+def _directory_id(directory: str) -> tuple[int, int] | None:
     """Return device and inode of a directory; None if it is missing."""
     try:
         with disk.using(directory):
@@ -403,10 +424,17 @@ def _directories(patterns: Iterable[str], files: Iterable[str]) -> set[str]:
 def _matching(patterns: Iterable[str]) -> set[str]:
     """Return the existing directories that match a pattern, as in conf.d/*/lb.conf."""
     source = FileSystem()
-    deep = (each for each in patterns if WILDCARD.search(os.path.dirname(each)))
-    above = {str(directory) for each in deep for directory in Path(each).parents}
-    return {path for each in above if WILDCARD.search(each) for path in source.glob(each)}
+    parents: set[str] = set()
+    for pattern in patterns:
+        if WILDCARD.search(os.path.dirname(pattern)):
+            parents.update(map(str, Path(pattern).parents))
+    directories: set[str] = set()
+    for parent in parents:
+        if WILDCARD.search(parent):
+            directories.update(source.glob(parent))
+    return directories
 
 
 def _along(path: Path) -> set[str]:
+    """Return the directory of a path, and those of the symbolic links on the way to its target."""
     return {str(path.parent), *(directory for directory, _ in path_entries(str(path)))}

@@ -26,8 +26,10 @@ NAME: Final = re.compile(r"(\d{1,15})\.json")
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """`applied_at`: when it was applied, in Unix time. `origin`: "files", or the generation that it
-    repeats."""
+    """The description of a configuration that ran.
+
+    `applied_at` is Unix time. `origin` is "files", or "generation N" if it repeats an older one.
+    """
 
     number: int
     applied_at: float
@@ -57,7 +59,7 @@ class Generation:
 
 
 class Generations:
-    """`kept`: the maximum number of generations."""
+    """The store of the generations. `kept` is their maximum number."""
 
     def __init__(self, directory: StateDirectory, kept: int = DEFAULT_KEPT) -> None:
         self.directory = directory
@@ -65,8 +67,8 @@ class Generations:
 
     def all(self) -> list[Generation]:
         """Return all generations, the newest first."""
-        found = (self.find(number) for number in sorted(self._numbers(), reverse=True))
-        return [each for each in found if each is not None]
+        generations = (self.find(number) for number in sorted(self._numbers(), reverse=True))
+        return [generation for generation in generations if generation is not None]
 
     def newest(self) -> Generation | None:
         return next(iter(self.all()), None)
@@ -112,6 +114,7 @@ class Generations:
             self.directory.save(_numbered(DESCRIPTION, number), marked.as_json())
 
     def is_same(self, generation: Generation, capture: ConfigSnapshot) -> bool:
+        """Return whether the generation has these texts, apart from the registered servers."""
         state = self.directory.path
         digest = capture.digest_without_pools(state)
         if digest == capture.digest != generation.digest:  # without pools the texts need not be read

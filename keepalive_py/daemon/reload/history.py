@@ -1,6 +1,7 @@
 """The configurations that ran before, kept in the state directory; and the choice of the one to start with.
 
-A start runs the files, unless they are on hold. Then it runs the newest generation without a held text.
+A start runs the files, unless they are on hold: an edit of them has failed, or was rolled back (see `holds`).
+The start then runs the newest saved configuration (see `generations`) that has no text on hold.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ def load_at_start(options: Options, *, read_only: bool = False, is_upgrade: bool
 def choose_at_start(
     options: Options, directory: StateDirectory, load: Load, is_upgrade: bool = False
 ) -> LoadedConfig:
-    """`--last-good` and an upgrade in place also leave out files that a reload would refuse."""
+    """Return the files, or a saved generation to run instead of them.
+
+    With `--last-good`, and at an upgrade in place, a generation also replaces files that a reload would
+    refuse.
+    """
     files = load(options, known=KnownBlocks())
     history = ConfigHistory(directory, options.config_history)
     history.read_holds(files.capture)
@@ -47,7 +52,8 @@ def choose_at_start(
         return files
     if holds := holds_in_force(options, history.holds, good, files):
         return replace(good, why=holds[0].summary)
-    if is_strict and (why := _refusal(options, good, files)):
+    why = _refusal(options, good, files) if is_strict else ""
+    if why:
         return replace(good, why=why)
     if is_upgrade and recorded:
         return replace(good, why=recorded[0].why)
@@ -55,16 +61,23 @@ def choose_at_start(
 
 
 def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files: LoadedConfig) -> list[Hold]:
-    """Return the holds that keep a start from running the files. Damage can end while some files of its edit
-    stay, so it is looked for again. Without a main file the node is retired, and nothing may run. Blocks."""
-    found = [] if files.lacks_main_file else holds.on(files.capture)
-    return [hold for hold in found if hold.state is not State.REFUSED or is_damaged(options, running, files)]
+    """Return the holds that keep a start from running the files. Blocks."""
+    if files.lacks_main_file:  # the node is retired, and no older configuration may run
+        return []
+    # Damage can be repaired while some files of its edit stay unchanged, so it is looked for again.
+    return [
+        hold
+        for hold in holds.on(files.capture)
+        if hold.state is not State.REFUSED or is_damaged(options, running, files)
+    ]
 
 
 def _refusal(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
     # The interfaces of a namespace are unknown until the daemon has entered it.
     is_elsewhere = options.namespace or files.settings.net_namespace
-    verdict = judge(options, good, replace(files, references=()) if is_elsewhere else files, is_start=True)
+    if is_elsewhere:
+        files = replace(files, references=())
+    verdict = judge(options, good, files, is_start=True)
     return str(verdict.pending or verdict.refusal)
 
 
@@ -101,7 +114,7 @@ class ConfigHistory:
         return self.current is not None and not self._directory.unsaved
 
     def read_holds(self, files: ConfigSnapshot) -> bool:
-        """Return whether one of them comes from a pin. Blocks."""
+        """Load the holds, and return whether one of them was converted from a pin (`earlier_pin`). Blocks."""
         self.holds.load()
         rollback = pin_as_hold(self.generations, self.holds, files)
         if rollback is not None:
@@ -109,20 +122,22 @@ class ConfigHistory:
         return rollback is not None
 
     def recall(self, files: ConfigSnapshot) -> None:
-        """Read the holds, and put an end to the pin of an earlier release. Blocks."""
+        """Load the holds, and delete an earlier release's pin once its hold is saved. Blocks."""
         if not self.read_holds(files) or self.holds.save(self.holds.all):
             self._directory.remove(PIN.name)
 
     def last_accepted(self, *, is_held: bool) -> Generation | None:
-        """Return the newest generation without a held text, which one on trial has. Blocks."""
+        """Return the newest generation that has no text on hold. A generation on trial has one. Blocks."""
         saved = self.generations.all()
         for generation in saved:
-            originals = [each for each in saved if generation.origin == f"generation {each.number}"]
-            # Under a hold, it keeps the number to which the operator or the trial has gone back.
-            for each in (*originals, generation) if is_held else (generation,):
-                texts = self.generations.texts(each.number)
+            candidates = [generation]
+            if is_held:  # prefer the original, with the number that the operator or the trial went back to
+                originals = [older for older in saved if generation.origin == f"generation {older.number}"]
+                candidates = [*originals, generation]
+            for candidate in candidates:
+                texts = self.generations.texts(candidate.number)
                 if texts is not None and not self.holds.on(texts):
-                    return each
+                    return candidate
         return None
 
     async def save(self, loaded: LoadedConfig, applied_at: float, keep: int = 0) -> None:
@@ -147,5 +162,6 @@ class ConfigHistory:
         await disk.start(self._directory.path, mark).wait_async()
 
     async def retry(self) -> None:
+        """Repeat the last `save` if it has failed."""
         if self.current is None and self._last is not None:
             await self.save(*self._last)

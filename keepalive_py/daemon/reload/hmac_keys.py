@@ -23,13 +23,15 @@ __all__ = ["read_hmac_keys"]
 
 
 def read_hmac_keys(loaded: Loaded) -> Loaded:
-    """Fill in the keys that stand in files. As in keepalived, a key that cannot be used is left out with an
-    error, and so is `auth_hmac` without its active key."""
+    """Fill in the keys that are kept in files. As in keepalived, a key that cannot be used is left out with
+    an error, and so is `auth_hmac` without its active key."""
     config = loaded.config
-    files = (
-        [] if config is None else [key.file for each in config.vrrp_instances.values() for key in _keys(each)]
-    )
-    if config is None or not any(files):
+    if config is None:
+        return loaded
+    files: set[str] = set()
+    for instance in config.vrrp_instances.values():
+        files.update(escaped(key.file) for key in _keys(instance) if key.file)
+    if not files:
         return loaded
     reader = _Reader()
     instances = {name: reader.fill_in(instance) for name, instance in config.vrrp_instances.items()}
@@ -37,7 +39,7 @@ def read_hmac_keys(loaded: Loaded) -> Loaded:
         loaded,
         config=replace(config, vrrp_instances=instances),
         diagnostics=(*loaded.diagnostics, *reader.diagnostics),
-        watched=(*loaded.watched, *sorted({escaped(file) for file in files if file})),
+        watched=(*loaded.watched, *sorted(files)),
     )
 
 
@@ -46,6 +48,8 @@ def _keys(instance: VrrpInstance) -> tuple[HmacKey, ...]:
 
 
 class _Reader:
+    """A reader of key files, which collects their errors and warnings."""
+
     def __init__(self) -> None:
         self.diagnostics: list[Diagnostic] = []
 
@@ -78,8 +82,8 @@ class _Reader:
                 yield replace(key, secret=secret)
 
     def _key_in(self, file: SecretFile, instance: VrrpInstance) -> Secret:
-        """Keep a byte order mark where keepalived takes it for a part of the key: a peer with the same file
-        would refuse our adverts, and both would be master."""
+        """Return the key of a file. A byte order mark stays if keepalived takes it for a part of the key.
+        Otherwise a peer with the same file would refuse our adverts, and both nodes would be master."""
         whole = Secret(decode_text(file.content.rstrip(b"\r\n")))
         if whole == file.secret or find_key_mistake(whole):
             return file.secret

@@ -1,7 +1,8 @@
-"""The holds on configuration files: the one record of why a start must not run them.
+"""The holds on configuration files. A hold records that a start must not run an edit, and why.
 
-A hold belongs to the files that an edit has changed, and lasts while any of them has that text. So another
-team's edit of its own file does not end it.
+An edit is put on hold when it is damaged, when a trial or `--rollback` has undone it, or when an operator has
+rolled it back. A hold covers only the files that the edit has changed, and lasts while any of them still has
+that text. So another team's edit of its own file does not end the hold. `life_cycle` adds and ends holds.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ class State(enum.Enum):
     ROLLED_BACK = "rolled_back"
 
 
-# The states that a hold can have, the strictest first. Each has its cause and the words for its edit.
+# The states that a hold can have, the strictest first. Each has its cause for the API, and a phrase.
 CAUSES: Final = {
     State.FAILED: ("undone", "has failed its trial"),
     State.ROLLED_BACK: ("rolled_back", "is held by a rollback"),
@@ -53,7 +54,11 @@ BLOCKING: Final = {State.FAILED: ReasonKind.FAILED_TRIAL, State.ROLLED_BACK: Rea
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """`before` has the files of the edit as they ran then. `effects` are those that its trials have shown."""
+    """An edit that must not run.
+
+    `edit` has the digests of the changed files, and `before` their digests in the configuration that ran
+    then. `effects` are the harmful effects that trials of the edit have shown.
+    """
 
     state: State
     edit: Edit
@@ -65,10 +70,12 @@ class Hold:
     def summary(self) -> str:
         first, *others = self.edit
         files = f"{first} and {len(others)} more" if others else first
-        return f"the edit of {files} {CAUSES[self.state][1]}: {self.why}"
+        _, phrase = CAUSES[self.state]
+        return f"the edit of {files} {phrase}: {self.why}"
 
     def as_json(self) -> Json:
-        return {"cause": CAUSES[self.state][0], "files": list(self.edit), "why": self.summary}
+        cause, _ = CAUSES[self.state]
+        return {"cause": cause, "files": list(self.edit), "why": self.summary}
 
 
 class Holds:
@@ -94,8 +101,11 @@ class Holds:
     def on(self, capture: ConfigSnapshot) -> list[Hold]:
         """Return the holds on these files, the strictest first, each without the files that have changed."""
         files = self.written(capture)
-        parts = [replace(hold, edit=files.unchanged(hold.edit)) for hold in self.all]
-        return [hold for state in CAUSES for hold in parts if hold.state is state and hold.edit]
+        narrowed = [replace(hold, edit=files.unchanged(hold.edit)) for hold in self.all]
+        holds = []
+        for state in CAUSES:
+            holds += [hold for hold in narrowed if hold.state is state and hold.edit]
+        return holds
 
     async def add(self, new: Hold) -> None:
         """Add a hold in place of one on the same edit in the same state."""
@@ -131,7 +141,7 @@ def _parse_hold(saved: Json) -> Hold:
     state = State(saved["state"])
     why = typed(saved["why"], str)
     # 0.7.0 also stored running trials, and refusals for the state of the host. Like any refused text, those
-    # are held only if they are damaged. Only their words tell them from an undone change.
+    # are held only if they are damaged. Only the text of `why` tells them from an undone change.
     if state is State.ON_TRIAL:
         state = State.FAILED
     elif state not in CAUSES or (state is State.REFUSED_BY_HOST and not why.startswith(UNDONE)):
@@ -141,5 +151,5 @@ def _parse_hold(saved: Json) -> Hold:
         {path: typed(digest, str) for path, digest in typed(saved["edit"], dict).items()},
         {path: typed(digest, str) for path, digest in typed(saved["before"], dict).items()},
         why,
-        tuple((str(kind), str(place)) for kind, place in saved["effects"]),
+        tuple((str(kind), str(where)) for kind, where in saved["effects"]),
     )

@@ -1,4 +1,4 @@
-"""Ask the host whether it would take the addresses of a configuration. This changes nothing."""
+"""Finds the IPv6 addresses of a configuration that the kernel would refuse. It only reads sysctls."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ IPV6_SETTINGS: Final = "/proc/sys/net/ipv6/conf"
 
 def address_references(config: Config) -> Iterator[Reference]:
     """Yield each address that the kernel could refuse, with the reason if it would."""
-    lacks: dict[str, str] = {}  # by interface
+    lacks: dict[str, str] = {}  # by interface: why it has no IPv6, or ""
     for address, interface, user, where in ipv6_addresses(config):
         if interface not in lacks:
             lacks[interface] = _lack_of_ipv6(interface)

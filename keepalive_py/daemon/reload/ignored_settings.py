@@ -28,7 +28,10 @@ KINDS: Final = {  # codes of diagnostics, by the kind of problem
 
 
 class IgnoredSettings(Component):
-    """The component. `options` are the `service_options` of the dataplane."""
+    """The component that turns the diagnostics about ignored lines into problems.
+
+    `options` are the `service_options` of the dataplane: the optional settings that it implements.
+    """
 
     name: ClassVar[str] = "ignored settings"
 
@@ -40,10 +43,13 @@ class IgnoredSettings(Component):
 
     async def configure(self, config: Config) -> None:
         self._diagnostics = self._running.loaded.diagnostics
-        diagnostics = [each for one in self._diagnostics for each in one.omitted or (one,)]
+        diagnostics: list[Diagnostic] = []
+        for diagnostic in self._diagnostics:  # one diagnostic may stand for several omitted ones
+            diagnostics += diagnostic.omitted or (diagnostic,)
         self._problems = [*self._of_dataplane(config), *merged(_emptied(config))]
         for kind, codes in KINDS.items():
-            self._problems += _problems(kind, (each for each in diagnostics if each.code in codes))
+            of_kind = (diagnostic for diagnostic in diagnostics if diagnostic.code in codes)
+            self._problems += _problems(kind, of_kind)
         self._problems += _problems("config_left_out", filter(_is_other_omission, diagnostics))
 
     async def follow_pools(self, change: PoolChange) -> None:
@@ -55,20 +61,30 @@ class IgnoredSettings(Component):
 
     def _of_dataplane(self, config: Config) -> Iterator[Problem]:
         for field, (name, support) in LIMITED_KEYWORDS.items():
-            users = (vs for vs in config.virtual_servers if getattr(vs, field))
-            if field not in self._options and (vs := next(users, None)) is not None:
+            if field in self._options:
+                continue
+            vs = next((user for user in config.virtual_servers if getattr(user, field)), None)
+            if vs is not None:
                 what = f"`{name}` is not implemented by this dataplane"
-                yield Problem("not_implemented", what, _place(vs.where), f"it {support}", "remove the line")
+                yield Problem(
+                    "not_implemented", what, _location(vs.where), f"it {support}", "remove the line"
+                )
 
 
 def _emptied(config: Config) -> Iterator[Problem]:
     for vs in config.empty_services:
         what = "a virtual server has no real servers, so it is not in the table"
         yield Problem("empty_service", what, tracked_name(vs), "", "add a real server, or remove the block")
-    for each in config.vrrp_instances.values():
-        if not (each.virtual_addresses or each.excluded_addresses or "no_virtual_ipaddress" in each.written):
+    for instance in config.vrrp_instances.values():
+        if not (
+            instance.virtual_addresses
+            or instance.excluded_addresses
+            or "no_virtual_ipaddress" in instance.written
+        ):
             remedy = "add an address, or `no_virtual_ipaddress` if it needs none"
-            yield Problem("empty_instance", "a VRRP instance has no virtual address", each.name, "", remedy)
+            yield Problem(
+                "empty_instance", "a VRRP instance has no virtual address", instance.name, "", remedy
+            )
 
 
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
@@ -84,13 +100,16 @@ def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]
     first: dict[str, Diagnostic] = {}
     for diagnostic in diagnostics:
         first.setdefault(diagnostic.summary, diagnostic)
-    for each in islice(first.values(), MAX_PROBLEMS):
-        effect, _, advice = next(iter(each.notes), "").partition(": ")
-        remedy = advice or each.label or "correct or remove the line"
-        is_free = each.code == "unknown-keyword" and not (each.is_loss or each.replacement)
-        severity = Severity.NOTE if is_free else Severity.WARNING
-        yield Problem(kind, each.summary, _place(each.subject), effect, remedy, severity)
+    for diagnostic in islice(first.values(), MAX_PROBLEMS):
+        note = diagnostic.notes[0] if diagnostic.notes else ""
+        effect, _, advice = note.partition(": ")
+        remedy = advice or diagnostic.label or "correct or remove the line"
+        is_harmless = diagnostic.code == "unknown-keyword" and not (
+            diagnostic.is_loss or diagnostic.replacement
+        )
+        severity = Severity.NOTE if is_harmless else Severity.WARNING
+        yield Problem(kind, diagnostic.summary, _location(diagnostic.subject), effect, remedy, severity)
 
 
-def _place(span: Span | None) -> str:
+def _location(span: Span | None) -> str:
     return "" if span is None else f"{span.file}:{span.line}"

@@ -1,6 +1,7 @@
-"""What the running configuration lacks because a script or a key could not be used, and its return.
+"""Retries the scripts and keys that the running configuration had to leave out because they were unusable.
 
-The text of the configuration is not read again: an edit takes effect only by a reload.
+When one becomes usable, the running configuration is completed with it. The text of the configuration is not
+read again: an edit takes effect only by a reload.
 """
 
 from __future__ import annotations
@@ -18,12 +19,15 @@ from keepalive_py.system.conditions import Condition
 __all__ = ["LeftOut"]
 
 FAILURE: Final = Problem(
-    "reload_needed", "a script or key is back, but cannot be put to use", remedy="mend the cause, or reload"
+    "reload_needed", "a script or key is back, but cannot be put to use", remedy="fix the cause, or reload"
 )
 
 
 class LeftOut:
-    """`replace` runs its second argument if the first one still runs. It raises KeepaliveError."""
+    """The retry loop, which also reports what is left out as problems.
+
+    `replace(before, after)` runs `after` if `before` still runs. It raises KeepaliveError.
+    """
 
     def __init__(
         self, running: RunningConfig, replace: Callable[[LoadedConfig, LoadedConfig], Awaitable[None]]
@@ -43,27 +47,35 @@ class LeftOut:
         await self._condition.end()
 
     async def _attempt(self) -> tuple[Problem, ...]:
+        """Examine the scripts and keys again, use those that are back, and return what is still left out."""
         before = self._running.loaded
         if not before.left_out:
             return ()
         after = await disk.run_reader(lambda: vet_again(before))
-        old, new = ({(each.kind, each.where): each for each in one.left_out} for one in (before, after))
-        if (
+        old = {(problem.kind, problem.where): problem for problem in before.left_out}
+        new = {(problem.kind, problem.where): problem for problem in after.left_out}
+        has_gained = (
             old.keys() - new.keys()
             or before.refused_scripts - after.refused_scripts
             or _keys(before) < _keys(after)
-        ):
+        )
+        if has_gained:
+            # Nothing that works now may be lost in exchange. The first loss is reported.
             for key in new.keys() - old.keys():
                 raise KeepaliveError(f"this would be lost: {new[key]}")
             for name, file in _keys(before) - _keys(after):
                 raise KeepaliveError(f"vrrp_instance {name} would lose the key {file}")
             await self._replace(before, after)
         elif self._running.loaded is before:
-            return tuple(new[key] for key in old)  # with today's reasons
+            return tuple(new[key] for key in old)  # the same problems, with their present reasons
         return self._running.loaded.left_out
 
 
 def _keys(loaded: LoadedConfig) -> set[tuple[str, object]]:
     """Return the key files of VRRP that are in use: one may be back while another is still missing."""
     instances = loaded.config.vrrp_instances.values() if loaded.config else ()
-    return {(each.name, key.file) for each in instances if each.hmac for key in each.hmac.keys}
+    keys: set[tuple[str, object]] = set()
+    for instance in instances:
+        if instance.hmac:
+            keys.update((instance.name, key.file) for key in instance.hmac.keys)
+    return keys

@@ -1,12 +1,18 @@
-"""The life cycle of a configuration. `Reloader` does the steps.
+"""The life cycle of a configuration: the queue of reloads, their trials, and the holds on files.
+
+This module decides the order of the steps, and `Reloader` carries them out.
 
 - A reload applies all files, or changes nothing and fails. A confirmation overrides a refusal.
+- A trial is a reload that is watched for some seconds, and rolled back if it does harm.
+- A hold keeps an edit from running. It has one of three causes: a refused text that is damaged, a change that
+  a trial or `--rollback` has undone, or an operator's rollback. It ends when each of its files has changed,
+  or with a confirmation (`holds`).
 - A start runs the files on the disk, unless they are on hold (`history`).
-- A hold has three causes: a refused text that is damaged, a change that a trial or `--rollback` has undone,
-  and an operator's rollback. It ends when each of its files has changed, or with a confirmation (`holds`).
 
-A signal, `--watch`, the API and a rollout each submit a request. Requests are served one after the other, and
-a trial belongs to its request. So going back takes away nothing but the change that was tried.
+A signal, `--watch`, the API and the cluster's rollout each submit a request. Requests are served one after
+the other, and a trial belongs to its request. So a rollback removes only the change that was tried.
+
+In this module `files` is the configuration on the disk. If another one runs, its `instead_of` is `files`.
 """
 
 from __future__ import annotations
@@ -20,6 +26,7 @@ from typing import Final
 
 from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, Standing, TrialResult
+from keepalive_py.daemon.reload.edits import Edit
 from keepalive_py.daemon.reload.history import holds_in_force
 from keepalive_py.daemon.reload.holds import BLOCKING, UNDONE, Hold, State
 from keepalive_py.daemon.reload.loading import LoadedConfig
@@ -49,7 +56,7 @@ NOTHING_READ: Final = LoadedConfig(None, ())
 
 
 class QueuedReload(Reload):
-    """A request in the queue. `last_refusal` is what its operator can have seen."""
+    """A request in the queue. `last_refusal` is the refusal that its operator can have seen."""
 
     def __init__(
         self, request: ReloadRequest, last_refusal: RejectedReload | None, *, has_waited: bool
@@ -60,17 +67,17 @@ class QueuedReload(Reload):
 
 
 class LifeCycle:
-    """Owns the state of the files. `signalled` asks for a plain reload."""
+    """The owner of the queue and of the files' state. Setting `signalled` asks for a plain reload."""
 
     def __init__(
         self, reloader: Reloader, signalled: asyncio.Event, create_trial: Callable[[], ChangeTrial]
     ) -> None:
         self.state = State.ACCEPTED  # of the files as they were read last
         self.holds: list[Hold] = []  # on those files
-        self.has_started_on_hold = False  # and no configuration was accepted since
+        self.has_started_on_hold = False  # until a configuration is accepted
         self.rejected: RejectedReload | None = None  # the last one, until a reload succeeds
-        self.waived: tuple[Reason, ...] = ()  # by a confirmation of the last reload
-        self.warnings: list[str] = []  # that were new at the last reload
+        self.waived: tuple[Reason, ...] = ()  # the reasons that a confirmation overrode at the last reload
+        self.warnings: list[str] = []  # the warnings that were new at the last reload
         self._reloader = reloader
         self._running = reloader.running
         self._history = reloader.history
@@ -79,12 +86,13 @@ class LifeCycle:
         self._create_trial = create_trial
         self._reloads: deque[QueuedReload] = deque()  # the first one is being served
         self._submitted = asyncio.Event()
-        self._last_failure: Hold | None = None  # of a trial; `--accept` needs its effects after the hold ends
+        # The hold of the last failed trial. `--accept` needs its effects even after the hold has ended.
+        self._last_failure: Hold | None = None
 
     # ------------------------------------------------------------ start
 
     async def recall(self) -> None:
-        """Continue in the state for which `history.load_at_start` has chosen the running configuration."""
+        """At the start, load the holds, and set the state for the choice of `history.load_at_start`."""
         loaded = self._running.loaded
         files = loaded.instead_of
         await asyncio.to_thread(self._history.recall, (files or loaded).capture)
@@ -122,24 +130,33 @@ class LifeCycle:
         running = self._running.loaded.capture
         return await asyncio.to_thread(self._holds.create, state, files.capture, running, why)
 
+    async def _edit_of(self, files: LoadedConfig) -> Edit:
+        """Return the files that differ from the running configuration."""
+        hold = await self._new_hold(State.REFUSED, files, "")
+        return hold.edit
+
     def hold_reasons(self, files: LoadedConfig, allowed: Collection[Hold] = ()) -> list[Reason]:
-        """Return why a reload holds these files back, whatever else speaks against them."""
+        """Return the reasons against a reload that come from holds, except the `allowed` holds."""
         holds = [hold for hold in self._holds.on(files.capture) if hold not in allowed]
         reasons = [Reason(BLOCKING[hold.state], hold.summary) for hold in holds if hold.state in BLOCKING]
         return list(dict.fromkeys(reasons))
 
     async def _reasons_of_changed_holds(self, files: LoadedConfig) -> list[Reason]:
-        """A program's edit of a held file is no correction, unless it restores the running text."""
+        """Return the reasons of all undone edits, even if their files have changed since.
+
+        This is for `keeps_holds`: a program's edit of a held file is no correction, unless it restores the
+        running text.
+        """
         undone = [hold for hold in self._holds.all if hold.state is not State.REFUSED]
-        if not undone or not (await self._new_hold(State.REFUSED, files, "")).edit:
+        if not undone or not await self._edit_of(files):
             return []
         return [Reason(BLOCKING.get(hold.state, ReasonKind.FAILED_TRIAL), hold.summary) for hold in undone]
 
     async def _allowed_holds(self, request: ReloadRequest, files: LoadedConfig) -> list[Hold]:
-        """Return the holds whose edit this request asks for on purpose."""
+        """Return the holds that do not block this request, because it asks for their edit on purpose."""
         holds = self._holds.on(files.capture)
         if request.generation or request.standing is not Standing.NEW:
-            return holds  # it takes only the texts that it names from the disk
+            return holds  # such a request takes from the disk only the texts that it names
         failed = [hold for hold in holds if hold.state is State.FAILED]
         if request.shared is not None:
             names = await disk.run_reader(partial(self._reloader.shared_text(request.shared).names_in, files))
@@ -147,7 +164,7 @@ class LifeCycle:
             return tried_again + [hold for hold in holds if names.issuperset(hold.edit)]
         allowed = [] if request.trial_seconds is None else failed
         if holds and request.ends_rollback:  # only if no file has changed since
-            edit = (await self._new_hold(State.ROLLED_BACK, files, "")).edit
+            edit = await self._edit_of(files)
             if any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._holds.all):
                 allowed += [hold for hold in holds if hold.state is State.ROLLED_BACK]
         return allowed
@@ -174,7 +191,7 @@ class LifeCycle:
         return bool(self._reloads)
 
     def submit(self, request: ReloadRequest) -> Reload:
-        """Have the request served after the earlier ones. It joins an equal one that waits at the end."""
+        """Queue a request. If an equal request waits at the end of the queue, return that one instead."""
         self._submitted.set()
         if len(self._reloads) > 1 and self._reloads[-1].request == request:
             return self._reloads[-1]
@@ -220,7 +237,7 @@ class LifeCycle:
             return reload.stopped.result()
         try:
             result = await self._install(reload.request) or await self._reload(reload)
-        except Exception as error:  # the boundary: a bug must not end the load balancer
+        except Exception as error:  # a bug must not end the load balancer
             log.hold_failure("reload", error)
             self.rejected = RejectedReload.create(NOTHING_READ, Verdict(INTERNAL_ERROR))
             if self.state is State.ON_TRIAL:
@@ -268,19 +285,20 @@ class LifeCycle:
         except ProgramReplaced as error:
             return NOTHING_READ, Verdict(str(error))
         except disk.DiskStalled as error:
-            return NOTHING_READ, Verdict(evidence_of(error), "mend the disk, and reload")
-        ask = partial(
-            self._reloader.verdict, loaded, holds=holds, limits_removals=request.standing is Standing.NEW
-        )
-        verdict = await ask(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
+            return NOTHING_READ, Verdict(evidence_of(error), "fix the disk, and reload")
+        is_new = request.standing is Standing.NEW
+        evaluate = partial(self._reloader.verdict, loaded, holds=holds, limits_removals=is_new)
+        verdict = await evaluate(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
         if verdict.refusal and request.shared is not None and request.standing is Standing.WAY_BACK:
+            # The cluster rolls back. A text that this node has run before needs no confirmation.
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
-                verdict = await ask(is_confirmed=True)
+                verdict = await evaluate(is_confirmed=True)
         return loaded, verdict
 
     def _shown_to(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
-        """Return the reasons that a confirmation accepts; None for all. A trial may have failed meanwhile."""
+        """Return the reasons that the request's confirmation accepts, or None for all. A request that has
+        waited accepts no hold, because a trial may have failed meanwhile."""
         if reload.last_refusal is not None:
             return reload.last_refusal.verdict.reasons
         return () if holds and reload.has_waited else None
@@ -298,7 +316,7 @@ class LifeCycle:
     # ------------------------------------------------------------ changes
 
     async def _apply(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> Verdict | None:
-        """Run a configuration that has passed the judge. Return the refusal if `--rollback` undoes it."""
+        """Run a configuration that has passed validation. Return the refusal if `--rollback` undoes it."""
         log.log_diagnostics(loaded.diagnostics)
         for remark in loaded.remarks:
             log.event(remark)
@@ -317,12 +335,15 @@ class LifeCycle:
         return None
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:
+        """Return whether a change is undone if the kernel refuses a step. It is not if the operator has
+        confirmed the files that were undone last time, or if the cluster rolls back."""
         last = self.rejected
         was_undone = last is not None and last.verdict.is_undone and last.digest == loaded.capture.digest
         is_insisting = (request.is_confirmed and was_undone) or request.standing is Standing.WAY_BACK
         return self._reloader.options.rollback and not is_insisting
 
     async def _accept(self, request: ReloadRequest, loaded: LoadedConfig) -> None:
+        """Make `loaded` the accepted configuration: update the holds and the state, and save it."""
         files = loaded.instead_of or loaded
         if files is loaded:
             await self._holds.replace(())
@@ -343,26 +364,32 @@ class LifeCycle:
     async def _try(
         self, reload: Reload, seconds: float, files: LoadedConfig, verdict: Verdict
     ) -> TrialResult:
+        """Apply the files as a trial, watch them for `seconds`, and then accept them or roll back."""
         request = reload.request
         reloader = self._reloader
         on_trial = await self._new_hold(State.FAILED, files, INTERRUPTED)
+
+        # Collect the effects that earlier trials of this edit have shown, which the operator may accept.
         earlier = self._holds.on(files.capture)
         if self._last_failure is not None and self._last_failure.edit == on_trial.edit:
             earlier.append(self._last_failure)  # the files may have been restored and edited again
         shown = tuple(dict.fromkeys(effect for hold in earlier for effect in hold.effects))
         accepted = shown if request.accepts_shown else request.accepted
         on_trial = replace(on_trial, effects=shown)
-        await self._holds.add(on_trial)  # first, so that a crash leaves the hold
+
+        await self._holds.add(on_trial)  # before the change, so that a crash leaves the edit on hold
         self.state = State.ON_TRIAL
         self.holds = []
         trial = await self._begin_trial(request)
         async with reloader.changing():
-            way_back = self._way_back(files) if on_trial.edit else self._running.loaded
-            if undone := await self._apply(request, await reloader.with_present_pools(files), verdict):
+            rollback_target = self._rollback_target(files) if on_trial.edit else self._running.loaded
+            to_run = await reloader.with_present_pools(files)
+            if undone := await self._apply(request, to_run, verdict):
                 await self._holds.discard(on_trial)
                 return await self._refuse(request, files, undone)
-            await reloader.save(keep=way_back.generation)
+            await reloader.save(keep=rollback_target.generation)
             reloader.report_complete()
+
         result = await self._watch(trial.watch(seconds, accepted), reload, on_trial)
         if not result.failure:
             async with reloader.lock:
@@ -373,7 +400,7 @@ class LifeCycle:
             return result
         result = result._replace(effects=tuple(dict.fromkeys((*accepted, *result.effects))))
         failed = replace(on_trial, why=result.failure, effects=result.effects)
-        await trial.undo(partial(self._fail, files, failed, way_back))
+        await trial.undo(partial(self._fail, files, failed, rollback_target))
         return result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
@@ -384,7 +411,7 @@ class LifeCycle:
             await shared.recall_quorum(trial.with_quorum())
         return trial
 
-    def _way_back(self, files: LoadedConfig) -> LoadedConfig:
+    def _rollback_target(self, files: LoadedConfig) -> LoadedConfig:
         """Return the running configuration as it runs again after `files` have failed."""
         number = 0 if self._history.current is None else self._history.current.number
         why = "they have failed their trial"
@@ -403,7 +430,8 @@ class LifeCycle:
             await cancel_and_wait([watching, attending])
 
     async def _attend_to_waiting(self, reload: Reload, on_trial: Hold) -> None:
-        """Do what cannot wait for the trial: revoke tokens, and go back if the edit has been reverted."""
+        """When a reload arrives during a trial, do the parts of it that cannot wait: revoke tokens, and end
+        the trial if the edit has been reverted."""
         while True:
             await self._submitted.wait()
             self._submitted.clear()
@@ -416,10 +444,11 @@ class LifeCycle:
                 if on_trial.before and not self._holds.written(files.capture).lacking(on_trial.before):
                     reload.stop_trial("an operator has reverted the edit")
 
-    async def _fail(self, files: LoadedConfig, failed: Hold, way_back: LoadedConfig) -> None:
+    async def _fail(self, files: LoadedConfig, failed: Hold, rollback_target: LoadedConfig) -> None:
+        """Roll a failed trial back, and put its edit on hold."""
         tried = self._history.current
         async with self._reloader.changing():
-            await self._reloader.go_back(way_back)
+            await self._reloader.go_back(rollback_target)
         await self._holds.add(failed)
         self._last_failure = failed
         if tried is not None and tried != self._history.current:

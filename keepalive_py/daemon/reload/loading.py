@@ -1,7 +1,11 @@
 """Load the configuration: read the files, check them, and find out which scripts may run.
 
-A very large file takes a second, so a reload calls `load` in `disk.run_reader`. Each file that it
-touches is named to `disk`, so that one which stalls ends the reload.
+`load` has three steps. `read_recorded` renders a template if there is one, parses, and records a snapshot of
+the texts (the capture). `adapted` applies the command line's options. `vet_on_host` then checks what depends
+on this host: keys, Python functions, scripts, interfaces and files.
+
+A very large file takes a second, so a reload calls `load` in `disk.run_reader`. Each file is announced to
+`disk` before it is touched, so that a file which stalls ends the reload.
 """
 
 from __future__ import annotations
@@ -50,7 +54,8 @@ if TYPE_CHECKING:
     from keepalive_py.config.tools.provenance import SettingSources
     from keepalive_py.daemon.reload.candidate import Candidate
 
-EXIT_CONFIG, EXIT_NO_CONFIG = 2, 6
+EXIT_CONFIG = 2
+EXIT_NO_CONFIG = 6
 PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
 PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSSL that have it"
@@ -65,8 +70,11 @@ LEFT_OUT = {  # the problems by the code of the error
 
 @dataclass(frozen=True, slots=True)
 class LoadedConfig:
-    """`config` is None if nothing can run. `remarks` are log lines about scripts, and about files that any
-    user can change."""
+    """A configuration with everything that is known from loading it.
+
+    `config` is None if nothing can run. `remarks` are log lines about scripts, and about files that any user
+    can change.
+    """
 
     config: Config | None
     diagnostics: tuple[Diagnostic, ...]
@@ -80,14 +88,14 @@ class LoadedConfig:
     capture: ConfigSnapshot = ConfigSnapshot("")
     generation: int = 0  # number of the saved configuration; 0: that of the files
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
-    why: str = ""  # the reason for that
+    why: str = ""  # why another configuration than the files runs
     lacks_main_file: bool = False  # or the template, or its values
     lacks_interface: bool = False  # keepalived checks no scripts then
     known: KnownBlocks | None = None  # virtual servers that the next reading can find again
     left_out: tuple[Problem, ...] = ()  # the scripts and keys that the host may still provide
     refused_scripts: frozenset[Script] = frozenset()
-    unvetted: Loaded | None = None  # with them; None if nothing is left out
-    references: tuple[Reference, ...] = ()  # what it expects of the host, and what the host lacks of that
+    unvetted: Loaded | None = None  # the configuration before anything was left out; None if nothing was
+    references: tuple[Reference, ...] = ()  # what it needs from the host, each with what the host lacks
 
     @property
     def origin(self) -> str:
@@ -99,22 +107,23 @@ class LoadedConfig:
 
     @property
     def errors(self) -> list[Diagnostic]:
-        return [each for each in self.diagnostics if each.severity is Severity.ERROR]
+        return [diagnostic for diagnostic in self.diagnostics if diagnostic.severity is Severity.ERROR]
 
     @property
     def losses(self) -> list[Diagnostic]:
-        return [each for each in self.diagnostics if each.is_loss]
+        """The diagnostics about settings that do not take effect."""
+        return [diagnostic for diagnostic in self.diagnostics if diagnostic.is_loss]
 
     @property
     def lacks_a_file(self) -> bool:
         """Whether a required include is missing (`includer`, `includea`, …, or any with -e)."""
-        return any(each.exit_class is ExitClass.INCLUDE for each in self.diagnostics)
+        return any(diagnostic.exit_class is ExitClass.INCLUDE for diagnostic in self.diagnostics)
 
     @property
     def exit_status_of_test(self) -> int:
         """The exit status of `-t`."""
         if self.lacks_interface:
-            others = (each for each in self.diagnostics if each.code != SECURITY)
+            others = (diagnostic for diagnostic in self.diagnostics if diagnostic.code != SECURITY)
             return exit_status(others, ExitClass.GENERAL)
         return exit_status(self.diagnostics, ExitClass.GENERAL if self.wrong_account else ExitClass.OK)
 
@@ -157,7 +166,8 @@ def load(
 
     `known` is that of the last configuration: virtual servers with the same text stay the same objects."""
     begun = time.time_ns()
-    loaded, recorded = read_recorded(options, capture, known, candidate and source_with(candidate, options))
+    source = source_with(candidate, options) if candidate else None
+    loaded, recorded = read_recorded(options, capture, known, source)
     ready = adapted(loaded, options)
     if capture is None:
         exposed = filter(None, map(exposure, ready.files))
@@ -178,16 +188,23 @@ def read_recorded(
     options: Options, capture: ConfigSnapshot | None, known: KnownBlocks | None, files: Source | None = None
 ) -> tuple[Loaded, ConfigSnapshot]:
     """Load without looking at scripts, and return a snapshot of what was read, too."""
-    source = (files or source_of(options)) if capture is None else SnapshotSource(capture)
-    main = main_of(options, source) if capture is None else capture.main
-    extra = options.extra_file if capture is None else capture.extra
-    inputs = source.inputs if isinstance(source, Rendered) else capture.inputs if capture else None
-    recorder = RecordingSource(source if capture is not None else NamedToDisk(source))
+    if capture is None:
+        source = files or source_of(options)
+        main = main_of(options, source)
+        extra = options.extra_file
+        inputs = source.inputs if isinstance(source, Rendered) else None
+        recorder = RecordingSource(NamedToDisk(source))
+    else:
+        source = SnapshotSource(capture)
+        main = capture.main
+        extra = capture.extra
+        inputs = capture.inputs
+        recorder = RecordingSource(source)
     loaded = mapped(parsed(options, recorder, main, extra, known=known), source)
     warnings = list(map(encode_mistake, source.warnings)) if isinstance(source, Rendered) else []
     if capture is not None:  # the next reload must know which mistakes of the values are old
         warnings = list(map(list, capture.warnings))
-        saved = (TemplateError(*each).warning() for each in capture.warnings)
+        saved = (TemplateError(*mistake).warning() for mistake in capture.warnings)
         loaded = dataclasses.replace(loaded, diagnostics=(*saved, *loaded.diagnostics))
     return loaded, dataclasses.replace(recorder.capture(main, extra, inputs), warnings=warnings)
 
@@ -257,7 +274,8 @@ def node_of(options: Options) -> str:
 
 
 def mapped(loaded: Loaded, source: Source) -> Loaded:
-    """Of a template: what is wrong is told at its lines, and it is watched in place of the text."""
+    """If the source is a rendered template, move the diagnostics to the template's lines, and watch the
+    template's files instead of the rendered text."""
     if not isinstance(source, Rendered):
         return loaded
     watched = (*map(escaped, source.files), *loaded.watched)
@@ -269,9 +287,11 @@ def mapped(loaded: Loaded, source: Source) -> Loaded:
 
 
 def selected(loaded: Loaded, options: Options) -> Loaded:
-    """Without what the command line leaves out."""
+    """Remove the parts of the configuration that the command line turns off."""
     if options.role == "realserver":  # keepalived never reads its file
-        diagnostics = tuple(each for each in loaded.diagnostics if each.code != "own-keyword")
+        diagnostics = tuple(
+            diagnostic for diagnostic in loaded.diagnostics if diagnostic.code != "own-keyword"
+        )
         loaded = dataclasses.replace(loaded, diagnostics=diagnostics)
     if loaded.config is not None and not options.serve_checkers:
         nothing = dataclasses.replace(loaded.config, virtual_servers=(), empty_services=())
@@ -287,6 +307,7 @@ def selected(loaded: Loaded, options: Options) -> Loaded:
 
 
 def adapted(loaded: Loaded, options: Options) -> LoadedConfig:
+    """Apply the command line's options to a parsed configuration, and check it against this host."""
     if loaded.config is not None and options.checkout is not None:
         config = with_programs_of(CheckoutFiles(options.checkout), loaded.config)
         loaded = dataclasses.replace(loaded, config=config)
@@ -304,16 +325,20 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
 def vet_on_host(
     unvetted: Loaded, retried: frozenset[Script] = frozenset(), running: Config | None = None
 ) -> LoadedConfig:
+    """Check what depends on this host, and leave out the keys, functions and scripts that are unusable."""
     loaded = unvetted
     if loaded.config is not None and loaded.config.bfd_instances:
         from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords  # imports hashlib
 
         loaded = read_bfd_passwords(loaded)
-    if loaded.config is not None and any(each.hmac for each in loaded.config.vrrp_instances.values()):
+    if loaded.config is not None and any(instance.hmac for instance in loaded.config.vrrp_instances.values()):
         loaded = read_hmac_keys(loaded)
     if loaded.config is not None and loaded.config.has_python_checks():
         loaded = import_module(PYTHON_VETTING).vet(loaded, running)
-    ready = check_references(check_interfaces(check_scripts(check_python(loaded), retried)))
+    loaded = check_python(loaded)
+    ready = check_scripts(loaded, retried)
+    ready = check_interfaces(ready)
+    ready = check_references(ready)
     left_out = (*missing_files(ready.errors), *ready.left_out)
     return dataclasses.replace(ready, left_out=left_out, unvetted=unvetted if left_out else None)
 
@@ -336,11 +361,12 @@ def check_python(loaded: Loaded) -> Loaded:
     config = loaded.config
     if config is None:
         return loaded
-    lacks: list[tuple[str, Span | None]] = [
-        (f"vrrp_instance {name}: {lack}", each.where)
-        for name, each in config.vrrp_instances.items()
-        if (lack := lack_of_instance(each, config.global_defs))
-    ]
+    lacks: list[tuple[str, Span | None]] = []
+    for name, instance in config.vrrp_instances.items():
+        if lack := lack_of_instance(instance, config.global_defs):
+            lacks.append((f"vrrp_instance {name}: {lack}", instance.where))
+    if lack := lack_of_node(config):
+        lacks.append((lack, None))
     errors = (
         Diagnostic(
             Severity.ERROR,
@@ -351,8 +377,7 @@ def check_python(loaded: Loaded) -> Loaded:
             exit_class=ExitClass.GENERAL,
             depends_on_host=True,
         )
-        for text, where in (*lacks, (lack_of_node(config), None))
-        if text
+        for text, where in lacks
     )
     return dataclasses.replace(loaded, diagnostics=(*loaded.diagnostics, *errors))
 
@@ -376,34 +401,36 @@ def check_references(loaded: LoadedConfig) -> LoadedConfig:
     config = loaded.config
     if config is None:
         return loaded
-    named = {each[:2]: each for each in references(config) if each.name}
+    named = {
+        (reference.kind, reference.name): reference for reference in references(config) if reference.name
+    }
     present = {*own_interfaces(config), *(name for _, name in socket.if_nameindex())} if named else set()
 
-    def lack(each: Reference) -> str:
-        if each.kind == "file":
-            with disk.using(each.name):
-                return "" if each.is_optional or os.path.exists(each.name) else "does not exist"
-        is_allowed = each.name in present or config.global_defs.dynamic_interfaces
+    def lack(reference: Reference) -> str:
+        if reference.kind == "file":
+            with disk.using(reference.name):
+                return "" if reference.is_optional or os.path.exists(reference.name) else "does not exist"
+        is_allowed = reference.name in present or config.global_defs.dynamic_interfaces
         return "" if is_allowed else "does not exist; `dynamic_interfaces` allows for one that comes later"
 
-    found = (each._replace(lack=lack(each)) for each in named.values())
-    return dataclasses.replace(loaded, references=(*loaded.references, *found, *address_references(config)))
+    checked = (reference._replace(lack=lack(reference)) for reference in named.values())
+    return dataclasses.replace(loaded, references=(*loaded.references, *checked, *address_references(config)))
 
 
 def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Reference, ...]:
     """Return each program once for each account: an unknown account keeps it from running too."""
-    found = {}
+    by_name = {}
     if defs.script_user is not None:
         name = ":".join(filter(None, (defs.script_user, defs.script_group)))
         lack = "does not exist" if vetting.policy.unknown_user else ""
-        found[""] = Reference("account", name, "script_user", lack=lack)
+        by_name[""] = Reference("account", name, "script_user", lack=lack)
     for script, decision in vetting.known.items():
         account = ":".join(filter(None, (script.user, script.group)))
         name = f"{script.argv[0]} as {account}" if account else script.argv[0]
         lack = "" if decision.script or vetting.may_arrive_later(script) else f"cannot run: {decision.reason}"
-        if lack or name not in found:
-            found[name] = Reference("script", name, "", script.where, lack)
-    return tuple(found.values())
+        if lack or name not in by_name:
+            by_name[name] = Reference("script", name, "", script.where, lack)
+    return tuple(by_name.values())
 
 
 def without_vrrp(config: Config) -> Config:
@@ -423,7 +450,8 @@ def read_with_places(options: Options) -> tuple[Loaded, SettingSources, Callable
     """Load with the source of each setting, and a function that maps it to the template."""
     from keepalive_py.config.tools.provenance import SettingSources
 
-    source, written = source_of(options), SettingSources()
+    source = source_of(options)
+    written = SettingSources()
     loaded = parsed(options, source, main_of(options, source), options.extra_file, written)
     return (
         mapped(loaded, source),
@@ -467,18 +495,19 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
     vetted = with_sender(vetting.run(config, loaded.known))
     scripts = list(dict.fromkeys(scripts_of(config, loaded.known)))
     if not {vetting.status_of(script) for script in scripts} - NO_SCRIPT:
-        diagnostics = tuple(each for each in diagnostics if each.code != SECURITY)
+        diagnostics = tuple(diagnostic for diagnostic in diagnostics if diagnostic.code != SECURITY)
     watched = (*loaded.watched, *script_files(scripts))
-    remarks, disabled = tuple(vetting.remarks), tuple(vetting.disabled)
-    nobody = vetting.policy.default is None and any(script.user is None for script in scripts)
-    wrong = vetting.wrong or nobody
+    remarks = tuple(vetting.remarks)
+    disabled = tuple(vetting.disabled)
+    lacks_default_account = vetting.policy.default is None and any(script.user is None for script in scripts)
+    wrong_account = vetting.wrong or lacks_default_account
     return LoadedConfig(
         vetted,
         diagnostics,
         vetting.policy,
         remarks,
         disabled,
-        wrong,
+        wrong_account,
         loaded.files,
         watched,
         known=loaded.known,
@@ -489,24 +518,26 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
 
 
 def policy_of(config: Config) -> ScriptPolicy:
-    """Look up no account for a VRRP node without scripts: that loads the modules of nsswitch.conf(5)."""
+    """Return the policy for scripts. A VRRP node without scripts looks up no account, because that loads the
+    modules of nsswitch.conf(5)."""
     if config.vrrp_instances and not config.virtual_servers and config.global_defs.script_user is None:
-        trial = ScriptChecker(ScriptPolicy(None))
-        trial.run(config)
-        if not trial.known:
-            return trial.policy
+        dry_run = ScriptChecker(ScriptPolicy(None))
+        dry_run.run(config)
+        if not dry_run.known:
+            return dry_run.policy
     return ScriptPolicy.of(config.global_defs)
 
 
 def script_files(scripts: Iterable[Script]) -> list[str]:
-    """Return the patterns of the script files: whether one may run can change."""
+    """Return the patterns of the script files. They are watched, because a script can become runnable."""
     paths = {script.argv[0] for script in scripts if script.argv}
     return sorted(escaped(path) for path in paths if path.startswith("/"))
 
 
 def with_sender(config: Config) -> Config:
     """Fill in the sender of mails: the daemon's user on this host."""
-    defs, host = config.global_defs, os.uname().nodename
+    defs = config.global_defs
+    host = os.uname().nodename
     if not defs.mail.to:
         return config
     mail = dataclasses.replace(

@@ -1,7 +1,8 @@
-"""The part of a configuration that `--checks-only` runs.
+"""Reduces a configuration to the part that `--checks-only` runs.
 
-It names the blocks and global settings that stay, so a new feature is left out by default. The keywords of a
-virtual server reach the host only through the dataplane and `daemon.checks_only_host`.
+This module lists the blocks and global settings that stay, so a new feature is left out by default. The
+keywords of a virtual server can stay, because they affect the host only through the dataplane and through
+`daemon.checks_only_host`.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ __all__ = ["OutputFiles"]
 
 
 class OutputFiles:
-    """A file that cannot be written is a problem, and is written when that is possible again."""
+    """The writer of these files. A file that cannot be written is reported as a problem, and retried."""
 
     def __init__(self) -> None:
         self._condition = Condition()

@@ -1,6 +1,7 @@
-"""Load a configuration again with other registered servers.
+"""Load the running configuration again, with the servers that are now registered in the cluster's pools.
 
-Its files may have been edited since, so it is read from its snapshot; only the pools are replaced.
+The files may have been edited since the last reload, so the configuration is read from its snapshot, and only
+the pools are replaced. A pool is an included file, or a value of the template.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ def with_pools(options: Options, loaded: LoadedConfig, load: Load, pools: PoolTe
 
 
 class PoolUpdate:
-    """`refused` has the pools that stay as they are, with the reason. All methods block."""
+    """One update of the pools. `refused` has the pools that stay as they are, each with the reason.
+
+    All methods block.
+    """
 
     def __init__(self, options: Options, running: LoadedConfig, load: Load, pools: PoolTexts) -> None:
         self.refused: dict[str, str] = {}
@@ -48,20 +52,28 @@ class PoolUpdate:
         if self._options.template is not None and self._running.capture.inputs is None:
             self.refused = dict.fromkeys(self._pools.values, SAVED_TEMPLATE)
         pools = self._changed_pools()
-        loaded, why = self._try(pools) if pools else (None, "")
-        if why:  # a bad server must not keep the other pools from changing
-            accepted: set[str] = set()
-            for pool in sorted(pools):
-                attempt, why = self._try({*accepted, pool}) if len(pools) > 1 else (None, why)
-                if why:
-                    self.refused[pool] = why
-                else:
-                    loaded = attempt
-                    accepted.add(pool)
+        if not pools:
+            return None
+        loaded, why = self._try(pools)
+        if not why:
+            return loaded
+        if len(pools) == 1:
+            self.refused[pools.pop()] = why
+            return None
+        # A bad server must not keep the other pools from changing, so add the pools one by one.
+        accepted: set[str] = set()
+        for pool in sorted(pools):
+            attempt, why = self._try({*accepted, pool})
+            if why:
+                self.refused[pool] = why
+            else:
+                loaded = attempt
+                accepted.add(pool)
         return loaded
 
     def _changed_pools(self) -> set[str]:
-        capture, values = self._running.capture, self._pools.values
+        capture = self._running.capture
+        values = self._pools.values
         files = self._with_files(capture, self._pools.files).texts
         paths = (path for path in files if files[path] != capture.texts.get(path))
         pools = {os.path.basename(path).removesuffix(".conf") for path in paths}
@@ -71,6 +83,8 @@ class PoolUpdate:
         return pools
 
     def _try(self, pools: set[str]) -> tuple[LoadedConfig | None, str]:
+        """Load with the new servers of these pools. Return the result, which is None if nothing changes, and
+        the reason for a refusal or ""."""
         running = self._running
         capture = self._with_files(running.capture, pools)
         if capture.inputs is not None and self._options.template is not None:
@@ -101,8 +115,11 @@ class PoolUpdate:
 
     def _with_files(self, capture: ConfigSnapshot, pools: Collection[str]) -> ConfigSnapshot:
         """Return the snapshot with the new files of these pools, as far as it includes them."""
-        texts, matches = dict(capture.texts), dict(capture.matches)
-        for pattern in (each for each in capture.matches if is_pool_file(each, self._state)):
+        texts = dict(capture.texts)
+        matches = dict(capture.matches)
+        for pattern in capture.matches:
+            if not is_pool_file(pattern, self._state):
+                continue
             directory, name = os.path.split(pattern)
             files = {
                 f"{directory}/{pool}.conf": text

@@ -25,7 +25,7 @@ class RejectedReload:
 
     @classmethod
     def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
-        mistakes = [*loaded.losses, *(each for each in loaded.errors if not each.is_loss)]
+        mistakes = [*loaded.losses, *(diagnostic for diagnostic in loaded.errors if not diagnostic.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
         return cls(time.time(), loaded.capture.digest, diagnostics, verdict)
 

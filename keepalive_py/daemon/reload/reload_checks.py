@@ -1,11 +1,12 @@
 """Decide whether a configuration may replace the running one.
 
-`judge` does no I/O. Reloads, previews, `config validate`, upgrades, pools and `--last-good` all ask it.
+`judge` makes the decision, without I/O. Reloads, previews, `config validate`, upgrades, pools and
+`--last-good` all call it. Its rules:
 
-- What is written must take effect as written.
-- What is removed is meant, but a missing or truncated file is an accident.
-- Absence never changes the nature of a running service.
-- A refusal lists every reason, and a confirmation accepts only those that it has listed.
+- What is written must take effect as written. A setting that would not is called a loss.
+- A removed block is taken as intended, but a missing or truncated file as an accident.
+- A missing line must not change the protocol, method or access of a running service (`absences`).
+- A refusal lists every reason, and a confirmation accepts only the reasons that were listed.
 """
 
 from __future__ import annotations
@@ -71,8 +72,11 @@ class PendingReload:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """`refusal` is "" if the configuration may run. `remedy` is the way on, unless the refusal names it.
-    `reasons` are all that speak against it; without a refusal, a confirmation has waived them."""
+    """The decision on a configuration.
+
+    `refusal` is "" if it may run. `remedy` says what to do, unless the refusal already does. `reasons` are
+    all reasons against it; if there is no refusal, a confirmation has overridden them.
+    """
 
     refusal: str = ""
     remedy: str = ""
@@ -97,23 +101,33 @@ def judge(
     shown: Collection[Reason] | None = None,
     is_start: bool = False,
 ) -> Verdict:
-    """Tell whether `new` may replace `running`. If nothing runs, each loss is new. With `is_start` a new
-    process will run it, so that any setting can change. `shown` are the reasons of the last refusal, which
-    limit what `is_confirmed` accepts; None if there was none. `known` are the reasons of holds and
-    components."""
+    """Tell whether `new` may replace `running`. If nothing runs, every loss counts as new.
+
+    `known` are the reasons from holds and components. `shown` are the reasons of the last refusal, which
+    limit what `is_confirmed` accepts; None if there was no refusal. With `is_start` a new process will run
+    the configuration, so any setting can change.
+    """
     if running is None or running.config is None:
-        running, is_start = LoadedConfig(Config(), ()), True
+        running = LoadedConfig(Config(), ())
+        is_start = True
     has_run = bool(new.generation)  # a saved configuration ran before, in spite of its errors
     if new.config is None or (not has_run and start_obstacle(options, new)):
         return Verdict(start_obstacle(options, new), CORRECT, is_final=True)
-    found = [*known, *(() if is_start else _against_a_reload(running, new))]
+
+    collected = list(known)
+    if not is_start:
+        collected += _against_a_reload(running, new)
     pending = None if has_run else removal_limit_exceeded(options, running, new)
     if pending is not None:
-        found.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
+        collected.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
     if not has_run:
-        found += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
+        collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
     ignored = (ReasonKind.OUTAGE, ReasonKind.DEVIATION) if has_run else (ReasonKind.OUTAGE,)
-    reasons = tuple(each for kind in ReasonKind if kind not in ignored for each in found if each.kind is kind)
+    in_order: list[Reason] = []
+    for kind in ReasonKind:
+        if kind not in ignored:
+            in_order += (reason for reason in collected if reason.kind is kind)
+    reasons = tuple(in_order)
     if not reasons:
         return Verdict()
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
@@ -128,14 +142,15 @@ def judge(
         return Verdict(refusal, pending=pending, reasons=reasons)
     if has_run:
         return replace(verdict, remedy="fix the cause, or choose another generation")
-    remedy = _remedy(verdict.kinds, [each.text for each in known if each.kind is ReasonKind.OUTAGE])
+    outages = [reason.text for reason in known if reason.kind is ReasonKind.OUTAGE]
+    remedy = _remedy(verdict.kinds, outages)
     if is_confirmed:
         remedy = f"the last refusal did not show all of this: {remedy}"
     errors = _new_errors(running, new)
-    count = (
-        f"{len(errors)} new error(s), the first: " if errors and reasons[0].kind is ReasonKind.LOSS else ""
-    )
-    return Verdict(count + verdict.refusal, remedy, reasons=reasons)
+    refusal = verdict.refusal
+    if errors and reasons[0].kind is ReasonKind.LOSS:
+        refusal = f"{len(errors)} new error(s), the first: {refusal}"
+    return Verdict(refusal, remedy, reasons=reasons)
 
 
 def _against_a_reload(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:
@@ -186,17 +201,21 @@ def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
     """Return a line for each message that the running configuration does not have, and the request for a
     `rule`, which is repeated until it is answered."""
     running = running or LoadedConfig(None, ())
-    found = new_diagnostics(running.diagnostics, new.diagnostics)
-    shown = [each for each in found if each.severity is not Severity.NOTE or each.code == "no-effect"]
+    diagnostics = new_diagnostics(running.diagnostics, new.diagnostics)
+    shown = [
+        diagnostic
+        for diagnostic in diagnostics
+        if diagnostic.severity is not Severity.NOTE or diagnostic.code == "no-effect"
+    ]
     known = set(running.remarks)
-    remarks = [each for each in new.remarks if each not in known]
+    remarks = [remark for remark in new.remarks if remark not in known]
     return [*map(_with_hint, shown), *remarks, *rule_notes(new.config)]
 
 
 def start_obstacle(options: Options, ready: LoadedConfig) -> str:
     """Return why a daemon cannot start with `ready`; "" if it can."""
     if ready.config is None or ready.lacks_a_file:
-        fatal = [each for each in ready.diagnostics if each.exit_class in FATAL_CLASSES]
+        fatal = [diagnostic for diagnostic in ready.diagnostics if diagnostic.exit_class in FATAL_CLASSES]
         # An error that keepalived survives, such as a misspelt block, can be the cause of the fatal one.
         causes = [*ready.errors[:1], *fatal[:1]] or ready.diagnostics[:1]
         lines = "; ".join(dict.fromkeys(map(_with_hint, causes)))
@@ -234,14 +253,13 @@ def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
     yield from map(_with_hint, losses)
     disabled = set(running.disabled)
     yield from (f"a check would be lost: {remark}" for remark in new.disabled if remark not in disabled)
-    named = {(each.kind, each.name) for each in running.references}
-    for each in new.references:
-        if each.lack and (each.kind, each.name) not in named:
-            user = f" ({each.user})" if each.user else ""
-            yield _at(each.where, f"the {each.kind} {each.name}{user} {each.lack}")
-    yield from (
-        _at(*each) for each in changes_by_absence(running.config, new.config, new.capture.texts, lost_file)
-    )
+    named = {(reference.kind, reference.name) for reference in running.references}
+    for reference in new.references:
+        if reference.lack and (reference.kind, reference.name) not in named:
+            user = f" ({reference.user})" if reference.user else ""
+            yield _at(reference.where, f"the {reference.kind} {reference.name}{user} {reference.lack}")
+    for where, change in changes_by_absence(running.config, new.config, new.capture.texts, lost_file):
+        yield _at(where, change)
 
 
 def _has_settings(text: bytes) -> bool:

@@ -32,7 +32,7 @@ MAX_FILE_BYTES: Final = 4096
 
 @dataclass(frozen=True, slots=True)
 class ReloadTime:
-    """`at` is in seconds of Unix time; `dated`: only on that day."""
+    """The time of a reload. `at` is Unix time, and `dated` says whether the file named a day."""
 
     at: float
     dated: bool
@@ -87,7 +87,8 @@ class ReloadTimeFile(Component):
     def set_file(self, path: str | None, *, repeat: bool) -> None:
         if path != self._path:
             self._read_version = self.due = self._polled_at = None
-        self._path, self._repeat = path, repeat
+        self._path = path
+        self._repeat = repeat
 
     async def _look(self, failure: Problem) -> list[Problem]:
         self.poll()
@@ -101,7 +102,8 @@ class ReloadTimeFile(Component):
             self._read(self._path)
         self._polled_at = self._clock()
         if self.due is not None and self.due.at <= self._clock():
-            dated, self.due = self.due.dated, None
+            dated = self.due.dated
+            self.due = None
             if self._repeat and not dated:
                 self._read_version = None  # read it again: the same time tomorrow
             else:
@@ -124,7 +126,8 @@ class ReloadTimeFile(Component):
             is_unused = isinstance(error, FileNotFoundError) and disk.call(path, has_directory)
             self._error = "" if is_unused else str(error.strerror)
             return
-        self._read_version, self._error = version, ""
+        self._read_version = version
+        self._error = ""
         self.due = parse(text, self._reference_time(status.st_mtime))
         if self.due is None:
             self._error = f"Reload time {text.strip()} is not valid or has passed - ignoring"

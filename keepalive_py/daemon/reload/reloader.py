@@ -1,4 +1,7 @@
-"""The steps of a reload: load a configuration, judge it, apply it, go back. `life_cycle` has their order."""
+"""The steps of a reload: load a configuration, validate it, apply it, roll it back.
+
+`life_cycle` calls them, and decides their order.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,11 @@ MAX_LOGGED: Final = 20  # changes of a reload in the log
 
 
 class Reloader:
-    """Owns the running configuration. `grow_for` adds the parts that a file needs."""
+    """The owner of the running configuration.
+
+    A node that runs only VRRP has no load balancer. `grow_for` adds it when a configuration needs it, and
+    then calls `use`.
+    """
 
     def __init__(
         self,
@@ -73,7 +80,7 @@ class Reloader:
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
         self._live_pools: LivePools | None = None
-        self._pools: PoolTexts | None = None  # the latest offer; the disk may be behind it
+        self._pools: PoolTexts | None = None  # the latest from `offer_pools`; the disk may be older
         self._balancer: LoadBalancer | None = None
         self._reloads = 0  # without a load balancer, which counts them otherwise
         self._grow_for = grow_for
@@ -85,11 +92,12 @@ class Reloader:
         self._outputs = OutputFiles()
         self._log_file = Condition()
         self.left_out = LeftOut(running, self._complete)
-        self.other_work = ProcessorClock()  # stands still during reloads
+        self.other_work = ProcessorClock()  # the processor time that is not spent on reloads
 
     def use(self, components: Components, balancer: LoadBalancer, live_pools: LivePools) -> None:
         """Continue with all parts of the daemon."""
-        self.components, self._balancer = components, balancer
+        self.components = components
+        self._balancer = balancer
         self._live_pools = live_pools
         balancer.statistics.reloads += self._reloads
 
@@ -107,7 +115,8 @@ class Reloader:
                 return
             reasons = await self._review(after.config)
             warnings = (ReasonKind.DEVIATION, ReasonKind.OUTAGE)
-            if why := "; ".join(reason.text for reason in reasons if reason.kind not in warnings):
+            why = "; ".join(reason.text for reason in reasons if reason.kind not in warnings)
+            if why:
                 raise KeepaliveError(why)
             self.is_reloading = True
             try:
@@ -132,7 +141,8 @@ class Reloader:
 
         This is no reload: the files and a refusal of them do not count, and it uses no generation."""
         async with self.lock:
-            self._pools, self.is_reloading = pools, True
+            self._pools = pools
+            self.is_reloading = True
             try:
                 update = PoolUpdate(self.options, self.running.loaded, self.load_config, pools)
                 with loading_config():
@@ -181,7 +191,8 @@ class Reloader:
     async def load(self, request: ReloadRequest) -> LoadedConfig:
         """Load the next configuration in a thread, so that probes go on. Raises DiskStalled."""
         name = self.running.config.global_defs.reload_file
-        with self._outputs.flag_file(None if name is None else name or self._flag_file), loading_config():
+        flag_file = self._flag_file if name == "" else name  # `reload_file` without a path uses the default
+        with self._outputs.flag_file(flag_file), loading_config():
             return await disk.run_reader(lambda: self.with_offered_pools(self._load_texts(request)))
 
     def with_offered_pools(self, loaded: LoadedConfig) -> LoadedConfig:
@@ -221,15 +232,20 @@ class Reloader:
         shown: Collection[Reason] | None = None,
         limits_removals: bool = True,
     ) -> Verdict:
-        """Judge a configuration; the caller holds `lock`. The components try out users' code, so they get
-        only one that could run, at least after a confirmation."""
+        """Decide whether a configuration may run; the caller holds `lock`.
+
+        The components' review runs users' code, so they get only a configuration that could run, at least
+        after a confirmation.
+        """
         options = self.options if limits_removals else replace(self.options, max_removals=None)
-        ask = partial(judge, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown)
-        verdict = await asyncio.to_thread(ask, holds)
+        evaluate = partial(
+            judge, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
+        )
+        verdict = await asyncio.to_thread(evaluate, holds)
         if loaded.config is None or verdict.is_final:
             return verdict
         reasons = await self._review(loaded.config)
-        return await asyncio.to_thread(ask, (*holds, *reasons)) if reasons else verdict
+        return await asyncio.to_thread(evaluate, (*holds, *reasons)) if reasons else verdict
 
     async def _review(self, config: Config) -> list[Reason]:
         try:
@@ -254,13 +270,13 @@ class Reloader:
             self.verified = await _verify_table(self._balancer.writer)
 
     async def go_back(self, previous: LoadedConfig, applied_at: float | None = None) -> None:
-        """Run a configuration again, from memory and without a verdict. The files stay as they are."""
+        """Run an earlier configuration again, from memory and without validation. The files stay."""
         await self.apply(await self.with_present_pools(previous))
         self.applied_at = applied_at or self.applied_at
         await self.save()
 
     async def reread_files(self) -> None:
-        """Do what a reload does apart from the configuration, which is refused."""
+        """Do the parts of a refused reload that do not depend on the configuration."""
         self._reopen_log()
         await self.components.reread_files()
 
@@ -269,7 +285,8 @@ class Reloader:
             self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
 
     async def _log_changes(self, loaded: LoadedConfig) -> None:
-        previous, config = self.running.written, loaded.config
+        previous = self.running.written
+        config = loaded.config
         assert config is not None
         with loading_config():
             changes = await asyncio.to_thread(diff, previous, config)
@@ -312,10 +329,13 @@ class Reloader:
         self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
 
     def report_refusal(self, verdict: Verdict) -> None:
-        why, pending = verdict.refusal, verdict.pending
-        kind, text = "reload_refused", "Reload refused"
+        why = verdict.refusal
+        pending = verdict.pending
+        kind = "reload_refused"
+        text = "Reload refused"
         if pending is not None:
-            kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
+            kind = "reload_pending_confirmation"
+            text = "Reload waits for confirmation"
         line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
         log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
         self._systemd.ready(f"{text.lower()}: {why}")
@@ -326,7 +346,8 @@ class Reloader:
 
     def _report_running(self) -> None:
         """Say which configuration runs: to the log, to systemd, and in the files that it asks for."""
-        config, loaded = self.running.written, self.running.loaded
+        config = self.running.written
+        loaded = self.running.loaded
         self.left_out.on_configured()
         with log.guard("config_save_dir"):
             self._outputs.on_configured(config)

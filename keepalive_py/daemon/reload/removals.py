@@ -1,6 +1,7 @@
-"""Count what a new configuration would remove. Pure.
+"""Count what a new configuration would remove, for `--max-removals`. Pure.
 
-Counted are IPVS services, so each line of a group is one, and the real servers of each virtual server.
+Services are counted as IPVS has them, so each line of a group is one service. Real servers are counted once
+for each virtual server.
 """
 
 from __future__ import annotations

@@ -23,8 +23,10 @@ __all__ = ["render_limited"]
 MEGABYTE: Final = 1 << 20
 CPU_SECONDS: Final = 21  # a loop ends a second earlier by itself, and names its line
 MEMORY: Final = 400 * MEGABYTE
-SECONDS_PER_MEGABYTE, MEMORY_PER_BYTE = 20, 200  # more for large files of values, which PyYAML needs
-MAX_SLOWDOWN: Final = 20  # of a busy host
+# Both limits grow with the size of the file of values, because PyYAML needs that.
+SECONDS_PER_MEGABYTE: Final = 20
+MEMORY_PER_BYTE: Final = 200
+MAX_SLOWDOWN: Final = 20  # wall-clock time allowed for each second of CPU time, for a busy host
 EXIT_MEMORY: Final = 3
 CHILD: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as child; child.main()"
 
@@ -39,9 +41,10 @@ def render_limited(
     """Mistakes of the operator are in `error` of the result. Blocks.
 
     `inputs` are those of an earlier result: they are used in place of the files and the state directory."""
-    files = (template, *([values] if values else []))
+    files = (template, values) if values else (template,)
     size = os.path.getsize(values) if values and os.path.isfile(values) else 0
-    seconds, memory = CPU_SECONDS + SECONDS_PER_MEGABYTE * size // MEGABYTE, MEMORY + MEMORY_PER_BYTE * size
+    seconds = CPU_SECONDS + SECONDS_PER_MEGABYTE * size // MEGABYTE
+    memory = MEMORY + MEMORY_PER_BYTE * size
     request = {
         "template": template, "values": values, "node": node, "state_directory": state_directory,
         "directory": "/" if all(map(os.path.isabs, files)) else os.getcwd(),
@@ -57,23 +60,26 @@ def render_limited(
     else:
         if child.returncode == 0:
             return _decode(name_of(template, values), json.loads(child.stdout))
-        why = {
-            -signal.SIGPROF: f"takes more than {seconds} s of CPU time",
-            EXIT_MEMORY: f"needs more than {memory // MEGABYTE} MB of memory",
-        }.get(
-            child.returncode,
-            f"cannot be rendered (status {child.returncode}): {''.join(child.stderr.splitlines()[-1:])}",
-        )
+        if child.returncode == -signal.SIGPROF:
+            why = f"takes more than {seconds} s of CPU time"
+        elif child.returncode == EXIT_MEMORY:
+            why = f"needs more than {memory // MEGABYTE} MB of memory"
+        else:
+            last_line = "".join(child.stderr.splitlines()[-1:])
+            why = f"cannot be rendered (status {child.returncode}): {last_line}"
     return Rendered(name_of(template, values), files=files, error=TemplateError(why, template).diagnostic())
 
 
 def main() -> None:
+    """Run the child: set the limits, render, and write the reply to standard output."""
     from keepalive_py.sources.template import rendered  # the daemon itself needs neither Jinja2 nor PyYAML
     from keepalive_py.sources.values import TEXTS
 
-    request, registered = json.loads(sys.argv[1]), Pools()
+    request = json.loads(sys.argv[1])
+    registered = Pools()
     texts: dict[str, str] = {}
-    output, sys.stdout = sys.stdout, sys.stderr
+    output = sys.stdout
+    sys.stdout = sys.stderr
     os.chdir(request["directory"])
     if request.get("has_inputs"):
         texts, pools = json.load(sys.stdin)
@@ -98,9 +104,10 @@ def main() -> None:
 
 
 def _encode(result: Rendered) -> dict[str, Any]:
-    """Many lines have the same place, so each is sent once."""
-    places = {place: index for index, place in enumerate(dict.fromkeys(result.places))}
-    lines = [places[place] for place in result.places]
+    """Build the reply. Many rendered lines come from the same place in the template, so `places` has each
+    place once, and `lines` has an index into it for each line."""
+    places = {origin: index for index, origin in enumerate(dict.fromkeys(result.places))}
+    lines = [places[origin] for origin in result.places]
     return {
         "text": result.text,
         "files": result.files,
@@ -112,7 +119,7 @@ def _encode(result: Rendered) -> dict[str, Any]:
 
 
 def _decode(main: str, reply: dict[str, Any]) -> Rendered:
-    places = [place and tuple(place) for place in reply["places"]]
+    places = [origin and tuple(origin) for origin in reply["places"]]
     error = reply["error"] and TemplateError(*reply["error"]).diagnostic()
     return Rendered(
         main,
@@ -121,5 +128,5 @@ def _decode(main: str, reply: dict[str, Any]) -> Rendered:
         error,
         [places[index] for index in reply["lines"]],
         TemplateInputs(*reply["inputs"]) if "inputs" in reply else None,
-        [TemplateError(*each).warning() for each in reply.get("warnings", ())],
+        [TemplateError(*mistake).warning() for mistake in reply.get("warnings", ())],
     )

@@ -10,8 +10,10 @@ __all__ = ["RunningConfig"]
 
 
 class RunningConfig:
-    """The one place that holds the running configuration. Read it here when it is needed: a reload replaces
-    it. `written` is as the files have it, and `config` has the present servers of the pools."""
+    """The one holder of the running configuration. Read it here each time, because a reload replaces it.
+
+    `written` is the configuration as the files have it. `config` also has the present servers of the pools.
+    """
 
     def __init__(self, loaded: LoadedConfig) -> None:
         self.replace(loaded)

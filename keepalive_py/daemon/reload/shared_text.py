@@ -1,8 +1,11 @@
-"""Load a version of the shared file. With a trial, it joins the other files as they are on the disk.
+"""Loads a version of the shared file: the one configuration file that the cluster distributes to all nodes.
 
-The way back and a returning node get no trial. An edit of another file must not come with them untried, and a
-mistake there must not keep them out. So their text joins the other files as they run, unless it fits only
-those on the disk.
+The question is which state of the node's other files goes with it. A new version gets a trial, and is
+combined with the other files as they are on the disk.
+
+A rollback, and a node that returns to the cluster, get no trial. An untried edit of another file must not be
+applied with them, and a mistake in another file must not block them. So their version is combined with the
+other files as they run now, unless it fits only the files on the disk.
 """
 
 from __future__ import annotations
@@ -49,7 +52,7 @@ class SharedText:
         self._load = load
 
     def names_in(self, *configs: LoadedConfig) -> set[str]:
-        """Return the names by which they have read the file, also through links."""
+        """Return the paths under which these configurations have read the shared file, also through links."""
         names = {name for config in configs for name in self._holds.written(config.capture).texts}
         with disk.using(self._path):
             target = os.path.realpath(self._path)
@@ -85,6 +88,7 @@ class SharedText:
         return self._losses(self._running, loaded).isdisjoint(self._losses(former, loaded))
 
     def _fits(self, loaded: LoadedConfig) -> bool:
+        """Return whether a reload to `loaded` would be accepted."""
         verdict = judge(self._options, self._running, loaded)
         return not verdict.refusal or (not verdict.is_final and self.has_run(loaded))
 
@@ -92,23 +96,29 @@ class SharedText:
         return set(judge(self._options, before, after, is_start=True).reasons)
 
     def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
+        """Return the newest generation that had the same shared file, and did not fail a trial."""
         names = self.names_in(loaded)
         texts = self._holds.written(loaded.capture).texts
         for generation in self._generations.all():
-            snapshot = None if generation.has_failed_trial else self._generations.texts(generation.number)
-            saved = {} if snapshot is None else self._holds.written(snapshot).texts
+            if generation.has_failed_trial:
+                continue
+            snapshot = self._generations.texts(generation.number)
+            if snapshot is None:
+                continue
+            saved = self._holds.written(snapshot).texts
             if any(saved.get(name) == texts[name] for name in names):
                 return self._load(self._options, snapshot)
         return None
 
     def _load_alone(self, files: ConfigSnapshot, names: Collection[str]) -> LoadedConfig:
+        """Load the running configuration with only the shared file replaced. `names` are its paths."""
         content = self._content
         options = self._options
         snapshot = self._with_further_files(files, names)
         inputs = snapshot.inputs
         if inputs is None or options.template is None or inputs.texts.keys().isdisjoint(names):
             snapshot = replace(snapshot, texts={**snapshot.texts, **dict.fromkeys(names, content)})
-        else:
+        else:  # the shared file is the template or its values, so render again
             inputs = inputs._replace(texts={**inputs.texts, **dict.fromkeys(names, clean_text(content))})
             result = render_limited(options.template, options.values, node_of(options), inputs=inputs)
             if result.error is not None:
@@ -118,7 +128,7 @@ class SharedText:
         return self._load(options, snapshot, self._running.known or KnownBlocks())
 
     def _with_further_files(self, files: ConfigSnapshot, names: Collection[str]) -> ConfigSnapshot:
-        """Return what runs, and what only the new text may include."""
+        """Return the running snapshot, plus the files from the disk that only the new text may include."""
         running = self._running.capture
         further = {path: text for path, text in files.texts.items() if path not in running.problems}
         matches = dict(files.matches)
@@ -130,7 +140,8 @@ class SharedText:
 
 
 def has_text(capture: ConfigSnapshot, path: str, content: bytes) -> bool:
-    """A template and its values are kept as text, without a byte order mark or CR."""
+    """Return whether the snapshot has this content for the file. A template and its values are kept as text,
+    without a byte order mark or CR, so they are compared in that form."""
     file = Candidate(path, content)
     if capture.inputs is not None:
         for name, text in capture.inputs.texts.items():

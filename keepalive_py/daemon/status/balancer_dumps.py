@@ -21,8 +21,10 @@ class BalancerDumps:
         self.context = context
 
     async def data(self) -> str:
-        config, time_slice = self.context.config, TimeSlice()
-        topology, checkers = list[str](), list[str]()
+        config = self.context.config
+        time_slice = TimeSlice()
+        topology = list[str]()
+        checkers = list[str]()
         for service in tuple(self.context.balancer.services):
             row = virtual_server(service, self.context)
             topology += dump.virtual_server(service, row)
@@ -34,7 +36,8 @@ class BalancerDumps:
         return statistics_text(aliases.SNAPSHOT.with_former(numbers(self.context)))
 
     async def as_json(self) -> str:
-        rows, time_slice = [], TimeSlice()
+        rows = []
+        time_slice = TimeSlice()
         for service in tuple(self.context.balancer.services):
             rows.append(virtual_server(service, self.context))
             await time_slice.checkpoint()

@@ -1,4 +1,4 @@
-"""What the descriptions of the daemon are made from."""
+"""The context that is passed to the functions which describe the daemon's state."""
 
 from __future__ import annotations
 
@@ -20,8 +20,11 @@ NO_COUNTERS: Final[AllCounters] = MappingProxyType({})
 
 @dataclass(frozen=True, slots=True)
 class SnapshotContext:
-    """What a snapshot is made from. `started_at`: start of the daemon, in Unix time; `counters`: those of the
-    kernel, if they were read; `history` False leaves out former checks and changes."""
+    """The sources of a snapshot.
+
+    `started_at` is the daemon's start, in Unix time. `counters` are the kernel's, if they were read. With
+    `history` False, the former results of checks and the former changes of servers are left out.
+    """
 
     balancer: LoadBalancer
     components: Components

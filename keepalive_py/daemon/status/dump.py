@@ -315,8 +315,8 @@ def http_settings(check: HttpCheckConfig) -> Lines:
 
 
 def other_settings(check: CheckConfig) -> Lines:
-    """Yield what a kind without a format of its own has beyond timing and connection. Keywords of
-    our own are shown if they are used."""
+    """Yield the settings of a check that has no layout of its own, apart from timing and connection. A
+    keyword that keepalived lacks is shown only if it is set."""
     known = {field.name for field in dataclasses.fields(NetworkCheckConfig)}
     for field in dataclasses.fields(check):
         value = getattr(check, field.name)

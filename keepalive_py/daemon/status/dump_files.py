@@ -34,7 +34,12 @@ __all__ = ["DumpFiles"]
 
 
 class DumpFiles:
-    """`balancer` starts the load balancer, if the node has not needed it so far."""
+    """The writer of the dump files. Each dump writes the VRRP file first, because its readers wait only
+    briefly.
+
+    `balancer` returns the load balancer's texts, and starts the load balancer if the node has not needed it
+    yet.
+    """
 
     def __init__(
         self,
@@ -72,7 +77,6 @@ class DumpFiles:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def data(self) -> None:
-        """VRRP comes first in each method: its readers wait only briefly."""
         pid = os.getpid()
         log.info(f"Printing parent data for process({pid}) on signal")
         if state := await self._read_vrrp():

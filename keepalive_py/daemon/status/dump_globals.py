@@ -1,4 +1,4 @@
-"""The lines of the global definitions that keepalived writes also for defaults. Pure."""
+"""The lines of the dump's global definitions that keepalived writes even for default values. Pure."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.config.vrrp_consistency import first_set
 
 ALERTS: Final = ("smtp_alert", "smtp_alert_vrrp", "smtp_alert_checker")
+ALERT_WORDS: Final = {None: "unset", True: "on", False: "off"}
 # The title of each line, and its field.
 LINES: Final = {
     "Checkers log all failures": "checker_log_all_failures",
@@ -35,8 +36,7 @@ SNMP_TITLES: Final = {"vrrp": "vrrp", "checker": "checker", "rfcv2": "RFCv2", "r
 
 def shared_settings(defs: GlobalDefs) -> Iterator[str]:
     for name in ALERTS:
-        value = getattr(defs, name)
-        yield f"Default {name} = {'unset' if value is None else 'on' if value else 'off'}"
+        yield f"Default {name} = {ALERT_WORDS[getattr(defs, name)]}"
     for title, name in LINES.items():
         yield f"{title} = {_text(getattr(defs, name))}"
     for word in ("delay", "repeat"):

@@ -31,7 +31,8 @@ def overview_rows(context: SnapshotContext, selector: Selector) -> Iterator[Json
 
 
 def row(service: ServiceState, context: SnapshotContext) -> Json:
-    vs, vs_slots = service.vs, slots_of(service.vs, context)
+    vs = service.vs
+    vs_slots = slots_of(service.vs, context)
     counters = service_counters(vs_slots, context) or {}
     return {
         "service": vs_name(vs),

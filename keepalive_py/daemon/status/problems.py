@@ -40,7 +40,7 @@ class BalancerProblems(Component):
         writer = self._balancer.writer
         if writer.error:
             what = "the table does not follow the health of the servers"
-            remedy = "mend the cause; the update is repeated"
+            remedy = "fix the cause; the update is repeated"
             yield Problem("table_unknown", what, "", writer.error, remedy, Severity.CRITICAL)
         yield from merged(_refused_steps(list(writer.step_error_log.logged.values())))
         yield from merged(self._services_without_server())
@@ -53,7 +53,8 @@ class BalancerProblems(Component):
         yield from self._missing_main_file()
 
     def _services_without_server(self) -> Iterator[Problem]:
-        """A closed service has the problem of its access list."""
+        """Yield the services that no real server serves. A service that its access list has closed is left
+        out, because that list reports the problem."""
         remedy = "see why with: keepalive-ctl servers"
         for service in self._balancer.services:
             if service.suspended or service.closed:
@@ -63,43 +64,58 @@ class BalancerProblems(Component):
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy)
             elif not is_served(service):
                 what = "no server gets connections, so clients are refused"
-                has_clients = service.was_in_use or any(each.alive for each in service.servers)
+                has_clients = service.was_in_use or any(server.alive for server in service.servers)
                 severity = Severity.CRITICAL if has_clients else Severity.WARNING
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy, severity)
 
     def _checks_without_result(self) -> Iterator[Problem]:
-        what = "a check cannot run, so a failure of the server goes unnoticed"
         if not self._balancer.engine.statistics.unknown:
             return
-        known = {each.evidence for each in keeper.current().held() if each.kind == "check_cannot_run"}
+        what = "a check cannot run, so a failure of the server goes unnoticed"
+        remedy = "correct the check, or fix this node: keepalive-ctl checks"
+        reported = {
+            problem.evidence for problem in keeper.current().held() if problem.kind == "check_cannot_run"
+        }
         for service in self._balancer.services:
-            for server in () if service.suspended else service.servers:
+            if service.suspended:
+                continue
+            for server in service.servers:
                 for checker in server.checkers:
                     last = checker.last
-                    if isinstance(last, Unknown) and not (
-                        last.detail and any(each.endswith(last.detail) for each in known)
-                    ):
-                        where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
-                        evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
-                        remedy = "correct the check, or mend this node: keepalive-ctl checks"
-                        yield Problem("check_cannot_run", what, where, evidence, remedy)
+                    if not isinstance(last, Unknown):
+                        continue
+                    if last.detail and any(text.endswith(last.detail) for text in reported):
+                        continue
+                    where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
+                    evidence = f"{checker.config.KIND}: {last.detail or last.reason.value}"
+                    yield Problem("check_cannot_run", what, where, evidence, remedy)
 
     def _restricted_checks(self) -> Iterator[Problem]:
-        """A MISC_CHECK that passes on one server has the rights that it needs."""
-        failed, passed = {}, set()
-        for service in self._balancer.services if is_restricted() else ():
-            for checker in (each for server in service.servers for each in server.checkers):
-                if checker.config.KIND == "MISC_CHECK":
+        """In a restricted daemon, yield the MISC_CHECK scripts that fail on all servers. A script that passes
+        on one server has the rights that it needs."""
+        if not is_restricted():
+            return
+        failed = {}  # exit statuses, by the label of the script
+        passed = set()
+        for service in self._balancer.services:
+            for server in service.servers:
+                for checker in server.checkers:
+                    if checker.config.KIND != "MISC_CHECK":
+                        continue
                     if isinstance(checker.last, Failed) and checker.last.exit_status:
                         failed[checker.config.label()] = checker.last.exit_status
                     else:
                         passed.add(checker.config.label())
-        yield from (restricted_failure(each, failed[each]) for each in failed if each not in passed)
+        for label, exit_status in failed.items():
+            if label not in passed:
+                yield restricted_failure(label, exit_status)
 
     def _overdue_checks(self) -> Iterator[Problem]:
         what = "a check has given no verdict for three intervals, so a change of the server goes unnoticed"
         for checker in self._balancer.probes.find_overdue():
-            if (server := checker.server) is not None and (service := server.service) is not None:
+            server = checker.server
+            if server is not None and server.service is not None:
+                service = server.service
                 where = server_place(rs_name(service.vs, server.rs.endpoint), vs_name(service.vs))
                 kind = checker.config.KIND
                 remedy = "set require_reply" if kind == "UDP_CHECK" else "make the check faster"
@@ -108,8 +124,10 @@ class BalancerProblems(Component):
 
     def _late_checks(self) -> Iterator[Problem]:
         engine = self._balancer.engine
-        if (lag := engine.lag()) > MAX_LAG:
-            checks, running = len(self._balancer.probes.subscriptions), engine.statistics.in_flight
+        lag = engine.lag()
+        if lag > MAX_LAG:
+            checks = len(self._balancer.probes.subscriptions)
+            running = engine.statistics.in_flight
             yield Problem(
                 "checks_late",
                 "checks start late, so failures of servers are noticed late",
@@ -128,7 +146,8 @@ class BalancerProblems(Component):
                 yield Problem("config_missing", what, path, remedy=remedy)
 
     def _configuration(self) -> Iterator[Problem]:
-        rejected, holds = self._life_cycle.rejected, self._life_cycle.holds
+        rejected = self._life_cycle.rejected
+        holds = self._life_cycle.holds
         remedy = "correct the files and reload, or run them with `keepalive-ctl reload --confirm`"
         if holds and self._life_cycle.has_started_on_hold:
             what = "the daemon has started with an earlier configuration, because the files are on hold"
@@ -158,7 +177,7 @@ def _has_vanished(path: str) -> bool:
 
 def _refused_steps(refusals: Sequence[StepError]) -> Iterator[Problem]:
     """Yield the refusals, without those that only follow from the refusal of their service."""
-    absent = {service_of(each.step) for each in refusals if isinstance(each.step, AddService)}
+    absent = {service_of(refusal.step) for refusal in refusals if isinstance(refusal.step, AddService)}
     for refusal in refusals:
         service = service_of(refusal.step)
         if refusal.errno != errno.ESRCH or service not in absent:

@@ -41,7 +41,10 @@ def _names_of_removed(old: Config, new: Config) -> dict[ServiceKey, str]:
 
 
 def _count_connections(service: ServiceCounters | None) -> int | None:
-    """Inactive ones count: they are all that short requests and UDP leave."""
+    """Count active and inactive connections. Short requests and UDP leave only inactive ones."""
     if service is None or not service.knows_open_connections:
         return None
-    return sum(each.active_connections + each.inactive_connections for each in service.destinations.values())
+    return sum(
+        destination.active_connections + destination.inactive_connections
+        for destination in service.destinations.values()
+    )

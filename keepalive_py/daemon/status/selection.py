@@ -53,10 +53,10 @@ def parse_name(text: str) -> ParsedName:
     in_table = canonical(text)
     first_word, _, rest = in_table.partition(" ")
     protocol = Protocol.__members__.get(first_word) if rest else None
-    place = rest if protocol else in_table
-    host, _, port = place.rpartition(":")
+    location = rest if protocol else in_table
+    host, _, port = location.rpartition(":")
     with contextlib.suppress(ValueError):
-        return ParsedName(text, parse_address(place), None, protocol, in_table)
+        return ParsedName(text, parse_address(location), None, protocol, in_table)
     with contextlib.suppress(ValueError):
         if port.isdecimal():
             return ParsedName(text, parse_address(host.strip("[]")), int(port), protocol, in_table)
@@ -66,8 +66,11 @@ def parse_name(text: str) -> ParsedName:
 def is_service(
     vs: VirtualServer, text: str, config: Config | None = None, marks: FwmarkAllocation = NO_MARKS
 ) -> bool:
-    """Tell whether `text` selects the virtual server. With a `config`, the members of its group do too,
-    unless the text also stands for another virtual server: a drain of that one must not reach the group."""
+    """Tell whether `text` selects the virtual server.
+
+    With a `config`, a member of its group selects it too, unless the text also names another virtual server:
+    a drain of that virtual server must not affect the group.
+    """
     wanted = parse_name(text)
     if wanted.name == vs.name:
         return True
@@ -112,8 +115,11 @@ def is_endpoint(endpoint: Endpoint, wanted: ParsedName) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Selector:
-    """Selects by name and state (up or down). An empty string selects all. See `is_service` for `config` and
-    `marks`. With `names`, only the virtual servers with one of them exist."""
+    """A filter of virtual servers and real servers, by name and state ("up" or "down").
+
+    An empty string selects all. See `is_service` for `config` and `marks`. With `names`, only the virtual
+    servers with one of these names are visible.
+    """
 
     service: str = ""
     server: str = ""
@@ -131,8 +137,8 @@ class Selector:
         return (service for service in services if self.has(service.vs))
 
     def servers(self, service: ServiceState) -> Iterator[ServerState]:
-        for each in service.servers:
-            if self.server and not is_server(service.vs, each.rs.endpoint, self.server):
+        for server in service.servers:
+            if self.server and not is_server(service.vs, server.rs.endpoint, self.server):
                 continue
-            if not self.state or (self.state == "up") == each.alive:
-                yield each
+            if not self.state or (self.state == "up") == server.alive:
+                yield server

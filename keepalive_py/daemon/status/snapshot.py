@@ -68,7 +68,8 @@ def snapshot(context: SnapshotContext) -> Json:
 
 def sections(context: SnapshotContext) -> Json:
     """Return everything but the virtual servers."""
-    status, config = context.components.status(), context.config
+    status = context.components.status()
+    config = context.config
     groups = config.local_address_groups.items()
     return {
         **numbers(context),
@@ -127,7 +128,8 @@ def numbers(context: SnapshotContext) -> Json:
 
 
 def table_status(writer: TableWriter) -> shapes.Table:
-    drift, refusals = writer.drift.as_json(), writer.step_error_log.logged
+    drift = writer.drift.as_json()
+    refusals = writer.step_error_log.logged
     return {
         "dataplane": writer.dataplane.name,
         "in_sync": writer.is_synced and not writer.error,
@@ -184,8 +186,9 @@ def virtual_server(service: ServiceState, context: SnapshotContext) -> shapes.Se
 def measured_service(
     service: ServiceState, context: SnapshotContext, *, servers: bool
 ) -> shapes.MeasuredService:
-    """Return the part of `virtual_server` that metrics have."""
-    vs, vs_slots = service.vs, slots_of(service.vs, context)
+    """Return the fields of `virtual_server` that the metrics need."""
+    vs = service.vs
+    vs_slots = slots_of(service.vs, context)
     return {
         "service": vs_name(vs),
         "service_name": vs.name,
@@ -199,7 +202,7 @@ def measured_service(
         "sorry_server": sorry_server(service),
         "counters": service_counters(vs_slots, context),
         "real_servers": [
-            real_server(service, each, context, vs_slots) for each in service.servers if servers
+            real_server(service, server, context, vs_slots) for server in service.servers if servers
         ],
     }
 
@@ -214,7 +217,8 @@ def pool_of(service: ServiceState) -> shapes.Pool:
 
 
 def count_servers(service: ServiceState) -> shapes.PoolCounts:
-    """Leave out those that are leaving, because they are expected to stop."""
+    """Count the real servers. Those that are leaving their pool are left out, because they are expected to
+    stop."""
     alive = [server.alive for server in service.servers if not server.rs.is_leaving]
     return {"server_count": len(alive), "down_count": alive.count(False)}
 
@@ -261,8 +265,11 @@ def sorry_server(service: ServiceState) -> shapes.SorryServer | None:
 def real_server(
     service: ServiceState, server: ServerState, context: SnapshotContext, vs_slots: tuple[Slot, ...] = ()
 ) -> shapes.Server:
-    rs, name = server.rs, rs_name(service.vs, server.rs.endpoint)
-    override, (state, weight) = server.override, shown(service, server)
+    rs = server.rs
+    name = rs_name(service.vs, server.rs.endpoint)
+    override = server.override
+    state, weight = shown(service, server)
+    _, pool_weight = before_override(service, server, tier_of(service))
     latest_changes = (
         context.balancer.event_log.changes_of(vs_name(service.vs), name) if context.history else []
     )
@@ -286,7 +293,7 @@ def real_server(
         "checks_left_out": rs.checks_left_out,
         "weight": server.weight,
         "configured_weight": rs.weight,
-        "pool_weight": before_override(service, server, tier_of(service))[1],
+        "pool_weight": pool_weight,
         "effective_weight": weight,
         "override": None if override is None else override.as_json(),
         "age_seconds": round(context.now - server.since, 3),
@@ -300,7 +307,8 @@ def real_server(
 
 def clients_of(server: ServerState, context: SnapshotContext) -> shapes.Clients:
     """Return the handshakes as of the last reading, and the ejection."""
-    totals, ejection = context.components.get(Observer).totals, server.ejection
+    totals = context.components.get(Observer).totals
+    ejection = server.ejection
     return {
         "begun": totals.begun[server],
         "completed": totals.completed[server],
@@ -334,7 +342,7 @@ def check(checker: CheckerState, context: SnapshotContext) -> shapes.Check:
         "last": verdict(checker.last),
         "last_at": context.unix_time(runs[-1].ended) if runs else None,
         "duration_seconds": None if not runs or runs[-1].took is None else round(runs[-1].took, 6),
-        "history": [run(each, context) for each in runs] if context.history else [],
+        "history": [run(past_run, context) for past_run in runs] if context.history else [],
     }
 
 
@@ -379,7 +387,7 @@ def slots_of(vs: VirtualServer, context: SnapshotContext) -> tuple[Slot, ...]:
 
 def service_counters(vs_slots: Iterable[Slot], context: SnapshotContext) -> Json | None:
     counters = (context.counters.get(slot.service.key) for slot in vs_slots)
-    return add_up(each.service for each in counters if each is not None)
+    return add_up(counted.service for counted in counters if counted is not None)
 
 
 def server_counters(
@@ -395,17 +403,19 @@ def server_counters(
             counters.append(service.destinations[endpoint])
             is_known = service.knows_open_connections
     total = add_up(counters)
-    return total if is_known or total is None else total | dict.fromkeys(OPEN_CONNECTIONS)
+    if total is not None and not is_known:
+        total.update(dict.fromkeys(OPEN_CONNECTIONS, None))
+    return total
 
 
 def add_up(counters: Iterable[Counters]) -> Json | None:
     total: Json | None = None
-    for each in counters:
+    for summand in counters:
         if total is None:
-            total = {name: getattr(each, name) for name in COUNTER_NAMES}
+            total = {name: getattr(summand, name) for name in COUNTER_NAMES}
         else:
             for name in COUNTER_NAMES:
-                total[name] += getattr(each, name)
+                total[name] += getattr(summand, name)
     return total
 
 

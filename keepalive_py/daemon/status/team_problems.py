@@ -1,4 +1,8 @@
-"""The problems that a token for some services may see. Pure."""
+"""Filters the node's problems for a team: a token that is limited to some services. Pure.
+
+Equal problems of several locations are merged into one, whose `all_places` has these locations. Such a
+problem is split here, so that a team sees only its own locations and no text about another team's.
+"""
 
 from __future__ import annotations
 
@@ -16,32 +20,38 @@ ADDRESS_REMEDY: Final = "if your servers are healthy, ask an operator of the nod
 def problems_of(
     problems: Sequence[Problem], is_own: Callable[[str], bool], addresses: Collection[str] = ()
 ) -> list[Problem]:
-    """Return the problems of some services, and of their virtual `addresses`. `is_own` gets the spelling of a
-    service."""
+    """Return the problems of a team's services, and of their virtual `addresses`. `is_own` tells whether a
+    service, as a location spells it, belongs to the team."""
     return merged((*_own_parts(problems, is_own), *_of_addresses(problems, addresses)))
 
 
 def _of_addresses(problems: Sequence[Problem], addresses: Collection[str]) -> Iterator[Problem]:
     """Leave out the evidence, which may name another team's services on the same address."""
-    places = {f"VIP {address}" for address in addresses}
+    own_locations = {f"VIP {address}" for address in addresses}
     for problem in problems:
         if problem.kind in ADDRESS_KINDS:
-            for place in sorted(problem.all_places & places):
-                yield replace(problem, where=place, evidence="", remedy=ADDRESS_REMEDY, places=frozenset())
+            for location in sorted(problem.all_places & own_locations):
+                yield replace(problem, where=location, evidence="", remedy=ADDRESS_REMEDY, places=frozenset())
 
 
 def _own_parts(problems: Sequence[Problem], is_own: Callable[[str], bool]) -> Iterator[Problem]:
-    """A problem that stands for several places has the evidence of the first, which may be another team's.
-    The last one of its kind may also have the words of that place."""
+    """Yield one problem for each of the team's locations.
+
+    A merged problem has the evidence of its first location, which may be another team's, so the other
+    locations get no evidence. The last problem of a kind may also have the texts of that location, so then
+    they get only the kind.
+    """
     count_by_kind = Counter[str]()
     for problem in problems:
         count_by_kind[problem.kind] += 1
-        for place in sorted(problem.all_places):
-            if not is_own(service_in(place)):
+        for location in sorted(problem.all_places):
+            if not is_own(service_in(location)):
                 continue
-            if problem.has_first_place(place):
-                yield replace(problem, where=place, places=frozenset())
+            if problem.has_first_place(location):
+                yield replace(problem, where=location, places=frozenset())
             elif count_by_kind[problem.kind] < MAX_OF_A_KIND:
-                yield replace(problem, where=place, evidence="", places=frozenset())
+                yield replace(problem, where=location, evidence="", places=frozenset())
             else:
-                yield Problem(problem.kind, problem.kind.replace("_", " "), place, severity=problem.severity)
+                yield Problem(
+                    problem.kind, problem.kind.replace("_", " "), location, severity=problem.severity
+                )
