@@ -49,7 +49,10 @@ function open(service, server, place) {
 function openNode() {
   target = { node: true };
   $("dialog-scope").hidden = true;
-  show("Drain this node", "All its addresses are drained and then withdrawn, and other nodes take over. Its IPVS table does not change.");
+  show(
+    "Drain this node",
+    "All its addresses are drained and then withdrawn, and other nodes take over. Its IPVS table does not change.",
+  );
 }
 
 function openAddress(place) {
@@ -70,16 +73,24 @@ function show(title, text) {
 async function drain({ service, place, node, vip }) {
   const scope = document.querySelector("input[name=scope]:checked").value;
   const seconds = $("dialog-for").value;
-  const selection = node ? { node } : vip ? { vip } : { server: place, ...(scope === "service" ? { service: service.service } : {}) };
+  let selection = { server: place };
+  if (node) selection = { node };
+  else if (vip) selection = { vip };
+  else if (scope === "service") selection.service = service.service;
   await ask("POST", "/v1/overrides", {
-    action: "drain", ...selection, reason: $("dialog-reason").value.trim(), ...(seconds ? { seconds: Number(seconds) } : {}),
+    action: "drain",
+    ...selection,
+    reason: $("dialog-reason").value.trim(),
+    ...(seconds ? { seconds: Number(seconds) } : {}),
   });
   toast(`${node ? "This node" : place} is draining.`);
 }
 
 function stillHolds(reply) {
   const [other] = [...(reply.prevailing || []), ...(reply.kept || [])];
-  return other && `This still holds: ${other.action} by ${other.by || "unknown"}${other.reason ? `: ${other.reason}` : ""}.`;
+  return (
+    other && `This still holds: ${other.action} by ${other.by || "unknown"}${other.reason ? `: ${other.reason}` : ""}.`
+  );
 }
 
 async function undrainNode() {

@@ -54,16 +54,22 @@ export const get = (path) => ask("GET", path);
 
 async function refusal(response) {
   const reply = await response.json().catch(() => ({}));
-  const text = reply.error ? [reply.error.message, reply.error.hint].filter(Boolean).join("; ") : `HTTP status ${response.status}`;
+  const text = reply.error
+    ? [reply.error.message, reply.error.hint].filter(Boolean).join("; ")
+    : `HTTP status ${response.status}`;
   return response.status === 401 ? new Unauthorised(text, reply.error?.message || text) : new Error(text);
 }
 
 /** Follow server-sent events and reconnect for ever. EventSource cannot send a token. */
 export async function follow(path, onEvent, onError) {
-  let last = "", pause = 500;
+  let last = "",
+    pause = 500;
   for (;;) {
     try {
-      const response = await fetch(path, { headers: headers(last ? { "Last-Event-ID": last } : {}), cache: "no-store" });
+      const response = await fetch(path, {
+        headers: headers(last ? { "Last-Event-ID": last } : {}),
+        cache: "no-store",
+      });
       if (!response.ok) throw await refusal(response);
       pause = 500;
       await read(response.body, (id, data) => {
@@ -87,8 +93,12 @@ async function read(body, onMessage) {
     const blocks = (text + value).replaceAll("\r\n", "\n").split("\n\n");
     text = blocks.pop();
     for (const block of blocks) {
-      const field = (name) => block.split("\n").filter((line) => line.startsWith(`${name}:`))
-        .map((line) => line.slice(name.length + 1).trimStart()).join("\n");
+      const field = (name) =>
+        block
+          .split("\n")
+          .filter((line) => line.startsWith(`${name}:`))
+          .map((line) => line.slice(name.length + 1).trimStart())
+          .join("\n");
       onMessage(field("id"), field("data"));
     }
   }

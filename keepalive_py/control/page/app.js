@@ -5,18 +5,45 @@ import { Unauthorised, enter, follow, get, hasToken, setToken } from "./api.js";
 import { makeActions } from "./actions.js";
 import { forget, showDetail } from "./detail.js";
 import { VirtualList } from "./list.js";
-import { addEvents, makeTiles, noEvents, showAttention, showClientAddresses, showNetwork, showTiles } from "./panels.js";
+import {
+  addEvents,
+  makeTiles,
+  noEvents,
+  showAttention,
+  showClientAddresses,
+  showNetwork,
+  showTiles,
+} from "./panels.js";
 import { showRedundancy } from "./redundancy.js";
 import { makeRow, showRow } from "./services.js";
 import { counted, selected, store, update } from "./store.js";
 
 const MIN_POLL_INTERVAL = 2000; // ms
-const STALE_AGE = 8000, LOST_AGE = 20000; // ms since the last response
+const STALE_AGE = 8000,
+  LOST_AGE = 20000; // ms since the last response
 const FILTERS = { all: "All", trouble: "Trouble", held: "Drained" };
 
-const view = { filter: "all", open: null, answered: 0, failure: "", changed: 0, locked: false, following: false, asking: false, again: false, rest: 0, ended: 0, began: Date.now() };
+const view = {
+  filter: "all",
+  open: null, // the name of the service whose details are shown
+  answered: 0, // time of the last response
+  changed: 0, // time of the last response with new data
+  failure: "", // why the last request has failed
+  locked: false, // the API wants a token
+  following: false, // the stream of events was started
+  asking: false, // a refresh is running
+  again: false, // another refresh was requested meanwhile
+  rest: 0, // ms that must pass between two refreshes
+  ended: 0, // when the last refresh ended, on the clock of `performance`
+  began: Date.now(),
+};
 
-const list = new VirtualList($("rows"), { make: makeRow, show: showRow, key: (service) => service.name, pick: (service) => open(service.name) });
+const list = new VirtualList($("rows"), {
+  make: makeRow,
+  show: showRow,
+  key: (service) => service.name,
+  pick: (service) => open(service.name),
+});
 const act = makeActions(() => refresh());
 
 // Polling.
@@ -26,7 +53,10 @@ let timer = 0;
 async function refresh() {
   clearTimeout(timer);
   if ($("entry").open) return; // closing it refreshes
-  if (view.asking) { view.again = true; return; }
+  if (view.asking) {
+    view.again = true;
+    return;
+  }
   view.asking = true;
   const began = performance.now();
   try {
@@ -50,7 +80,9 @@ async function refresh() {
   const cost = performance.now() - began;
   view.rest = 4 * cost; // limits the load on the daemon
   view.ended = performance.now();
-  const pause = view.again ? Math.max(150, view.rest) : document.hidden ? 30000 : Math.max(MIN_POLL_INTERVAL, 10 * cost);
+  let pause = Math.max(MIN_POLL_INTERVAL, 10 * cost);
+  if (view.again) pause = Math.max(150, view.rest);
+  else if (document.hidden) pause = 30000;
   view.again = false;
   timer = setTimeout(refresh, pause);
 }
@@ -90,7 +122,11 @@ let scheduled = 0;
 /** Refresh soon after an event, within the limits on the load. */
 function refreshSoon() {
   const wait = Math.max(250, view.ended + view.rest - performance.now());
-  if (!scheduled && !document.hidden) scheduled = setTimeout(() => { scheduled = 0; refresh(); }, wait);
+  if (!scheduled && !document.hidden)
+    scheduled = setTimeout(() => {
+      scheduled = 0;
+      refresh();
+    }, wait);
 }
 
 // Display.
@@ -107,7 +143,12 @@ function show() {
   showAttention(open);
   showClientAddresses();
   showNetwork(act);
-  const parts = [`version ${summary.version}`, `up ${age(summary.uptime_seconds)}`, many(summary.reloads, "reload"), ...(summary.config_files || []).slice(0, 1)];
+  const parts = [
+    `version ${summary.version}`,
+    `up ${age(summary.uptime_seconds)}`,
+    many(summary.reloads, "reload"),
+    ...(summary.config_files || []).slice(0, 1),
+  ];
   say($("foot"), parts.join("  ·  "));
 }
 
@@ -122,7 +163,22 @@ function showFilters() {
   const place = $("filters");
   if (!place.children.length) {
     for (const name of Object.keys(FILTERS)) {
-      place.append(h("button", { type: "button", "data-filter": name, onclick: () => { view.filter = name; showFilters(); showList(); } }, FILTERS[name], h("span", { class: "n" })));
+      place.append(
+        h(
+          "button",
+          {
+            type: "button",
+            "data-filter": name,
+            onclick: () => {
+              view.filter = name;
+              showFilters();
+              showList();
+            },
+          },
+          FILTERS[name],
+          h("span", { class: "n" }),
+        ),
+      );
     }
   }
   for (const button of place.children) {
@@ -140,12 +196,16 @@ function showLink() {
     $("banner").hidden = true;
     return;
   }
-  const since = (view.answered && view.changed) || view.began, old = Date.now() - since, refused = view.failure && old > MIN_POLL_INTERVAL * 1.5;
+  const since = (view.answered && view.changed) || view.began;
+  const old = Date.now() - since;
   const silent = Date.now() - (view.answered || view.began) > LOST_AGE;
-  const state = !view.answered && !view.failure ? "" : silent || (refused && old > MIN_POLL_INTERVAL * 2) ? "lost" : old > STALE_AGE || view.failure ? "stale" : "live";
+  let state = "live";
+  if (!view.answered && !view.failure) state = "";
+  else if (silent || (view.failure && old > MIN_POLL_INTERVAL * 2)) state = "lost";
+  else if (old > STALE_AGE || view.failure) state = "stale";
   dress($("link"), `link ${state}`);
   const ago = Math.round(old / 1000);
-  say($("link-text"), state === "live" ? "live" : state === "stale" ? `${ago} s old` : state === "lost" ? "no connection" : "connecting");
+  say($("link-text"), { live: "live", stale: `${ago} s old`, lost: "no connection" }[state] ?? "connecting");
   document.body.classList.toggle("lost", state === "lost");
   $("banner").hidden = state !== "lost";
   if (state === "lost") {
@@ -157,17 +217,30 @@ function showLink() {
 // Events.
 
 let fresh = [];
-const missed = (number) => ({ at: Date.now() / 1000, kind: "events_missed", reason: "", text: `${number} events were missed` });
+const missed = (number) => ({
+  at: Date.now() / 1000,
+  kind: "events_missed",
+  reason: "",
+  text: `${number} events were missed`,
+});
 
 /** Called after the first response, which proves that the token is valid. */
 function followEvents() {
   if (view.following) return;
   view.following = true;
-  follow("/v1/events?oldest=true", (event) => {
-    fresh.push(event.missed === undefined ? event : missed(event.missed));
-    if (fresh.length === 1) requestAnimationFrame(() => { addEvents(fresh); fresh = []; });
-    refreshSoon();
-  }, (error) => noEvents(error.message));
+  follow(
+    "/v1/events?oldest=true",
+    (event) => {
+      fresh.push(event.missed === undefined ? event : missed(event.missed));
+      if (fresh.length === 1)
+        requestAnimationFrame(() => {
+          addEvents(fresh);
+          fresh = [];
+        });
+      refreshSoon();
+    },
+    (error) => noEvents(error.message),
+  );
 }
 
 // One service.
@@ -187,7 +260,10 @@ async function followAddress() {
   if (name !== view.open) forget();
   view.open = name;
   list.choose(name);
-  if (name === null) { $("detail").hidden = true; return; }
+  if (name === null) {
+    $("detail").hidden = true;
+    return;
+  }
   try {
     await refreshDetail();
     $("detail").scrollIntoView({ block: "nearest" });
@@ -199,7 +275,8 @@ async function followAddress() {
 }
 
 async function refreshDetail() {
-  const name = view.open, found = await get(`/v1/services?service=${encodeURIComponent(name)}`);
+  const name = view.open,
+    found = await get(`/v1/services?service=${encodeURIComponent(name)}`);
   if (view.open !== name) return;
   if (found.services.length) showDetail(found.services[0], act, close);
   else close();
@@ -209,7 +286,9 @@ async function refreshDetail() {
 
 addEventListener("hashchange", followAddress);
 addEventListener("online", refresh);
-document.addEventListener("visibilitychange", () => { if (!document.hidden) refresh(); });
+document.addEventListener("visibilitychange", () => {
+  if (!document.hidden) refresh();
+});
 $("node").addEventListener("click", () => act($("node").dataset.drained === "true" ? "undrain node" : "drain node"));
 $("retry").addEventListener("click", refresh);
 $("find").addEventListener("input", showList);
@@ -217,8 +296,11 @@ $("sort").addEventListener("change", showList);
 document.addEventListener("keydown", (event) => {
   const typing = event.target.matches("input, select, textarea") || event.target.closest("dialog");
   if (event.key === "Escape" && !event.target.closest("dialog")) {
-    if (event.target === $("find")) { $("find").value = ""; showList(); $("rows").focus(); }
-    else if (view.open) close();
+    if (event.target === $("find")) {
+      $("find").value = "";
+      showList();
+      $("rows").focus();
+    } else if (view.open) close();
   } else if (event.key === "/" && !typing) {
     event.preventDefault();
     $("find").focus();
@@ -227,6 +309,8 @@ document.addEventListener("keydown", (event) => {
 
 makeTiles();
 setInterval(showLink, 1000);
-await enter().catch((error) => { linkTrouble = view.failure = error.message; });
+await enter().catch((error) => {
+  linkTrouble = view.failure = error.message;
+});
 await refresh();
 if (location.hash) followAddress();

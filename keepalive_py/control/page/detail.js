@@ -9,8 +9,15 @@ const MAX_FULL_SERVERS = 12; // in a larger pool, failed servers come first and 
 let curves = new Map(); // connections by server, for the open service
 
 let pressed = false; // replacing an element between pointerdown and pointerup would lose the click
-$("detail").addEventListener("pointerdown", () => { pressed = true; });
-for (const end of ["pointerup", "pointercancel"]) addEventListener(end, () => setTimeout(() => { pressed = false; }));
+$("detail").addEventListener("pointerdown", () => {
+  pressed = true;
+});
+for (const end of ["pointerup", "pointercancel"])
+  addEventListener(end, () =>
+    setTimeout(() => {
+      pressed = false;
+    }),
+  );
 
 export function forget() {
   curves = new Map();
@@ -18,14 +25,26 @@ export function forget() {
 
 /** Show a row of /v1/services. Focus and scroll position stay. */
 export function showDetail(full, act, close) {
-  const place = $("detail"), service = store.byName.get(full.service);
+  const place = $("detail"),
+    service = store.byName.get(full.service);
   if (pressed && !place.hidden) return;
   const top = place.scrollTop;
   fill(place, [
-    h("div", { class: "head" },
-      h("h2", { id: "detail-title", tabindex: "-1", "data-focus": "title" }, service ? `${service.title} ${service.protocol}` : full.service),
+    h(
+      "div",
+      { class: "head" },
+      h(
+        "h2",
+        { id: "detail-title", tabindex: "-1", "data-focus": "title" },
+        service ? `${service.title} ${service.protocol}` : full.service,
+      ),
       service ? h("span", { class: `pill ${service.state}` }, describeState(service)) : null,
-      h("button", { class: "close", type: "button", "aria-label": "Close", "data-focus": "close", onclick: close }, "×")),
+      h(
+        "button",
+        { class: "close", type: "button", "aria-label": "Close", "data-focus": "close", onclick: close },
+        "×",
+      ),
+    ),
     facts(full, service),
     h("ul", { class: "servers" }, ...serverItems(full, act)),
   ]);
@@ -44,18 +63,29 @@ function serverItems(full, act) {
 
 function facts(full, service) {
   const counters = full.counters || {};
-  const said = [
-    ["scheduler", full.scheduler], ["forwarding", full.forwarding],
-    ["quorum", full.hysteresis ? `${full.quorum} ± ${full.hysteresis}` : full.quorum], ["weight alive", count(full.alive_weight)],
-    ["for", age(store.at - full.changed_at)], ["connections", count(service?.active)], ["total", short(counters.connections)],
-    full.sorry_server ? ["sorry server", `${full.sorry_server.server}${full.sorry_server.in_use ? " (in use)" : ""}`] : null,
+  const pairs = [
+    ["scheduler", full.scheduler],
+    ["forwarding", full.forwarding],
+    ["quorum", full.hysteresis ? `${full.quorum} ± ${full.hysteresis}` : full.quorum],
+    ["weight alive", count(full.alive_weight)],
+    ["for", age(store.at - full.changed_at)],
+    ["connections", count(service?.active)],
+    ["total", short(counters.connections)],
+    full.sorry_server
+      ? ["sorry server", `${full.sorry_server.server}${full.sorry_server.in_use ? " (in use)" : ""}`]
+      : null,
     full.members ? ["addresses", full.members.join(", ")] : null,
   ];
-  return h("div", { class: "facts" }, ...said.filter(Boolean).map(([name, value]) => h("span", {}, `${name} `, h("b", {}, String(value)))));
+  return h(
+    "div",
+    { class: "facts" },
+    ...pairs.filter(Boolean).map(([name, value]) => h("span", {}, `${name} `, h("b", {}, String(value)))),
+  );
 }
 
 function serverOf(full, server, act, isBrief) {
-  const state = server.state, place = server.address.includes(":") ? `[${server.address}]:${server.port}` : `${server.address}:${server.port}`;
+  const state = server.state,
+    place = server.address.includes(":") ? `[${server.address}]:${server.port}` : `${server.address}:${server.port}`;
   const active = server.counters ? server.counters.active_connections : null;
   const mark = h("span", { class: `mark ${MARKS[state]}` });
   const name = h("b", {}, server.backup ? `${place} (backup)` : place);
@@ -68,31 +98,66 @@ function serverOf(full, server, act, isBrief) {
   curves.set(server.server, curve);
   const connections = spark(`Recent active connections, now ${active}`);
   draw(connections, curve);
-  return h("div", { class: "server" },
+  return h(
+    "div",
+    { class: "server" },
     mark,
     h("span", { class: "who" }, name, h("span", { class: `pill ${MARKS[state]}` }, LABELS[state] || state)),
     actions,
-    ...held(server), ...handshakes(server.clients),
-    h("div", { class: "more" },
-      h("span", {}, "weight ", h("b", {}, weightOf(server))), h("span", {}, `${server.alive ? "up" : "down"} for `, h("b", {}, age(store.at - server.changed_at)))),
-    h("div", { class: "check" }, h("span", {}, "connections"), connections, h("span", { class: "took" }, count(active)),
-      h("span", { class: "said" }, server.counters ? `${count(server.counters.inactive_connections)} ending` : "not in IPVS")),
-    ...server.checks.map(checkOf));
+    ...held(server),
+    ...handshakes(server.clients),
+    h(
+      "div",
+      { class: "more" },
+      h("span", {}, "weight ", h("b", {}, weightOf(server))),
+      h("span", {}, `${server.alive ? "up" : "down"} for `, h("b", {}, age(store.at - server.changed_at))),
+    ),
+    h(
+      "div",
+      { class: "check" },
+      h("span", {}, "connections"),
+      connections,
+      h("span", { class: "took" }, count(active)),
+      h(
+        "span",
+        { class: "said" },
+        server.counters ? `${count(server.counters.inactive_connections)} ending` : "not in IPVS",
+      ),
+    ),
+    ...server.checks.map(checkOf),
+  );
 }
 
 function weightOf(server) {
-  const weight = server.effective_weight, now = weight === null ? "–" : String(weight);
-  return weight !== null && weight !== server.configured_weight ? `${now} (configured ${server.configured_weight})` : now;
+  const weight = server.effective_weight,
+    now = weight === null ? "–" : String(weight);
+  return weight !== null && weight !== server.configured_weight
+    ? `${now} (configured ${server.configured_weight})`
+    : now;
 }
 
-const LABELS = { kept: "down, kept in the pool", suppressed: "up, damped for flapping", waiting: "up, waiting for the quorum or DNS",
-  standby: "up, on standby", closed: "closed, no access list", ejected: "ejected, clients fail",
-  leaving: "leaving, has left its source" };
+const LABELS = {
+  kept: "down, kept in the pool",
+  suppressed: "up, damped for flapping",
+  waiting: "up, waiting for the quorum or DNS",
+  standby: "up, on standby",
+  closed: "closed, no access list",
+  ejected: "ejected, clients fail",
+  leaving: "leaving, has left its source",
+};
 
 function handshakes(clients) {
   if (!clients) return [];
-  const ejection = clients.ejection ? `; ${clients.ejection.text}; next trial from ${when(clients.ejection.trial_at)}` : "";
-  return [h("div", { class: "more" }, `handshakes: ${count(clients.begun)} begun, ${count(clients.completed)} completed${ejection}`)];
+  const ejection = clients.ejection
+    ? `; ${clients.ejection.text}; next trial from ${when(clients.ejection.trial_at)}`
+    : "";
+  return [
+    h(
+      "div",
+      { class: "more" },
+      `handshakes: ${count(clients.begun)} begun, ${count(clients.completed)} completed${ejection}`,
+    ),
+  ];
 }
 
 function held(server) {
@@ -100,22 +165,55 @@ function held(server) {
   if (!override) return [];
   const until = override.expires_at ? `, until ${when(override.expires_at)}` : "";
   const down = server.alive ? "" : "; its checks also fail";
-  return [h("div", { class: "drained" }, `by ${override.by || "unknown"}${override.reason ? `: ${override.reason}` : ""}${until}${down}`)];
+  return [
+    h(
+      "div",
+      { class: "drained" },
+      `by ${override.by || "unknown"}${override.reason ? `: ${override.reason}` : ""}${until}${down}`,
+    ),
+  ];
 }
 
 function buttons(full, server, place, state, act) {
   if (store.role !== "operator") return [];
-  const make = (word, what) => h("button", { type: "button", "data-focus": `${what} ${place}`, "aria-label": `${word} ${place}`, onclick: () => act(what, full, server, place) }, word);
+  const make = (word, what) =>
+    h(
+      "button",
+      {
+        type: "button",
+        "data-focus": `${what} ${place}`,
+        "aria-label": `${word} ${place}`,
+        onclick: () => act(what, full, server, place),
+      },
+      word,
+    );
   return [make("Check now", "check"), server.override ? make("Undrain", "undrain") : make("Drain…", "drain")];
 }
 
 function checkOf(check) {
-  const runs = check.history || [], last = check.last || { result: "has not run yet" };
+  const runs = check.history || [],
+    last = check.last || { result: "has not run yet" };
   const curve = spark(`Latency of the last ${runs.length} checks`);
-  draw(curve, runs.map((run) => run.duration_seconds), runs.flatMap((run, at) => (run.passed === false ? [at] : [])));
-  const again = !check.up && last.result === "passed" ? `passed ${check.successes} of ${check.rise} times in a row` : "";
-  const said = again ? again : last.result === "failed" ? [last.reason, last.detail].filter(Boolean).join(": ") : last.result === "unknown" ? `unknown: ${last.reason} ${last.detail}` : last.detail || last.result;
-  const well = last.result !== "failed" && last.result !== "unknown"; // an error gets a line of its own
-  return h("div", { class: "check" }, h("code", {}, check.kind), curve, h("span", { class: "took" }, took(check.duration_seconds)),
-    h("span", { class: `said ${well ? "" : last.result === "failed" ? "whole bad" : "whole"}`, title: said }, said));
+  draw(
+    curve,
+    runs.map((run) => run.duration_seconds),
+    runs.flatMap((run, at) => (run.passed === false ? [at] : [])),
+  );
+  const text = describeResult(check, last);
+  const style = { failed: "whole bad", unknown: "whole" }[last.result] ?? ""; // an error gets a line of its own
+  return h(
+    "div",
+    { class: "check" },
+    h("code", {}, check.kind),
+    curve,
+    h("span", { class: "took" }, took(check.duration_seconds)),
+    h("span", { class: `said ${style}`, title: text }, text),
+  );
+}
+
+function describeResult(check, last) {
+  if (last.result === "passed" && !check.up) return `passed ${check.successes} of ${check.rise} times in a row`;
+  if (last.result === "failed") return [last.reason, last.detail].filter(Boolean).join(": ");
+  if (last.result === "unknown") return `unknown: ${last.reason} ${last.detail}`;
+  return last.detail || last.result;
 }

@@ -41,7 +41,11 @@ export const count = (value) => (value === null || value === undefined ? "–" :
 /** Shorten a number: 1234567 -> 1.23M. */
 export function short(value) {
   if (value === null || value === undefined) return "–";
-  for (const [limit, unit] of [[1e9, "G"], [1e6, "M"], [1e4, "k"]]) {
+  for (const [limit, unit] of [
+    [1e9, "G"],
+    [1e6, "M"],
+    [1e4, "k"],
+  ]) {
     if (value >= limit) return (value / (unit === "k" ? 1e3 : limit)).toPrecision(3) + unit;
   }
   return numbers.format(value);
@@ -69,7 +73,8 @@ export const many = (number, word) => `${count(number)} ${word}${number === 1 ? 
 
 /** Format a time, with the date unless it is today. */
 export function when(at) {
-  const date = new Date(at * 1000), two = (number) => String(number).padStart(2, "0");
+  const date = new Date(at * 1000),
+    two = (number) => String(number).padStart(2, "0");
   const time = `${two(date.getHours())}:${two(date.getMinutes())}`;
   if (date.toDateString() === new Date().toDateString()) return time;
   return `${date.getFullYear()}-${two(date.getMonth() + 1)}-${two(date.getDate())} ${time}`;

@@ -29,7 +29,11 @@ export class VirtualList {
   }
 
   soon() {
-    if (!this.waiting) this.waiting = requestAnimationFrame(() => { this.waiting = 0; this.draw(); });
+    if (!this.waiting)
+      this.waiting = requestAnimationFrame(() => {
+        this.waiting = 0;
+        this.draw();
+      });
   }
 
   get height() {
@@ -37,7 +41,8 @@ export class VirtualList {
   }
 
   draw() {
-    const height = this.height, box = this.place.getBoundingClientRect();
+    const height = this.height,
+      box = this.place.getBoundingClientRect();
     this.place.style.height = `${this.items.length * height}px`;
     const first = Math.max(0, Math.floor(-box.top / height) - OVERSCAN);
     const last = Math.min(this.items.length, Math.ceil((innerHeight - box.top) / height) + OVERSCAN);

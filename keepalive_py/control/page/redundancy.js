@@ -20,7 +20,13 @@ function fillCards(list, data, makeCards) {
 }
 
 function card(name, state, mark, ...lines) {
-  const head = h("div", { class: "title" }, h("span", { class: `mark ${mark}` }), h("b", {}, name), h("span", { class: `pill ${mark}` }, state));
+  const head = h(
+    "div",
+    { class: "title" },
+    h("span", { class: `mark ${mark}` }),
+    h("b", {}, name),
+    h("span", { class: `pill ${mark}` }, state),
+  );
   return h("li", { class: "card" }, head, ...lines);
 }
 
@@ -47,7 +53,12 @@ function showCluster(cluster) {
   const nodes = Object.entries(cluster.nodes);
   const missing = cluster.missing_nodes ?? [];
   say($("cluster-title"), `Cluster ${cluster.name}`);
-  say($("cluster-count"), cluster.error ? "last known state; etcd does not answer" : `${nodes.length} of ${many(nodes.length + missing.length, "node")} present`);
+  say(
+    $("cluster-count"),
+    cluster.error
+      ? "last known state; etcd does not answer"
+      : `${nodes.length} of ${many(nodes.length + missing.length, "node")} present`,
+  );
   const totalRate = nodes.reduce((sum, [, node]) => sum + (node.connection_rate ?? 0), 0);
   fillCards($("nodes"), [nodes, missing, cluster.maintenance, Boolean(cluster.error)], () => [
     ...missing.map((name) => card(name, "missing", "bad", line("It has not reported to etcd."))),
@@ -66,8 +77,12 @@ function nodeCard(name, node, cluster, totalRate) {
     `release ${node.version?.replace(/(\.post|\.dev|\+).*/, "+")}`,
   ];
   return card(
-    name === cluster.node ? `${name} (this node)` : name, state, mark,
-    isRateKnown ? figure(`≈ ${rate(node.connection_rate)}`, `new connections a second${share}`) : line("Its traffic is unknown."),
+    name === cluster.node ? `${name} (this node)` : name,
+    state,
+    mark,
+    isRateKnown
+      ? figure(`≈ ${rate(node.connection_rate)}`, `new connections a second${share}`)
+      : line("Its traffic is unknown."),
     line(facts.join(" · ")),
     line(node.down_count ? `${count(node.down_count)} of ${many(node.servers, "server")} down` : "", "warn"),
     line(describeProblem(node.problem), node.has_critical_problem ? "bad" : "warn"),
@@ -138,7 +153,9 @@ function describeRole({ state, master, master_priority: priority, reason }) {
 function instanceCard(view) {
   const configured = view.priority === view.configuredPriority ? "" : `, configured ${view.configuredPriority}`;
   return card(
-    view.name, view.state.toLowerCase(), INSTANCE_MARKS[view.state] ?? "warn",
+    view.name,
+    view.state.toLowerCase(),
+    INSTANCE_MARKS[view.state] ?? "warn",
     view.priority === undefined ? null : figure(String(view.priority), `priority${configured}`),
     line(view.addresses),
     line(view.role),

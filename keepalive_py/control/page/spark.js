@@ -1,7 +1,8 @@
 // Sparklines.
 
 const SVG = "http://www.w3.org/2000/svg";
-const WIDTH = 100, HEIGHT = 24;
+const WIDTH = 100,
+  HEIGHT = 24;
 
 const node = (name, about) => {
   const element = document.createElementNS(SVG, name);
@@ -51,6 +52,7 @@ function path(points) {
 }
 
 function areaOf(points) {
-  const first = points[0], last = points[points.length - 1];
+  const first = points[0],
+    last = points[points.length - 1];
   return `${path(points)}L${last[0].toFixed(1)} ${HEIGHT}L${first[0].toFixed(1)} ${HEIGHT}Z`;
 }

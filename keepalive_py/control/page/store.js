@@ -3,24 +3,46 @@
 export const MAX_POINTS = 40; // of a curve
 
 export const store = {
-  services: [], byName: new Map(), summary: null, announcer: null, vrrp: [], cluster: null, at: 0,
-  role: "read-only", caller: "", events: [],
-  total: [], curves: new Map(),
+  services: [],
+  byName: new Map(),
+  summary: null,
+  announcer: null,
+  vrrp: [],
+  cluster: null,
+  at: 0,
+  role: "read-only",
+  caller: "",
+  events: [],
+  total: [],
+  curves: new Map(),
 };
+
+// A server of /v1/overview is an array: address, state, weight, active connections, and why it is down.
+const addressOfServer = ([address]) => address;
+export const stateOfServer = ([, state]) => state;
+const connectionsOfServer = ([, , , active]) => active;
 
 /** Store a response of /v1/overview. */
 export function update(overview) {
-  const seconds = overview.at - store.at, earlier = store.byName;
+  const seconds = overview.at - store.at,
+    earlier = store.byName;
   store.at = overview.at;
   store.summary = overview.summary;
   store.announcer = overview.announcer;
   store.vrrp = overview.vrrp?.instances || [];
   store.cluster = overview.cluster;
-  store.services = overview.overview.map((row, place) => ({ ...row, name: row.service, place, ...stateOf(row), title: titleOf(row) }));
+  store.services = overview.overview.map((row, place) => ({
+    ...row,
+    name: row.service,
+    place,
+    ...stateOf(row),
+    title: titleOf(row),
+  }));
   store.byName = new Map(store.services.map((service) => [service.name, service]));
   for (const service of store.services) service.rate = rateOf(service, earlier.get(service.name), seconds);
   if (!seconds) return; // a busy daemon repeats a response
-  const before = store.curves, known = store.services.filter((each) => each.rate !== null);
+  const before = store.curves,
+    known = store.services.filter((each) => each.rate !== null);
   store.curves = new Map(store.services.map((each) => [each.name, append(before.get(each.name) || [], each.rate)]));
   store.total = append(store.total, known.length ? known.reduce((sum, each) => sum + each.rate, 0) : null);
 }
@@ -40,8 +62,19 @@ export function append(curve, value) {
 
 export const HELD = new Set(["drained", "disabled"]);
 /** The shape and colour of each state of a server. */
-export const MARKS = { up: "ok", down: "bad", kept: "bad", suppressed: "warn", waiting: "warn", drained: "held", disabled: "held",
-  standby: "off", closed: "bad", ejected: "bad", leaving: "off" };
+export const MARKS = {
+  up: "ok",
+  down: "bad",
+  kept: "bad",
+  suppressed: "warn",
+  waiting: "warn",
+  drained: "held",
+  disabled: "held",
+  standby: "off",
+  closed: "bad",
+  ejected: "bad",
+  leaving: "off",
+};
 
 const MARK_ORDER = ["bad", "warn", "held", "off", "ok"];
 /** Compare two things that have the state of a server. */
@@ -49,21 +82,27 @@ export const worstFirst = (a, b) => MARK_ORDER.indexOf(MARKS[a.state]) - MARK_OR
 
 /** state: ok, warn (some servers are down), bad (no server is usable), off (suspended), held (drained or disabled servers). */
 function stateOf(row) {
-  const states = row.servers.map((server) => server[1]);
+  const states = row.servers.map(stateOfServer);
   const up = states.filter((state) => state === "up").length;
   const held = states.filter((state) => HELD.has(state)).length;
-  const known = row.servers.filter((server) => server[3] !== null);
-  const active = known.length ? known.reduce((sum, server) => sum + server[3], 0) : null;
+  const known = row.servers.map(connectionsOfServer).filter((connections) => connections !== null);
+  const active = known.length ? known.reduce((sum, connections) => sum + connections, 0) : null;
   const wrong = states.some((each) => MARKS[each] === "bad" || each === "suppressed");
   const failover = row.served && (row.tier === "backup" || row.tier === "both");
   // The quorum also counts servers that are drained, disabled or have weight 0.
   const unserved = row.quorum_up && (!row.served || row.tier === "sorry");
-  const state = row.suspended ? "off" : failover ? "warn" : !row.quorum_up || unserved ? "bad" : wrong ? "warn" : held ? "held" : "ok";
+  let state = "ok";
+  if (row.suspended) state = "off";
+  else if (failover) state = "warn";
+  else if (!row.quorum_up || unserved) state = "bad";
+  else if (wrong) state = "warn";
+  else if (held) state = "held";
   return { state, up, held, unserved, failover, down: states.filter((each) => each === "down").length, active };
 }
 
 function addressOf(row) {
-  if (row.address !== undefined) return row.address.includes(":") ? `[${row.address}]:${row.port}` : `${row.address}:${row.port}`;
+  if (row.address !== undefined)
+    return row.address.includes(":") ? `[${row.address}]:${row.port}` : `${row.address}:${row.port}`;
   return row.fwmark !== undefined ? `fwmark ${row.fwmark}` : `group ${row.group}`;
 }
 
@@ -105,7 +144,9 @@ const ORDERS = {
 
 export function selected(filter, sort, words) {
   const wanted = words.toLowerCase().split(/\s+/).filter(Boolean);
-  const found = store.services.filter((service) => TESTS[filter](service) && wanted.every((word) => has(service, word)));
+  const found = store.services.filter(
+    (service) => TESTS[filter](service) && wanted.every((word) => has(service, word)),
+  );
   return sort === "config" ? found : found.sort(ORDERS[sort]);
 }
 
@@ -113,7 +154,8 @@ export const counted = (filter) => store.services.reduce((sum, service) => sum +
 
 function has(service, word) {
   return (
-    service.name.toLowerCase().includes(word) || service.title.toLowerCase().includes(word) ||
-    service.servers.some((server) => server[0].toLowerCase().includes(word))
+    service.name.toLowerCase().includes(word) ||
+    service.title.toLowerCase().includes(word) ||
+    service.servers.some((server) => addressOfServer(server).toLowerCase().includes(word))
   );
 }
