@@ -16,8 +16,11 @@ Json = dict[str, Any]
 
 
 class Backend(Protocol):
-    """All methods run on the event loop without blocking it. They may raise ApiError: `unavailable` while the
-    daemon starts."""
+    """What the handlers of the API can ask of the daemon.
+
+    All methods run on the event loop without blocking it. They may raise ApiError, such as `unavailable`
+    while the daemon starts.
+    """
 
     @property
     def event_log(self) -> EventLog:
@@ -28,8 +31,8 @@ class Backend(Protocol):
         """Return the responses that all listeners share."""
 
     def limited_to(self, names: frozenset[str]) -> Backend:
-        """Return the daemon as it is for a caller of the virtual servers with these names. That has only the
-        methods which resources with the scope SERVICES need."""
+        """Return the backend for a caller who is limited to the virtual servers with these names. It has only
+        the methods that resources with the scope SERVICES need."""
 
     async def refresh(self) -> None:
         """Fetch what other processes of the daemon know. It is called before each request."""
@@ -80,7 +83,10 @@ class Backend(Protocol):
 
 
 class ClusterVersions(Protocol):
-    """All methods ask etcd, and raise ApiError if it does not answer."""
+    """The versions of the configuration file that the nodes of a cluster share.
+
+    All methods ask etcd, and raise ApiError if it does not answer.
+    """
 
     async def versions(self) -> list[Mapping[str, Any]]:
         """Return the versions, the newest first."""
@@ -98,11 +104,14 @@ class ClusterVersions(Protocol):
         """Stop the rollout or revert the last one, and return the version that does it."""
 
     async def forget_node(self, name: str) -> None:
-        """Stop missing a node that has left the cluster for good."""
+        """Stop reporting as missing a node that has left the cluster for good."""
 
 
 class ReloadState(NamedTuple):
-    """`generation` 0 is not saved. `refusal` is why the last reload is not in effect, or ""."""
+    """The running configuration in brief.
+
+    `generation` is 0 if it is not saved. `refusal` is why the last reload is not in effect, or "".
+    """
 
     generation: int = 0
     digest: str = ""
@@ -110,10 +119,13 @@ class ReloadState(NamedTuple):
 
 
 class Configurations(Protocol):
-    """`reload_state` and `status` return at once. The other methods may wait for the disk or for a reload."""
+    """The running configuration, the saved ones, and reloads.
+
+    `reload_state` and `status` return at once. The other methods may wait for the disk or for a reload.
+    """
 
     def reload_state(self) -> ReloadState:
-        """Return what decisions need to know."""
+        """Return the running generation and digest, and the last refusal."""
 
     def status(self) -> Json:
         """Return the running configuration, and a reload that was refused or waits for confirmation."""

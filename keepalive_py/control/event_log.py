@@ -75,9 +75,8 @@ class Entry:
     def json(self) -> bytes:
         """`fields` as JSON, encoded once for all readers."""
         if not self._json:
-            self._json = json.dumps(aliases.EVENT.with_former(self.fields), ensure_ascii=False).encode(
-                "utf-8", "replace"
-            )
+            text = json.dumps(aliases.EVENT.with_former(self.fields), ensure_ascii=False)
+            self._json = text.encode("utf-8", "replace")
         return self._json
 
     def selected(self, kinds: Collection[str]) -> Entry | None:
@@ -86,11 +85,9 @@ class Entry:
         if not kinds or self.kind in kinds:
             return self
         former = FORMER_KINDS.get(self.kind)
-        return (
-            Entry(self.number, self.at, {**self.fields, "kind": former})
-            if former and former in kinds
-            else None
-        )
+        if former and former in kinds:
+            return Entry(self.number, self.at, {**self.fields, "kind": former})
+        return None
 
 
 def render(event: Event, at: float) -> shapes.Event:
@@ -127,13 +124,15 @@ class EventLog:
             entry = self._append(at, event)
             if isinstance(event, ServerEvent):
                 server = sys.intern(vs_name(event.vs)), rs_name(event.vs, event.rs.endpoint)
-                self.changes[server] = (*self.changes.get(server, ())[1 - MAX_CHANGES :], entry)
+                kept = self.changes.get(server, ())[-(MAX_CHANGES - 1) :]
+                self.changes[server] = (*kept, entry)
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
         """Add an event that is not one of health."""
         self.counts[kind, reason] += 1
         more = {name: printable(str(value)) for name, value in details.items()}
-        if "service" in more and (service_name := self.name_of(more["service"])):
+        service_name = self.name_of(more["service"]) if "service" in more else None
+        if service_name:
             more["service_name"] = service_name
         at = self.clock()
         values = {"at": round(at, 3), "kind": kind, "reason": reason, **more, "text": printable(text)}
@@ -156,8 +155,8 @@ class EventLog:
             self.changes.pop(server, None)
 
     async def write_down(self) -> None:
-        """Make the texts of all entries: an event refers to the whole virtual server of its time, which would
-        stay in memory after a reload."""
+        """Render all entries. An unrendered event refers to the whole virtual server of its time, which would
+        otherwise stay in memory after a reload."""
         entries = chain(self.ring, chain.from_iterable(self.changes.values()))
         time_slice = TimeSlice()
         for entry in [entry for entry in entries if not entry.is_rendered]:

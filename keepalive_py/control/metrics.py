@@ -25,7 +25,9 @@ from keepalive_py.problem import Severity
 
 Json = Mapping[str, Any]
 
-GAUGE, COUNTER, HISTOGRAM = "gauge", "counter", "histogram"
+GAUGE = "gauge"
+COUNTER = "counter"
+HISTOGRAM = "histogram"
 PREFIX: Final = "keepalive_"
 UNPREFIXED: Final = "process_"  # every Prometheus client library exports these names
 
@@ -118,7 +120,7 @@ FAMILIES: Final[Mapping[str, tuple[str, str]]] = {
     "vrrp_priority": (GAUGE, "Effective priority of the instance."),
     "vrrp_refused_advert_timestamp_seconds": (GAUGE, "Time of the last advert that did not count."),
     "vrrp_adverts_total": (COUNTER, "Adverts of the instance, by direction."),
-    "vrrp_transitions_total": (COUNTER, "How often the instance became master, or ended to be it."),
+    "vrrp_transitions_total": (COUNTER, "How often the instance became master, or stopped being it."),
     # client addresses for FULLNAT services (toa insert)
     "toa_insert_healthy": (GAUGE, "Whether packets of all configured interfaces get the client's address."),
     "toa_insert_services": (GAUGE, "FULLNAT services whose packets get the client's address."),
@@ -160,9 +162,8 @@ class Exposition:
     def __init__(self) -> None:
         self.rows: dict[str, list[str]] = {name: [] for name in FAMILIES}
         self._seen: set[int] = set()
-        self._blocks: dict[str, dict[str, CompressedBody]] = {
-            name: {} for name in FAMILIES
-        }  # with former names
+        # The compressed rows of each family, under its present name and under its former names.
+        self._blocks: dict[str, dict[str, CompressedBody]] = {name: {} for name in FAMILIES}
 
     def add(self, name: str, value: float, labels: str = "") -> None:
         braces = f"{{{labels}}}" if labels else ""
@@ -170,7 +171,9 @@ class Exposition:
 
     def histogram(self, name: str, by_bound: Json, total: float, labels: str = "") -> None:
         """Add a histogram. `by_bound` has the count between each bound and the previous one."""
-        rows, count, comma = self.rows[name], 0, "," if labels else ""
+        rows = self.rows[name]
+        count = 0
+        comma = "," if labels else ""
         for bound, between in by_bound.items():
             count += between
             edge = "+Inf" if bound == "inf" else bound
@@ -198,7 +201,10 @@ class Exposition:
 
     def chunks(self) -> CompressedBody:
         self.compress()
-        return CompressedBody(*(body for blocks in self._blocks.values() for body in blocks.values()))
+        bodies: list[CompressedBody] = []
+        for blocks in self._blocks.values():
+            bodies += blocks.values()
+        return CompressedBody(*bodies)
 
 
 @cache
@@ -276,7 +282,7 @@ def handshake_metrics(out: Exposition, service: str, results: Mapping[str, int])
 
 
 def client_metrics(out: Exposition, refused_packets: Json, sampled_handshakes: Json) -> None:
-    """Both are by service."""
+    """Add the refused packets and the sampled handshakes. Both mappings are by service."""
     for service, packets in refused_packets.items():
         out.add("access_refused_packets_total", packets, labelled(service=service))
     for service, results in sampled_handshakes.items():
@@ -286,14 +292,14 @@ def client_metrics(out: Exposition, refused_packets: Json, sampled_handshakes: J
 def problem_metrics(out: Exposition, problems: Iterable[shapes.Problem]) -> None:
     counts = Counter((problem["kind"], problem["severity"]) for problem in problems)
     for severity in Severity:
-        total = sum(count for (_, each), count in counts.items() if each == severity.value)
+        total = sum(count for (_, level), count in counts.items() if level == severity.value)
         out.add("problems", total, labelled(severity=severity.value))
     for (kind, word), count in sorted(counts.items()):
         out.add("problem", count, labelled(kind=kind, severity=word))
 
 
 def config_metrics(out: Exposition, state: Json) -> None:
-    """`state` is the summary of `daemon.reload.config_state`."""
+    """Add the metrics of the configuration. `state` is the result of `ConfigRequests.summary`."""
     generation = "" if state["generation"] is None else state["generation"]
     out.add("config_info", 1, labelled(digest=state["digest"], generation=generation))
     out.add("config_last_reload_successful", state["refused"] is None)
@@ -326,34 +332,35 @@ def probe_metrics(out: Exposition, probes: Json) -> None:
 
 
 def announcer_metrics(out: Exposition, announcer: Json) -> None:
-    for vip, each in announcer.get("vips", {}).items():
-        out.add("vip_state", 1, labelled(vip=vip, state=each["state"]))
-    for name, each in announcer.get("uplinks", {}).items():
-        out.add("uplink_up", each["state"] == "up", labelled(uplink=name))
-    for name, each in announcer.get("sessions", {}).items():
-        established = each["state"].lower() == "established"
-        labels = labelled(session=name, neighbour=each["neighbour"])
+    for vip, status in announcer.get("vips", {}).items():
+        out.add("vip_state", 1, labelled(vip=vip, state=status["state"]))
+    for name, uplink in announcer.get("uplinks", {}).items():
+        out.add("uplink_up", uplink["state"] == "up", labelled(uplink=name))
+    for name, session in announcer.get("sessions", {}).items():
+        established = session["state"].lower() == "established"
+        labels = labelled(session=name, neighbour=session["neighbour"])
         out.add("bgp_session_established", established, labels)
-        out.add("bgp_session_needed", each.get("is_needed", True), labels)
+        out.add("bgp_session_needed", session.get("is_needed", True), labels)
     out.add("bgp_export_mismatches", len(announcer.get("export_mismatches", ())))
 
 
 def vrrp_metrics(out: Exposition, instances: Iterable[Json]) -> None:
-    for each in instances:
-        labels, counters = labelled(instance=each["instance"]), each.get("statistics", {})
-        out.add("vrrp_state", 1, f"{labels},{labelled(state=each['state'].lower())}")
+    for instance in instances:
+        labels = labelled(instance=instance["instance"])
+        counters = instance.get("statistics", {})
+        out.add("vrrp_state", 1, f"{labels},{labelled(state=instance['state'].lower())}")
         if not counters:  # its first status has not arrived
             continue
         # Prometheus renames the label `instance`, and the nodes of a pair have only the addresses in common.
         shared = labelled(
-            vrrp_instance=each["instance"], vip=min(each["addresses"], key=ip_address, default="")
+            vrrp_instance=instance["instance"], vip=min(instance["addresses"], key=ip_address, default="")
         )
-        out.add("vrrp_master", each["state"] == "MASTER", shared)
-        out.add("vrrp_other_master", bool(each["other_master"]), shared)
-        out.add("vrrp_failed_trackers", len(each["failed_trackers"]), shared)
-        out.add("vrrp_priority", each["effective_priority"], labels)
-        if each["refused_advert"]:
-            out.add("vrrp_refused_advert_timestamp_seconds", each["refused_advert"]["at"], labels)
+        out.add("vrrp_master", instance["state"] == "MASTER", shared)
+        out.add("vrrp_other_master", bool(instance["other_master"]), shared)
+        out.add("vrrp_failed_trackers", len(instance["failed_trackers"]), shared)
+        out.add("vrrp_priority", instance["effective_priority"], labels)
+        if instance["refused_advert"]:
+            out.add("vrrp_refused_advert_timestamp_seconds", instance["refused_advert"]["at"], labels)
         for direction, name in (("received", "advert_rcvd"), ("sent", "advert_sent")):
             out.add("vrrp_adverts_total", counters[name], f"{labels},{labelled(direction=direction)}")
         for change, name in (("master", "become_master"), ("released", "release_master")):
@@ -390,17 +397,17 @@ def replication_metrics(out: Exposition, replication: Json) -> None:
 
 
 def module_metrics(out: Exposition, modules: Iterable[Json]) -> None:
-    for each in modules:
-        labels = labelled(module=each["name"])
-        version = (each["loaded"] or {}).get("version", "")
-        out.add("module_loaded", each["loaded"] is not None, f"{labels},{labelled(version=version)}")
-        if each["standing"] != "unknown":
-            out.add("module_works", each["standing"] == "yes", labels)
-        for result in each["verification"] or ():
+    for module in modules:
+        labels = labelled(module=module["name"])
+        version = (module["loaded"] or {}).get("version", "")
+        out.add("module_loaded", module["loaded"] is not None, f"{labels},{labelled(version=version)}")
+        if module["standing"] != "unknown":
+            out.add("module_works", module["standing"] == "yes", labels)
+        for result in module["verification"] or ():
             if result["verdict"] != UNTESTED:
                 which = labelled(layout=result["layout"], listener=result["listener"])
                 out.add("module_layout_works", result["verdict"] == "works", f"{labels},{which}")
-        for name, processors in each["counters_by_processor"].items():
+        for name, processors in module["counters_by_processor"].items():
             for cpu, count in enumerate(processors):
                 out.add("module_events_total", count, f"{labels},{labelled(name=name, cpu=cpu)}")
 
@@ -432,9 +439,9 @@ def service_metrics(out: Exposition, row: shapes.MeasuredService) -> None:
             out.add("service_limit_dropped_packets_total", limit["dropped_packets"], of_limit)
         counter_metrics(out, "service", row["counters"], labels)
     for server in row["real_servers"]:
-        below = f"{labels},{labelled(server=server['server'])}"
-        if out.is_new(below):
-            server_metrics(out, server, below)
+        server_labels = f"{labels},{labelled(server=server['server'])}"
+        if out.is_new(server_labels):
+            server_metrics(out, server, server_labels)
 
 
 def server_metrics(out: Exposition, server: shapes.Server, labels: str) -> None:
@@ -460,11 +467,11 @@ def server_metrics(out: Exposition, server: shapes.Server, labels: str) -> None:
                 out.add(f"server_{name}", server["counters"][name], labels)
         counter_metrics(out, "server", server["counters"], labels)
     for index, check in enumerate(server["checks"]):
-        mine = f"{labels},{check_labels(check['kind'], index)}"
+        labels_of_check = f"{labels},{check_labels(check['kind'], index)}"
         if not has_left:
-            out.add("check_up", check["up"], mine)
+            out.add("check_up", check["up"], labels_of_check)
         if check["duration_seconds"] is not None:
-            out.add("check_last_duration_seconds", check["duration_seconds"], mine)
+            out.add("check_last_duration_seconds", check["duration_seconds"], labels_of_check)
 
 
 @cache

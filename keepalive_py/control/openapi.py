@@ -50,7 +50,8 @@ def document(resources: Sequence[Resource]) -> Json:
         "info": {
             "title": "keepalive_py control API",
             "version": __version__,
-            "description": "The unix socket needs no token: every user who can connect to it is an operator.",
+            "description": "The unix socket needs no token. Root and the daemon's user are operators there, "
+            "and the members of `--control-group` are read-only.",
         },
         "paths": paths,
         "components": {
@@ -114,7 +115,8 @@ def body_schema(fields: Sequence[Field]) -> Json:
 
 def schema_of(shape: Any, schemas: dict[str, Json]) -> Json:
     """Return the JSON Schema of a type. Each TypedDict is added to `schemas`, and referred to."""
-    origin, arguments = get_origin(shape), get_args(shape)
+    origin = get_origin(shape)
+    arguments = get_args(shape)
     if is_typeddict(shape):
         fields = get_type_hints(shape)
         schemas[shape.__name__] = {
@@ -134,7 +136,9 @@ def schema_of(shape: Any, schemas: dict[str, Json]) -> Json:
 
 
 def responses(resource: Resource, schemas: dict[str, Json]) -> Json:
-    errors = {400, 500, *resource.errors} | ({401, 403} if resource.role is not Role.NOBODY else set())
+    errors = {400, 500, *resource.errors}
+    if resource.role is not Role.NOBODY:
+        errors |= {401, 403}
     if resource.body is not None:
         errors |= {408, 413}
     if resource.is_shared:

@@ -1,4 +1,9 @@
-"""A request for a reload, and its result: what signals, the API and rollouts exchange with the life cycle."""
+"""A request for a reload, and its result.
+
+Signals, the API and the cluster's rollouts pass these to `daemon.reload.life_cycle`. A trial is a reload that
+is watched for some seconds, and rolled back if clients are worse off. The shared file is the configuration
+file that the cluster distributes to all nodes.
+"""
 
 from __future__ import annotations
 
@@ -11,23 +16,25 @@ from keepalive_py.dataclasses import dataclass
 
 __all__ = ["ChangeTrial", "Effect", "Reload", "ReloadRequest", "SharedFile", "Standing", "TrialResult"]
 
-Effect = tuple[str, str]  # the kind and the place of something that has failed a trial
+Effect = tuple[str, str]  # the kind and the location of something that has failed a trial
 
 
 class Standing(enum.Enum):
     """What the cluster knows about a text of its shared file."""
 
-    NEW = enum.auto()  # it is judged as any edit
-    ACCEPTED = enum.auto()  # the other nodes run it: only a loss on this node refuses it
-    WAY_BACK = enum.auto()  # the nodes return to it: the losses that it had on this node do not count
+    NEW = enum.auto()  # it is validated like any edit
+    ACCEPTED = enum.auto()  # the other nodes run it: only a setting that this node would ignore refuses it
+    WAY_BACK = enum.auto()  # a rollback: the settings that this node ignored in it before do not count
 
 
 @dataclass(frozen=True, slots=True)
 class SharedFile:
-    """A file that the cluster writes when the turn of its request has come, so that no other reload reads it.
+    """A text that the cluster wants in the shared file.
 
-    `install` does that, returns whether a reload is needed, and raises OSError. `recall_quorum` gets the
-    services that work before a trial. They are `had_quorum` when an interrupted trial is repeated."""
+    The file is written only when its request is served, so that no other reload reads it. `install` writes
+    it, returns whether a reload is needed, and raises OSError. `recall_quorum` is called with the services
+    that work before a trial. When an interrupted trial is repeated, they are passed back as `had_quorum`.
+    """
 
     path: str
     content: bytes
@@ -39,7 +46,7 @@ class SharedFile:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReloadRequest:
-    """Without arguments it is what SIGHUP asks for."""
+    """What a reload is to do. Without arguments it is the reload of SIGHUP."""
 
     generation: int = 0  # run this one instead of the files
     shared: SharedFile | None = None
@@ -47,8 +54,8 @@ class ReloadRequest:
     ends_rollback: bool = False  # return to the files, if none has changed since an operator's rollback
     keeps_holds: bool = False  # refuse any edit that follows a rollback or an undone change
     trial_seconds: float | None = None
-    accepted: tuple[Effect, ...] = ()  # they do not fail the trial
-    accepts_shown: bool = False  # neither do those for which these files have failed a trial on this node
+    accepted: tuple[Effect, ...] = ()  # effects that do not fail the trial
+    accepts_shown: bool = False  # also accept the effects for which these files failed a trial on this node
 
     @property
     def standing(self) -> Standing:
@@ -65,8 +72,10 @@ class TrialResult(NamedTuple):
 
 
 class Reload:
-    """A request that waits or is served. That goes on if its caller ends. `outcome` is cancelled when the
-    daemon stops."""
+    """A request that waits or is being served. It continues if its caller is cancelled.
+
+    `outcome` gets the result, and is cancelled when the daemon stops. `stopped` is set by `stop_trial`.
+    """
 
     def __init__(self, request: ReloadRequest) -> None:
         loop = asyncio.get_running_loop()

@@ -92,9 +92,8 @@ class Hook:
         """Return the events of the next request and move the position behind them."""
         entries, missed = self.event_log.after(self.position)
         too_many = max(0, len(entries) - self.block.queue)
-        self.lose(
-            missed + sum(map(self.accepts, entries[:too_many])), f"more than {self.block.queue} are waiting"
-        )
+        skipped = sum(map(self.accepts, entries[:too_many]))
+        self.lose(missed + skipped, f"more than {self.block.queue} are waiting")
         accepted: list[Entry] = []
         for entry in entries[too_many:]:
             self.position = entry.number
@@ -113,7 +112,8 @@ class Hook:
             return
         body = body_of(self.event_log, entries)
         loop = asyncio.get_running_loop()
-        deadline, pause = loop.time() + self.block.retry, next_pause(0.0)
+        deadline = loop.time() + self.block.retry
+        pause = next_pause(0.0)
         while True:
             try:
                 await self.post(session, self.block.url.text, body)
@@ -141,7 +141,7 @@ class Hook:
         self.deliveries.failures += 1
         self.deliveries.last_failure = reason
         where = f"webhook {self.block.name} at {origin_of(self.block.url.text)}"
-        remedy = "mend the receiver, or correct `url` and `header`; the next delivery ends this"
+        remedy = "fix the receiver, or correct `url` and `header`; the next delivery ends this"
         self.condition.report(
             Problem("webhook_failing", "events are not delivered", where, reason, remedy),
             f"Webhook {self.block.name}: delivery failed: {reason}; retrying",
@@ -225,7 +225,8 @@ class Webhooks:
 
     async def close(self, timeout: float = 0.5) -> None:
         """Wait up to `timeout` seconds for the last events to be sent, then stop."""
-        hooks, self.hooks = list(self.hooks.values()), {}
+        hooks = list(self.hooks.values())
+        self.hooks = {}
         deadline = asyncio.get_running_loop().time() + timeout
         while any(hook.position < hook.event_log.number and not hook.condition.problems for hook in hooks):
             if asyncio.get_running_loop().time() > deadline:

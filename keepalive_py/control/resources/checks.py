@@ -11,7 +11,8 @@ from keepalive_py.control.resources.lists import SERVER, SERVICE
 
 
 async def run(call: Call) -> Response:
-    service, server = call.body["service"], call.body["server"]
+    service = call.body["service"]
+    server = call.body["server"]
     if not service and not server:
         raise bad_request(
             "missing-field",

@@ -71,7 +71,8 @@ async def preview(call: Call) -> Response:
 
 
 async def apply(call: Call) -> Response:
-    body, configurations = call.body, call.host.config_state()
+    body = call.body
+    configurations = call.host.config_state()
     if body["trial_seconds"] is not None:
         if body["keep_holds"]:
             raise bad_request("bad-value", "`keep_holds` is only for a reload without `trial_seconds`")

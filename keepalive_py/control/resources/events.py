@@ -37,15 +37,22 @@ LIMIT: Final = Field(
 
 
 async def events(call: Call) -> Response:
-    log, kind = call.host.event_log, call.query["kind"]
+    log = call.host.event_log
+    kind = call.query["kind"]
     names = call.caller.services
     if not call.query["follow"]:
         latest = select(log.ring, kind, names)[-call.query["limit"] :]
         return RawResponse(await document(log, latest))
-    if log.readers >= (MAX_READERS if names is None else MAX_READERS - RESERVED_READERS):
+    max_readers = MAX_READERS if names is None else MAX_READERS - RESERVED_READERS
+    if log.readers >= max_readers:
         raise unavailable(f"{log.readers} clients follow the events already", "close one of them")
     last = call.header.get("last-event-id")
-    start = log.number_of(last) if last else 0 if call.query["oldest"] else log.number
+    if last:
+        start = log.number_of(last)
+    elif call.query["oldest"]:
+        start = 0
+    else:
+        start = log.number
     return Stream(stream(log, start, kind, names), EVENT_STREAM)
 
 
@@ -56,6 +63,7 @@ async def document(log: EventLog, entries: Sequence[Entry]) -> bytes:
     async for batch in batches(entries):
         if len(parts) > 1:
             parts.append(b",")
+        # `head` replaces the opening brace of the entry's cached JSON, and so adds the id.
         parts.append(b",".join([head % entry.number + entry.json[1:] for entry in batch]))
     parts.append(b"]}")
     return b"".join(parts)
@@ -67,7 +75,8 @@ def select(entries: Iterable[Entry], kind: str, names: frozenset[str] | None = N
         entries = (entry for entry in entries if entry.service_name in names)
     if not kind:
         return list(entries)
-    return [selected for entry in entries if (selected := entry.selected((kind,)))]
+    selected = (entry.selected((kind,)) for entry in entries)
+    return [entry for entry in selected if entry is not None]
 
 
 async def stream(
@@ -86,7 +95,7 @@ async def stream(
                 number = entries[-1].number
             async for batch in batches(entries):
                 selected = select(batch, kind, names)
-                messages = [message(log.id_of(one.number), one.kind, one.json) for one in selected]
+                messages = [message(log.id_of(entry.number), entry.kind, entry.json) for entry in selected]
                 yield b"".join(messages) or b": \n\n"
             try:
                 await asyncio.wait_for(log.wait_after(number), KEEPALIVE_INTERVAL)

@@ -77,7 +77,8 @@ async def show(call: Call) -> Response:
 
 def author(call: Call) -> str:
     """Return the caller, and the person who uses its account."""
-    person, name = call.body["on_behalf_of"], call.caller.name
+    person = call.body["on_behalf_of"]
+    name = call.caller.name
     return f"{name} for {person}" if person else name
 
 
