@@ -12,9 +12,9 @@ INTRODUCTION = """\
 # Problems
 
 An alert or `keepalive-ctl status --json` names the kind of a [problem](diagnosis.md#problems). This page says
-what each kind means, what clients get meanwhile, and which command to run first on that node.
+what each kind means, how it affects clients, and which command to run first on that node.
 `keepalive-ctl status` always shows the evidence and a remedy, and the `SERVER`, `NAME` or `FILE` for the
-command. Most problems end by themselves when their cause does.
+command. Most problems end by themselves when their cause is gone.
 """
 
 
@@ -24,7 +24,7 @@ def render():
         parts.append(f"## {topic}\n")
         for kind, entry in kinds.items():
             parts.append(f"### {kind}\n\n{entry['meaning']}\n")
-            parts.append(f"- **Clients:** {entry['clients']}\n- **First command:** `{entry['command']}`\n")
+            parts.append(f"- **Effect:** {entry['clients']}\n- **First command:** `{entry['command']}`\n")
     return "\n".join(parts)
 
 
