@@ -1,4 +1,4 @@
-"""Can this node serve, and if not, why not?
+"""Finds out whether this node can serve its clients, and if not, why.
 
 | module | content |
 |---|---|
@@ -13,6 +13,9 @@
 | `suspects`, `evidence` | what may be wrong if no client comes; which findings the clients confirm |
 | `host`, `firewall` | reading settings; what the rules do with a packet |
 | `prober` | probes along the path of a forwarding method |
+
+A probe is a packet that the doctor sends; it is no health check. A finding is the result of one step of a
+connection's path. A sample is the first entries of the kernel's table of connections.
 
 Nothing here changes how the host treats a packet.
 """

@@ -1,4 +1,9 @@
-"""What certainly keeps this node from forwarding a service. Only this makes it give up an address. Pure."""
+"""Finds blockers: causes that certainly keep this node from forwarding a service. Pure.
+
+The node gives up a virtual address only if all its services have a blocker, and no local program uses it.
+`component` gathers the `Conditions`, and passes the resulting `Fitness` to the node. The doctor uses the
+tests of forwarding too.
+"""
 
 from __future__ import annotations
 
@@ -25,25 +30,23 @@ NO_ROUTE: Final = "this node has no default route to the clients"
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Conditions:
-    """`absent`: why there is no dataplane. `forwarding_off`: the families that the kernel does not forward.
-    `routed`: the methods that need it. `refusals`: by service, from `refusals_by_service`. `programs`: the
-    sockets for which `may_serve_clients` holds. `used_locally`: services of which this node is a client.
-    `unharmed`: the families that have lost no packet since their forwarding is off. `unrouted`: those that
-    lack the route of `require_default_route`."""
+    """The facts about the node from which blockers follow. The default is a node without any fault."""
 
-    absent: str = ""
-    forwarding_off: frozenset[Family] = frozenset()
-    routed: tuple[Forwarding, ...] = TRANSLATED
-    refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)
+    absent: str = ""  # why there is no dataplane
+    forwarding_off: frozenset[Family] = frozenset()  # the families that the kernel does not forward
+    routed: tuple[Forwarding, ...] = TRANSLATED  # the methods that need the kernel's forwarding
+    refusals: Mapping[ServiceKey, Mapping[type, str]] = field(default_factory=dict)  # `refusals_by_service`
     has_ipvs: bool = False
-    programs: frozenset[Listener] = frozenset()
-    used_locally: frozenset[ServiceKey] = frozenset()
-    unrouted: frozenset[Family] = frozenset()
-    unharmed: frozenset[Family] = frozenset()
+    programs: frozenset[Listener] = frozenset()  # the sockets for which `may_serve_clients` holds
+    used_locally: frozenset[ServiceKey] = frozenset()  # services of which this node is itself a client
+    unrouted: frozenset[Family] = frozenset()  # families without the route of `require_default_route`
+    unharmed: frozenset[Family] = frozenset()  # families that have lost no packet since forwarding went off
 
 
 def may_serve_clients(listener: Listener) -> bool:
-    address, port = listener.endpoint.address, listener.endpoint.port
+    """Return whether a listening socket may be an application's, as opposed to one that every host has."""
+    address = listener.endpoint.address
+    port = listener.endpoint.port
     if port >= FIRST_EPHEMERAL_PORT:
         return listener.protocol is Protocol.TCP and not address.is_unspecified
     return port not in HOST_PORTS or not address.is_unspecified
@@ -74,12 +77,12 @@ def user_of(address: Address, managed: ManagedAddresses, conditions: Conditions)
     program must be bound to the address itself, and have the route for its answers."""
     if conditions.absent:
         return None
-    programs = [each for each in conditions.programs if each.takes(address)]
+    programs = [program for program in conditions.programs if program.takes(address)]
     if managed.is_announced_by_bgp(address):
         if family_of(address) in conditions.unrouted:
             return None
-        programs = [each for each in programs if each.endpoint.address == address]
-    return min(programs, key=lambda each: each.endpoint.port, default=None)
+        programs = [program for program in programs if program.endpoint.address == address]
+    return min(programs, key=lambda program: program.endpoint.port, default=None)
 
 
 def kept_addresses(
@@ -101,7 +104,8 @@ def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[Ser
     of its local addresses: their reason by the kind of step."""
     result: dict[ServiceKey, dict[type, str]] = {}
     for refusal in refusals:
-        match step := refusal.step:
+        step = refusal.step
+        match step:
             case AddService(service) if service.key not in table:
                 key = service.key
             case AddDestination(key) if key in table and not table[key].destinations:
@@ -130,7 +134,9 @@ def is_cut_off(service: Service, conditions: Conditions, cut_off: Sequence[Serve
     """Return whether the clients of these servers certainly fail. IPVS delivers requests without forwarding,
     and UDP may need no answer; but the dataplane refuses FULLNAT then."""
     is_one_way = conditions.has_ipvs and service.key.protocol not in (Protocol.TCP, Protocol.SCTP)
-    return bool(cut_off) and not (is_one_way and any(each.forwarding is Forwarding.NAT for each in cut_off))
+    if is_one_way and any(server.forwarding is Forwarding.NAT for server in cut_off):
+        return False
+    return bool(cut_off)
 
 
 def forwarding_problem(service: Service, *, is_certain: bool = True) -> Problem:
@@ -166,10 +172,12 @@ def fitness(
     managed: ManagedAddresses,
     conditions: Conditions,
 ) -> Fitness:
-    """Find the addresses of which every service has a blocker, and that no program uses.
+    """Find the addresses on which every service has a blocker, and that no local program uses.
 
-    The addresses of a firewall mark are known only if a `vip` block names it. So a mark that works protects
-    all addresses of its family, and one that does not costs the others only if there is no dataplane."""
+    `blockers` has each service with its blocker, or "". The addresses of a firewall mark are known only if a
+    `vip` block names the mark. So a working mark keeps all addresses of its family in use, and a blocked mark
+    affects the other addresses only if there is no dataplane.
+    """
     absent = conditions.absent
     reasons: dict[Address, list[str]] = {}
     marks: dict[Family, dict[int, str]] = {family: {} for family in Family}
@@ -183,15 +191,16 @@ def fitness(
         for name in vip.services:
             if name.protocol is None and name.fwmark in known:
                 reasons.setdefault(vip.address, []).append(known[name.fwmark])
-    for address in managed.named if absent else ():
-        if marks[family_of(address)]:
-            reasons.setdefault(address, [absent])
-    in_use = frozenset(
-        address
-        for address in {*reasons, *managed.named}
-        if not all(reasons.get(address, ()))
-        or not all(marks[family_of(address)].values())
-        or user_of(address, managed, conditions) is not None
-    )
+    if absent:
+        for address in managed.named:
+            if marks[family_of(address)]:
+                reasons.setdefault(address, [absent])
+
+    def is_in_use(address: Address) -> bool:
+        has_working_service = "" in reasons.get(address, ())
+        has_working_mark = "" in marks[family_of(address)].values()
+        return has_working_service or has_working_mark or user_of(address, managed, conditions) is not None
+
+    in_use = frozenset(filter(is_in_use, {*reasons, *managed.named}))
     obstacles = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
     return Fitness(obstacles, in_use, bool(absent))

@@ -1,4 +1,13 @@
-"""Watch whether this node can serve: report what is cheap to see, and give up what cannot be forwarded."""
+"""The daemon's own diagnosis: cheap, periodic examinations of whether this node can serve.
+
+It reports problems, and tells the node which addresses to give up because it cannot forward them. Each kind
+of examination is called a look, and repeats at its own pace:
+
+- "forwarding": the kernel's forwarding, default routes and refused changes (`blockers`);
+- "DPVS": whether DPVS runs (`dpvs_watch`);
+- "connections": a sample of connections, for stuck handshakes and refusing servers;
+- "network": addresses, routes and the firewall (`node_checks`), for one batch of services at a time.
+"""
 
 from __future__ import annotations
 
@@ -63,7 +72,9 @@ INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and
 LOOK_SHARE: Final = 0.01  # of a processor, for each kind of look
 BATCH_SHARE: Final = 0.004  # for the inspection of a node with several batches, which never rests
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
-BATCH_SIZE, MAX_ADDRESSES, MAX_SERVERS = 64, 16, 32
+BATCH_SIZE = 64
+MAX_ADDRESSES = 16
+MAX_SERVERS = 32
 EARLIER: Final = -1  # the batch of the findings from before a reload
 MAX_NAMED: Final = 3  # servers in the text of a problem
 
@@ -78,7 +89,8 @@ class DiagnosisSource:
 
 
 class Diagnosis(Component):
-    """Looks at the host only if there are virtual servers, and not for an explicit `--dataplane memory`."""
+    """The component that runs the looks. It is idle without virtual servers, and with an explicit
+    `--dataplane memory`."""
 
     name = "diagnosis"
 
@@ -97,12 +109,13 @@ class Diagnosis(Component):
         self._counters_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
-        self._judged: Config | None = None  # under these conditions
+        self._judged: Config | None = None  # the configuration that was evaluated under `_conditions`
         self._dpvs: DpvsWatch | None = None
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
         self._served: Served | None = None  # from the first suspicion on
-        self._tracker, self._clients = HalfOpenTracker(), RecentClients()
+        self._tracker = HalfOpenTracker()
+        self._clients = RecentClients()
         self._expired_syns = ExpiredSyns()
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
@@ -112,16 +125,16 @@ class Diagnosis(Component):
         self._stamp = ""  # of the traffic at the last sample
 
     async def prepare(self, config: Config) -> None:
-        """A look in the middle of a reload would compare the old file with the new table."""
+        """Pause the looks: in the middle of a reload they would compare the old file with the new table."""
         await self.close(keep_table=True)
 
     async def configure(self, config: Config) -> None:
-        """Know the obstacles before the announcer and VRRP take addresses."""
+        """Start the looks. The blockers are known before the announcer and VRRP take addresses."""
         await self.close(keep_table=True)
         if PoolChange.between(self._config, config) is None:  # otherwise the batches have the same services
             # What was found stays until all virtual servers were examined again.
             self._next_batch = 0
-            self._inspected = {EARLIER: [each for batch in self._inspected.values() for each in batch]}
+            self._inspected = {EARLIER: self._inspected_problems()}
         self._config = config
         self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
         is_kernel = self._dataplane.name in KERNEL_DATAPLANES
@@ -143,12 +156,11 @@ class Diagnosis(Component):
             await self._repeat(
                 "network", self._inspect, INSPECTION_INTERVAL, waits=any(self._inspected.values())
             )
-            self._paces["network"].share = (
-                BATCH_SHARE if len(config.virtual_servers) > BATCH_SIZE else LOOK_SHARE
-            )
+            has_batches = len(config.virtual_servers) > BATCH_SIZE
+            self._paces["network"].share = BATCH_SHARE if has_batches else LOOK_SHARE
 
     async def follow_pools(self, change: PoolChange) -> None:
-        """The looks go on where they are, and meet the new servers in their turn."""
+        """Continue the looks where they are. They reach the new servers in their normal order."""
         self._config = change.config
         self._settings = merged(problem for _, problem in repaired_settings(self._source.diagnostics()))
         if self._dataplane.name in KERNEL_DATAPLANES and change.alters(blockers.translated_families):
@@ -197,8 +209,11 @@ class Diagnosis(Component):
     async def _repeat(
         self, subject: str, look: Callable[[], Awaitable[float]], interval: float, *, waits: bool = False
     ) -> None:
-        """Run `look`, which returns the processor time that it took, from now or from `interval` seconds on.
-        While it fails, what it found before stays."""
+        """Repeat `look`, which returns the processor time that it took. While it fails, its earlier problems
+        stay.
+
+        With `waits` the first run is now, and is awaited. Otherwise it is after `interval` seconds.
+        """
         pace = self._paces.setdefault(subject, Pace(ROUTINE, share=LOOK_SHARE, interval=interval))
         pace.pause = interval
 
@@ -218,29 +233,32 @@ class Diagnosis(Component):
         self._found[subject].set(problems)
 
     async def _watch_forwarding(self) -> float:
-        """Update the obstacles. This never pauses for longer: the other nodes wait for it."""
+        """Update the blockers. The cost is given as 0, so that the pause never grows: the other nodes depend
+        on this node giving up its addresses quickly."""
         lost: dict[Family, int] = {}
         unrouted = frozenset[Family]()
         if self._families:
             (lost, unrouted), _ = await self._in_thread(self._read_forwarding)
         off = frozenset(lost)
-        self._unforwarded = {each: self._unforwarded.get(each, lost[each]) for each in off}
+        self._unforwarded = {family: self._unforwarded.get(family, lost[family]) for family in off}
         refused = self._writer.step_error_log.logged.values()
         conditions = Conditions(
             absent=self._outage or ("there is no dataplane" if self._missing else ""),
             forwarding_off=off,
             unrouted=unrouted,
-            unharmed=frozenset(each for each in off if lost[each] == self._unforwarded[each]),
+            unharmed=frozenset(family for family in off if lost[family] == self._unforwarded[family]),
             used_locally=self._used_locally if off else frozenset(),
             refusals=blockers.refusals_by_service(refused, self._writer.mirror.entries),
         )
-        if conditions != Conditions():
-            conditions = replace(conditions, programs=(await self._in_thread(local_programs))[0])
+        if conditions != Conditions():  # something is wrong
+            programs, _ = await self._in_thread(local_programs)
+            conditions = replace(conditions, programs=programs)
         before = self._conditions
         config = self._config
         if conditions == before and config is self._judged:
             return 0.0
-        problems, fitness = list[Problem](), Fitness()
+        problems = list[Problem]()
+        fitness = Fitness()
         if conditions != Conditions():
             marks = self._source.fwmarks()
             (problems, fitness), _ = await self._in_thread(
@@ -276,27 +294,36 @@ class Diagnosis(Component):
     async def _inspect(self) -> float:
         if keeper.current().rush.is_on:
             return 0.0
-        config, start = self._config, self._next_batch
+        config = self._config
+        start = self._next_batch
         served = self._served.places(time.monotonic()) if self._served else ()
         self._inspected[start], cost = await self._in_thread(
             lambda: _inspect(config, start, self._dataplane.name, served)
         )
         if self._served is None and any(map(is_suspicion, self._inspected[start])):
-            self._served, self._stamp = Served(), ""
+            self._served = Served()
+            self._stamp = ""
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
         if not self._next_batch:
             self._inspected.pop(EARLIER, None)
-        found = [each for batch in self._inspected.values() for each in batch]
-        if found and {each.state for each in self._node.addresses()} == {AddressState.STANDBY}:
+        problems = self._inspected_problems()
+        if problems and {held.state for held in self._node.addresses()} == {AddressState.STANDBY}:
             # Only clients can show that the address is routed, and a backup has none.
-            found = [each for each in found if each.kind != "address_hidden"]
-        self._set_problems("network", merged(found))
+            problems = [problem for problem in problems if problem.kind != "address_hidden"]
+        self._set_problems("network", merged(problems))
         return cost
+
+    def _inspected_problems(self) -> list[Problem]:
+        problems = []
+        for batch in self._inspected.values():
+            problems += batch
+        return problems
 
     async def _watch_connections(self) -> float:
         if keeper.current().rush.is_on:
             return 0.0
-        table, owned = dict(self._writer.mirror.entries), frozenset(self._writer.mirror.owned)
+        table = dict(self._writer.mirror.entries)
+        owned = frozenset(self._writer.mirror.owned)
 
         def sample() -> tuple[Owners, Counter[tuple[ServiceKey, Result]]]:
             owners = Owners.of_table({key: entry for key, entry in table.items() if key in owned})
@@ -353,9 +380,9 @@ class Diagnosis(Component):
             if sample and self._conditions is not None and self._conditions.forwarding_off:
                 with contextlib.closing(Host()) as host:
                     self._used_locally |= {
-                        _tcp_key(each.virtual, each.virtual_port)
-                        for each in sample
-                        if each.state not in UNPROVEN and ip_address(each.client) in host.own_addresses
+                        _tcp_key(sampled.virtual, sampled.virtual_port)
+                        for sampled in sample
+                        if sampled.state not in UNPROVEN and ip_address(sampled.client) in host.own_addresses
                     }
         self._stamp = stamp
         return results
@@ -364,18 +391,21 @@ class Diagnosis(Component):
 def _find_obstacles(
     config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
 ) -> tuple[list[Problem], Fitness]:
-    suspected, reasons = [], []
+    suspected = []
+    reasons = []
     if conditions.forwarding_off:
         conditions = replace(conditions, routed=routed_methods(dataplane), has_ipvs=dataplane == IPVS)
     with contextlib.closing(Host()) as host:
         own = host.own_addresses if conditions.forwarding_off else set()
     for service in services_of(config, config.virtual_servers, marks):
-        cut_off = blockers.unforwarded(service, conditions, lambda each: each in own or each.is_loopback)
+        cut_off = blockers.unforwarded(
+            service, conditions, lambda address: address in own or address.is_loopback
+        )
         if cut_off:
             suspected.append((service, blockers.is_cut_off(service, conditions, cut_off)))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
     ours = own_inodes() if conditions.programs else set()
-    programs = frozenset(each for each in conditions.programs if each.inode not in ours)
+    programs = frozenset(program for program in conditions.programs if program.inode not in ours)
     conditions = replace(conditions, programs=programs)
     managed = ManagedAddresses(config)
     fitness = blockers.fitness(reasons, managed, conditions)
@@ -392,15 +422,14 @@ def _find_obstacles(
 def _inspect(config: Config, start: int, dataplane: str, served: Collection[str] = ()) -> list[Problem]:
     with contextlib.closing(NodeChecks(config, dataplane)) as checks:
         differences = Differences(checks, Policies(config))
+        problems = []
+        for vs in config.virtual_servers[start : start + BATCH_SIZE]:
+            for service in islice(services_of(config, [vs]), MAX_ADDRESSES):
+                shortened = replace(service, servers=service.servers[:MAX_SERVERS])
+                problems += problems_of(checks.examine(shortened))
+                problems += differences.of(service)
         return merged(
-            problem
-            for vs in config.virtual_servers[start : start + BATCH_SIZE]
-            for service in islice(services_of(config, [vs]), MAX_ADDRESSES)
-            for problem in (
-                *problems_of(checks.examine(replace(service, servers=service.servers[:MAX_SERVERS]))),
-                *differences.of(service),
-            )
-            if not (is_suspicion(problem) and problem.where in served)
+            problem for problem in problems if not (is_suspicion(problem) and problem.where in served)
         )
 
 

@@ -34,8 +34,11 @@ REPAIRS: Final = {
 
 
 def repaired_settings(diagnostics: Iterable[Diagnostic]) -> Iterator[tuple[Span | None, Problem]]:
-    """Yield the diagnostics of the parser that change where packets go, each with its place."""
-    for diagnostic in (each for one in diagnostics for each in one.omitted or (one,)):
+    """Yield as problems the parser's diagnostics that change where packets go, each with its location."""
+    expanded: list[Diagnostic] = []
+    for diagnostic in diagnostics:  # one diagnostic may stand for several omitted ones
+        expanded += diagnostic.omitted or (diagnostic,)
+    for diagnostic in expanded:
         repair = REPAIRS.get((diagnostic.code, diagnostic.keyword))
         if repair is None:
             continue
@@ -46,25 +49,29 @@ def repaired_settings(diagnostics: Iterable[Diagnostic]) -> Iterator[tuple[Span 
 
 
 def virtual_server_at(config: Config, span: Span | None) -> VirtualServer | None:
-    """Return the last virtual server that begins at or before a place."""
-    before = [
-        (vs.where.line, index)
-        for index, vs in enumerate(config.virtual_servers)
-        if span is not None
-        and vs.where is not None
-        and vs.where.file == span.file
-        and vs.where.line <= span.line
-    ]
-    return config.virtual_servers[max(before)[1]] if before else None
+    """Return the last virtual server that begins at or before a location."""
+    if span is None:
+        return None
+    last = None
+    last_line = -1
+    for vs in config.virtual_servers:
+        if vs.where is not None and vs.where.file == span.file and last_line <= vs.where.line <= span.line:
+            last = vs
+            last_line = vs.where.line
+    return last
 
 
 def dropped_by_vrrp(config: Config) -> dict[Address, tuple[str, str]]:
     """Return the addresses to which a VRRP master accepts no packets, with the instance and the keyword."""
     dropped = {}
     for name, instance in config.vrrp_instances.items():
-        strict = "strict_mode" if instance.strict_mode else "vrrp_strict"
-        word = strict if is_strict(instance, config.global_defs) else "" if instance.accept else "no_accept"
-        if word and priority_of(instance) != OWNER:
+        if is_strict(instance, config.global_defs):
+            word = "strict_mode" if instance.strict_mode else "vrrp_strict"
+        elif not instance.accept:
+            word = "no_accept"
+        else:
+            continue
+        if priority_of(instance) != OWNER:
             dropped.update({line.address: (name, word) for line in instance.virtual_addresses})
     return dropped
 

@@ -1,4 +1,4 @@
-"""Which servers of a pool the watched clients have tried. One that answers says nothing about the others.
+"""Tracks which servers of a pool the doctor has seen with a client. One server says nothing about the others.
 
 In a small TCP pool without persistence, the doctor watches until a client has sent data to each server. Round
 robin can give all turns of a server to a scanner or monitor that alternates with the clients. So the result
@@ -67,7 +67,8 @@ class Coverage:
             return None
         if self._takes_turns and answered >= MISSED_TURNS * len(self._usable):
             turns = Counter(self._server_of(connection) for connection in own if not connection.has_data)
-            if hidden := [server for server in unseen if turns[server] >= MISSED_TURNS]:
+            hidden = [server for server in unseen if turns[server] >= MISSED_TURNS]
+            if hidden:
                 cause = "its turns went to connections without data, such as a scanner's; run it again"
                 return untested(
                     Step.SERVER, f"no client was seen to get an answer from {_names(hidden)}: {cause}"
@@ -79,7 +80,8 @@ class Coverage:
         return [connection for connection in seen if connection.service.key == key and connection.is_tcp]
 
     def _without(self, connections: Iterable[Connection]) -> list[Server]:
-        """Return the usable servers that have none of these; none if the server of one is unknown."""
+        """Return the usable servers that got none of these connections, or [] if the server of one connection
+        is unknown."""
         reached = set(map(self._server_of, connections))
         return [] if None in reached else [server for server in self._usable if server not in reached]
 

@@ -1,4 +1,4 @@
-"""Rules of the operator that work with IPVS, but not with the nftables dataplane.
+"""Finds the operator's firewall rules that work with plain IPVS, but not with this node's dataplane.
 
 IPVS takes a packet at the end of the hook `input`. The nftables dataplane takes it in `prerouting`, as a
 destination NAT, and the packet goes on through `forward`. An IPVS with the FULLNAT patches takes it even
@@ -25,10 +25,11 @@ from keepalive_py.problem import Problem
 
 
 class Differences:
-    """The methods block."""
+    """The search for such rules. The methods block."""
 
     def __init__(self, checks: NodeChecks, lists: Policies) -> None:
-        self._checks, self._filters = checks, InputFilters(checks, lists)
+        self._checks = checks
+        self._filters = InputFilters(checks, lists)
         self._rules: dict[tuple[Hook, Family], list[tuple[BaseChain, str, Rule]]] = {}
 
     def of(self, service: Service) -> list[Problem]:
@@ -44,12 +45,16 @@ class Differences:
     def _rules_at(self, hook: Hook, family: Family) -> list[tuple[BaseChain, str, Rule]]:
         """Return the rules that a packet can reach, each with its base chain and its own."""
         if (hook, family) not in self._rules:
-            bases = chains_at(ruleset := self._checks.ruleset, hook, Packet(family=family))
-            self._rules[hook, family] = [(base, *each) for base in bases for each in ruleset.reached(base)]
+            ruleset = self._checks.ruleset
+            rules: list[tuple[BaseChain, str, Rule]] = []
+            for base in chains_at(ruleset, hook, Packet(family=family)):
+                rules += ((base, chain, rule) for chain, rule in ruleset.reached(base))
+            self._rules[hook, family] = rules
         return self._rules[hook, family]
 
     def _translation(self, service: Service) -> Iterator[Problem]:
-        """A connection gets one destination NAT, so one that leads to the service takes its place."""
+        """Find rules that translate packets to the service. A connection gets only one destination NAT, so
+        such a rule keeps the dataplane from balancing it."""
         end = service.key.endpoint
         assert end is not None
         dataplane = self._checks.forwarder if self._checks.is_patched else NFTABLES
@@ -66,6 +71,7 @@ class Differences:
                     )
 
     def _late_mark(self, service: Service) -> Iterator[Problem]:
+        """Find rules that set the service's firewall mark only after the dataplane has seen the packet."""
         wanted = service.key.fwmark.to_bytes(4, sys.byteorder)
         for hook in (Hook.PREROUTING, Hook.INPUT):
             for base, chain, rule in self._rules_at(hook, service.key.family):

@@ -1,4 +1,14 @@
-"""Follow a connection through this node, step by step."""
+"""`keepalive-ctl doctor` for virtual servers: follows a connection through this node, step by step.
+
+For each service, `Doctor.examine` collects findings from four sources:
+
+1. the configuration, the table and the kernel's settings (`node_checks`);
+2. the traced packets of real clients, each connection summed up as a sighting (`watch`, `trace_checks`);
+3. probes to the real servers (`path_checks`);
+4. samples of the kernel's connections, which show completed and stuck handshakes (`half_open`).
+
+`evidence.weigh` then decides from what clients were seen to do which findings are critical.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +53,7 @@ from keepalive_py.diagnosis.host import local_programs, rp_filter_drops
 from keepalive_py.diagnosis.node_checks import NodeChecks
 from keepalive_py.diagnosis.owners import questions, second_owners
 from keepalive_py.diagnosis.path_checks import Path
-from keepalive_py.diagnosis.prober import Prober
+from keepalive_py.diagnosis.prober import Prober, WhoHas
 from keepalive_py.diagnosis.reach_checks import moved_connections, withdrawn_address
 from keepalive_py.diagnosis.report import Finding, Outcome, Report, Step, failed, passed, untested
 from keepalive_py.diagnosis.services import Server, Service, services_of
@@ -81,8 +91,11 @@ ONLY_HANDSHAKES: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DaemonView:
-    """What a running daemon says. `toa_trouble` None: it does not insert client addresses.
-    `handshakes` asks it for these; None: it does not tell."""
+    """What a running daemon tells the doctor.
+
+    `toa_trouble` is None if it does not insert client addresses. `handshakes` asks it for its recent
+    handshakes, and returns None if it does not tell them.
+    """
 
     dataplane: str
     problems: Sequence[Problem] = ()
@@ -92,7 +105,7 @@ class DaemonView:
 
 @dataclass(slots=True)
 class Examination:
-    """`gaps`: why steps that matter could not be examined."""
+    """The result of a run. `gaps` say why steps that matter could not be examined."""
 
     reports: list[Report] = field(default_factory=list)
     gaps: list[str] = field(default_factory=list)
@@ -101,8 +114,11 @@ class Examination:
 
 
 class Doctor:
-    """Examines in the network namespace of the calling thread. `timeout` is the time for an answer, in
-    seconds; a run waits for it three times at most. `wait` is that for the first client, or `client`."""
+    """One run of the doctor, in the network namespace of the calling thread.
+
+    `timeout` is the time for an answer, in seconds; a run waits for it three times at most. `wait` is the
+    time to wait for the first client. If `client` is given, only that client is watched.
+    """
 
     def __init__(
         self, config: Config, diagnostics: Sequence[Diagnostic], daemon: DaemonView | None, timeout: float,
@@ -111,17 +127,23 @@ class Doctor:
         self._config = config
         self._owners = Owners.of_config(config)
         self._daemon = daemon
-        self._timeout, self._wait, self._client = timeout, wait, client
-        self._dataplane = daemon.dataplane if daemon else DPVS if agent_of(config) else in_use()
+        self._timeout = timeout
+        self._wait = wait
+        self._client = client
+        if daemon:
+            self._dataplane = daemon.dataplane
+        else:
+            self._dataplane = DPVS if agent_of(config) else in_use()
         self._settings = [
-            (virtual_server_at(config, at), each) for at, each in repaired_settings(diagnostics)
+            (virtual_server_at(config, span), problem) for span, problem in repaired_settings(diagnostics)
         ]
         self._lists = Policies(config)
         self._table: Table | None = None
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
         self._earlier: set[object] | None = None  # the connections from before this run; None: too many
-        self._tracker, self._sampled_at = HalfOpenTracker(), 0.0
+        self._tracker = HalfOpenTracker()
+        self._sampled_at = 0.0
         self._expired_syns = ExpiredSyns()
         self._completed: dict[object, Session] = {}  # in any sample of this run, or known to the daemon
         self._new: dict[object, Session] = {}  # those of them that have begun during this run
@@ -132,7 +154,8 @@ class Doctor:
         self._unseen: dict[ServiceKey, Finding] = {}  # about the servers that no watched client has tried
 
     def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
-        """`only` selects among the addresses of groups; port 0 is any. Raises KeepaliveError, OSError."""
+        """Examine these virtual servers. `only` selects one address of a group; its port 0 stands for any.
+        Raises KeepaliveError, OSError."""
         has_tunnels = any(rs.forwarding is Forwarding.TUN for vs in virtual_servers for rs in vs.real_servers)
         try:
             asyncio.run(self._read_table(with_counters=has_tunnels))
@@ -140,14 +163,11 @@ class Doctor:
             self._result.gaps.append(f"cannot read the table: {error}")
         has_marks = self._dataplane == IPVS and FwmarkSettings.of(self._config.global_defs) is not None
         marks = allocate(self._config, NO_MARKS, self._table or {}) if has_marks else NO_MARKS
-        examined = [
-            (
-                replace(service, servers=service.servers + service.sorry),
-                Report(str(service.key), [*self._configuration(service), self._in_table(service)]),
-            )
-            for service in services_of(self._config, virtual_servers, marks)
-            if only is None or service.is_at(only)
-        ]
+        examined = []
+        for service in services_of(self._config, virtual_servers, marks):
+            if only is None or service.is_at(only):
+                report = Report(str(service.key), [*self._configuration(service), self._in_table(service)])
+                examined.append((replace(service, servers=service.servers + service.sorry), report))
         for service, report in examined:
             report.findings.append(self._client_address(service))
             self._result.reports.append(report)
@@ -163,7 +183,8 @@ class Doctor:
     # ------------------------------------------------------------ the node
 
     async def _read_table(self, *, with_counters: bool) -> None:
-        """Read without the layer of FULLNAT, which sets what it needs, and without loading a module."""
+        """Read the table without changing the host: without loading a module, and without the FULLNAT layer,
+        which would set up what it needs."""
         dataplane: Dataplane
         if self._dataplane in (DPVS, NFTABLES):
             dataplane = await choose(
@@ -185,24 +206,26 @@ class Doctor:
             await dataplane.close()
 
     def _configuration(self, service: Service) -> list[Finding]:
-        found = [failed(Step.CONFIGURATION, problem) for vs, problem in self._settings if vs is service.vs]
+        failures = [failed(Step.CONFIGURATION, problem) for vs, problem in self._settings if vs is service.vs]
         methods = sorted({server.forwarding.value for server in service.servers})
-        return found or [
+        return failures or [
             passed(Step.CONFIGURATION, f"{', '.join(methods)}, real servers: {len(service.servers)}")
         ]
 
     def _in_table(self, service: Service) -> Finding:
         if self._table is None:
             return untested(Step.TABLE, "it cannot be read")
-        entry, where = self._table.get(service.table_key), str(service.key)
-        serving = sum(bool(each.weight) for each in entry.destinations.values()) if entry else 0
+        entry = self._table.get(service.table_key)
+        where = str(service.key)
+        serving = sum(bool(destination.weight) for destination in entry.destinations.values()) if entry else 0
         if serving:
             return passed(Step.TABLE, f"servers that get connections in {self._dataplane}: {serving}")
-        for problem in self._daemon.problems if self._daemon else ():
+        for problem in self._daemon_problems:
             if problem.kind in ("step_refused", "access_list_missing") and problem.has_first_place(where):
                 return failed(Step.TABLE, problem)
         if entry is not None:
-            what, evidence = "no server gets connections", "all are down, drained or have weight 0"
+            what = "no server gets connections"
+            evidence = "all are down, drained or have weight 0"
             problem = Problem("no_server", what, where, evidence, "keepalive-ctl servers", Severity.CRITICAL)
             return failed(Step.TABLE, problem)
         evidence = f"{self._dataplane} does not have it" + ("" if self._daemon else ", and no daemon answers")
@@ -210,74 +233,98 @@ class Doctor:
         what = "the service is not in the table"
         return failed(Step.TABLE, Problem("not_in_table", what, where, evidence, remedy, Severity.CRITICAL))
 
+    @property
+    def _daemon_problems(self) -> Sequence[Problem]:
+        return self._daemon.problems if self._daemon else ()
+
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
+        """Watch clients, examine the node, probe the servers, and weigh all of that."""
         with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
             if self._table and _fits_in_sample(self._dataplane):
                 self._earlier = {
-                    connection_of(each) for each in read_sample(self._dataplane, copies_too=True)
+                    connection_of(session) for session in read_sample(self._dataplane, copies_too=True)
                 }
-        self._unordered = {
-            connection_of(each) for each in self._observe(is_baseline=True) if each.state in HALF_OPEN
-        }
+        baseline = self._observe(is_baseline=True)
+        self._unordered = {connection_of(session) for session in baseline if session.state in HALF_OPEN}
         sightings = self._watch(checks, examined)
+        paths = self._examine_node(checks, examined)
+        sample = self._probe(checks, examined, paths, sightings)
+        self._weigh(checks, examined, sightings, sample)
+
+    def _examine_node(
+        self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
+    ) -> list[list[Path]]:
+        """Add the findings that need no packet. Return for each service the paths that are to be probed."""
         off = frozenset(filter(is_forwarding_off, Family))
         conditions = blockers.Conditions(forwarding_off=off, routed=checks.routed, has_ipvs=checks.has_ipvs)
         paths: list[list[Path]] = []
         budget = MAX_PROBED
         for service, report in examined:
             report.findings += [*checks.examine(service), self._forwarding(checks, service, conditions)]
-            known = self._daemon.problems if self._daemon else ()
-            report.findings += withdrawn_address(self._config, checks.host, service, known)
+            report.findings += withdrawn_address(self._config, checks.host, service, self._daemon_problems)
             report.findings += moved_connections(self._config, service)
             if len(service.servers) > budget:
                 note = f"one run probes {MAX_PROBED} real servers: name the service"
                 report.findings.append(untested(Step.SERVER, note))
             paths.append(list(self._paths(checks, service, service.servers[:budget])))
             budget -= min(budget, len(service.servers))
-        sample = self._probe(checks, examined, paths, sightings)
-        programs, by_address = local_programs(), _by_address([*sample, *self._completed.values()])
+        return paths
+
+    def _weigh(
+        self,
+        checks: NodeChecks,
+        examined: Sequence[tuple[Service, Report]],
+        sightings: Mapping[ServiceKey, Sequence[Sighting]],
+        sample: Sequence[Session],
+    ) -> None:
+        """Collect for each service the evidence of its clients, and revise its findings by that."""
+        programs = local_programs()
+        by_address = _by_address([*sample, *self._completed.values()])
         # Only conntrack lists the source that another NAT has given.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
         differences = Differences(checks, self._lists)
-        # A completed connection may be the later one.
+        # If the start of a half-open connection is unknown, a completed one of its server may be newer.
         working = set(map(target_of, self._completed.values()))
         half_open = [
-            each
-            for each in self._stuck
-            if connection_of(each) not in self._unordered or target_of(each) not in working
+            session
+            for session in self._stuck
+            if connection_of(session) not in self._unordered or target_of(session) not in working
         ]
         for service, report in examined:
-            address, seen = service.address, sightings.get(service.key, [])
-            clients = [self._client] if self._client else [each.client for each in seen]
-            barred = {each: why for each in clients if (why := self._lists.barring(service.vs, each))}
-            seen = [each for each in seen if each.client not in barred or each.is_complete]
+            address = service.address
             packed = address.packed if address else None
-            sessions = list(self._sessions_of(service, by_address.get(packed, [])))
-            served = {ip_address(each.client) for each, _ in sessions if each.state not in UNPROVEN}
-            stuck = [
-                (ip_address(each.client), server) for each, server in self._sessions_of(service, half_open)
-            ]
-            if not seen:
-                with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall has it
-                    translations = self._sessions_of(service, tracked.get(packed, []))
-                    report.findings += suspects(checks, service, translations, has_served=bool(served))
-            new = {
-                (ip_address(each.client), to) for each, to in self._sessions_of(service, self._new.values())
-            }
+            seen = sightings.get(service.key, [])
+            denied = self._denied_clients(service, seen)
+            seen = [sighting for sighting in seen if sighting.client not in denied or sighting.is_complete]
+
+            proven = [session for session in by_address.get(packed, []) if session.state not in UNPROVEN]
+            served = {client for client, _ in self._clients_of(service, proven)}
+            stuck = self._clients_of(service, half_open)
+            new = set(self._clients_of(service, self._new.values()))
             if self._client:
                 new = {(client, server) for client, server in new if client == self._client}
+
+            if not seen:
+                with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall reports it
+                    translations = self._sessions_of(service, tracked.get(packed, []))
+                    report.findings += suspects(checks, service, translations, has_served=bool(served))
             if may_answer_late(service, self._config.global_defs.expected_problems):
                 seen = [sighting._replace(is_waiting=False) for sighting in seen]
             _note_service(report, seen, has_handshakes=bool(new) and not self._client)
+
             is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
             is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
             evidence = Evidence(
-                sightings=seen, served=served, stuck=stuck if len(stuck) >= MIN_STUCK else (),
-                is_named=self._client is not None, new=new,
+                sightings=seen,
+                served=served,
+                stuck=stuck if len(stuck) >= MIN_STUCK else (),
+                is_named=self._client is not None,
+                new=new,
                 may_be_unused=all(map(checks.host.is_local, served)) if served else is_idle,
-            )  # fmt: skip
+            )
             report.findings = weigh(service, report.findings, evidence)
+
             if unseen := self._unseen.get(service.key):
                 report.findings.append(unseen)
                 report.gap = unseen.note if unseen.outcome is Outcome.UNTESTED else ""
@@ -285,33 +332,52 @@ class Doctor:
                 advice = advice_for_late_answers(service)
                 report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
                 report.findings.append(untested(Step.WAY_BACK, ONLY_HANDSHAKES))
-            report.findings += [failed(Step.FIREWALL, each) for each in differences.of(service)]
-            if barred and not report.is_seen:  # beside clients that are served, the list does its job
-                report.findings.append(self._barred(service, *next(iter(barred.items()))))
+            report.findings += [failed(Step.FIREWALL, problem) for problem in differences.of(service)]
+            if denied and not report.is_seen:  # beside clients that are served, the list does its job
+                client, why = next(iter(denied.items()))
+                report.findings.append(self._denied_finding(service, client, why))
 
-    def _barred(self, service: Service, client: Address, why: str) -> Finding:
-        what, remedy = f"an access list bars the client {client}", "if it is to be served, change the list"
+    def _denied_clients(self, service: Service, seen: Sequence[Sighting]) -> dict[Address, str]:
+        """Return the watched clients that an access list denies, each with the reason."""
+        clients = [self._client] if self._client else [sighting.client for sighting in seen]
+        denied = {}
+        for client in clients:
+            if why := self._lists.barring(service.vs, client):
+                denied[client] = why
+        return denied
+
+    def _clients_of(self, service: Service, sessions: Iterable[Session]) -> list[tuple[Address, Server]]:
+        """Return the client and the server of each connection of a service."""
+        return [
+            (ip_address(session.client), server) for session, server in self._sessions_of(service, sessions)
+        ]
+
+    def _denied_finding(self, service: Service, client: Address, why: str) -> Finding:
+        what = f"an access list denies the client {client}"
+        remedy = "if it is to be served, change the list"
         severity = Severity.CRITICAL if self._client else Severity.WARNING
         return failed(Step.FIREWALL, Problem("client_barred", what, str(service.key), why, remedy, severity))
 
     def _watch(
         self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]
     ) -> dict[ServiceKey, list[Sighting]]:
+        """Trace the packets of real clients, and return the sightings of each service."""
         services = list({service.key: service for service, _ in examined[:MAX_WATCHED]}.values())
         seen: dict[ServiceKey, list[tuple[Connection, Sighting]]] = {}
-        note = f"none {f'from {self._client} ' if self._client else ''}has arrived in {self._wait:g} s"
+        origin = f"from {self._client} " if self._client else ""
+        note = f"none {origin}has arrived in {self._wait:g} s"
         note += ": connect while the doctor waits (--wait, --client)"
         devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
         is_tracked = not checks.has_ipvs or read_sysctl(TRACKED_CONNECTIONS) not in ("", "0")
         is_tracked |= any(service.local for service in services)
         try:
             if services and self._wait:
-                drops, keys = rp_filter_drops(), [service.key for service in services]
+                drops = rp_filter_drops()
+                keys = [service.key for service in services]
                 tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
-                for each in self._follow(tracer, services):
-                    seen.setdefault(each.service.key, []).append(
-                        (each, TraceChecks(checks, each, drops).judge())
-                    )
+                for connection in self._follow(tracer, services):
+                    sighting = TraceChecks(checks, connection, drops).judge()
+                    seen.setdefault(connection.service.key, []).append((connection, sighting))
         except (KeepaliveError, OSError) as error:
             note = f"cannot watch packets: {error}; use tcpdump, and the counters of the firewall"
         for index, (service, report) in enumerate(examined):
@@ -365,7 +431,8 @@ class Doctor:
             and Forwarding.FNAT in conditions.routed
             and read_sysctl(CONNTRACK) == "0"
         ):
-            what, setting = "FULLNAT cannot set the source address", "net.ipv4.vs.conntrack"
+            what = "FULLNAT cannot set the source address"
+            setting = "net.ipv4.vs.conntrack"
             problem = Problem(
                 "conntrack_off", what, str(service.key), f"{setting}=0", f"sysctl -w {setting}=1"
             )
@@ -382,7 +449,9 @@ class Doctor:
         kernel_sends = read_sysctl(SENDS_TOA)  # "" without the FULLNAT patches
         if kernel_sends == "1":
             return untested(Step.CLIENT_ADDRESS, "the kernel sends it, as option 254 or 200")
-        if not any(isinstance(each, Toa) and each.insert for each in self._config.extensions.get("toa", ())):
+        if not any(
+            isinstance(block, Toa) and block.insert for block in self._config.extensions.get("toa", ())
+        ):
             return passed(
                 Step.CLIENT_ADDRESS, "the servers see the local addresses; there is no `toa { insert }`"
             )
@@ -393,7 +462,8 @@ class Doctor:
         if self._daemon.toa_trouble == "":
             note = "it is sent as TCP option; `doctor --real-server -f FILE` shows whether a server reads it"
             return untested(Step.CLIENT_ADDRESS, note)
-        what, evidence = "the servers do not get the client's address", self._daemon.toa_trouble or ""
+        what = "the servers do not get the client's address"
+        evidence = self._daemon.toa_trouble or ""
         remedy = "correct the block `toa { insert }`; the log has details"
         return failed(
             Step.CLIENT_ADDRESS, Problem("toa_not_inserted", what, str(service.key), evidence, remedy)
@@ -402,9 +472,14 @@ class Doctor:
     # ------------------------------------------------------------ the servers
 
     def _paths(self, checks: NodeChecks, service: Service, servers: Sequence[Server]) -> Iterator[Path]:
-        """The failure of a server is only a warning if others get its connections."""
+        """Yield the paths to the servers that have a route. The failure of a server is only a warning if it
+        gets no connections while others do."""
         entry = (self._table or {}).get(service.table_key)
-        serving = {end.address for end, each in entry.destinations.items() if each.weight} if entry else set()
+        serving = (
+            {end.address for end, destination in entry.destinations.items() if destination.weight}
+            if entry
+            else set()
+        )
         for server in servers:
             route = checks.host.route(server.endpoint.address)
             if route is not None:
@@ -434,7 +509,9 @@ class Doctor:
         with contextlib.closing(prober):
             began = time.monotonic()
             probed = (of_service[0].service for of_service in of_services if of_service)
-            asked = [each for service in probed for each in questions(checks.host, service)]
+            asked: list[WhoHas] = []
+            for service in probed:
+                asked += questions(checks.host, service)
             prober.run((path.direct for path in paths), self._timeout, asked)
             neighbours = checks.host.neighbours()
             for path in paths:
@@ -459,14 +536,17 @@ class Doctor:
 
     def _observe(self, *, is_baseline: bool = False) -> list[Session]:
         """Return a sample, and keep what it proves."""
-        sample, self._sampled_at = self._sample(), time.monotonic()
+        sample = self._sample()
+        self._sampled_at = time.monotonic()
         self._tracker.update(self._expired_syns.add_to(sample, self._sampled_at), is_baseline=is_baseline)
-        found = [each for each in sample if each.state not in UNPROVEN]
+        completed = [session for session in sample if session.state not in UNPROVEN]
         if self._earlier is not None:  # an older connection says nothing about the rules and routes of now
             self._new.update(
-                (connection_of(each), each) for each in found if connection_of(each) not in self._earlier
+                (connection_of(session), session)
+                for session in completed
+                if connection_of(session) not in self._earlier
             )
-        self._completed.update((connection_of(each), each) for each in found)
+        self._completed.update((connection_of(session), session) for session in completed)
         return sample
 
     def _observe_if_due(self) -> None:
@@ -475,12 +555,13 @@ class Doctor:
 
     def _ask_daemon(self) -> None:
         """Only the daemon knows who was served before this run, and in which order connections came."""
-        if reply := self._daemon and self._daemon.handshakes():
+        reply = self._daemon.handshakes() if self._daemon else None
+        if reply:
             known = Handshakes.from_json(reply)
-            overtaken = {connection_of(each) for each in known.overtaken}
-            self._completed.update((connection_of(each), each) for each in known.completed)
-            self._stuck = [each for each in self._stuck if connection_of(each) not in overtaken]
-            self._unordered -= {connection_of(each) for each in known.stuck}
+            overtaken = {connection_of(session) for session in known.overtaken}
+            self._completed.update((connection_of(session), session) for session in known.completed)
+            self._stuck = [session for session in self._stuck if connection_of(session) not in overtaken]
+            self._unordered -= {connection_of(session) for session in known.stuck}
             self._stuck += self._expired_before_this_run(known.stuck)
 
     def _expired_before_this_run(self, stuck: Iterable[Session]) -> list[Session]:
@@ -494,7 +575,7 @@ class Doctor:
 
     def _sessions_of(self, service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
         """Yield the connections of a service, each with its server."""
-        servers = {each.endpoint: each for each in reversed(service.servers)}
+        servers = {server.endpoint: server for server in reversed(service.servers)}
         virtual = service.address and service.address.packed
         for session in sessions:
             if virtual in (None, session.virtual):
@@ -512,16 +593,18 @@ class Doctor:
     def _connections(
         self, prober: Prober, paths: Sequence[Path], sample: Sequence[Session], seen: Sequence[Sighting]
     ) -> Iterator[Finding]:
-        has_answers = any(each.kind == "answers_lost" for each in seen)
-        silent = {each.server for each in seen if each.kind == "no_answer"}
+        """Yield the findings about the return path and the tunnel's MTU that the connections of clients
+        show."""
+        has_answers = any(sighting.kind == "answers_lost" for sighting in seen)
+        silent = {sighting.server for sighting in seen if sighting.kind == "no_answer"}
         is_stray = len(list(self._sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
         for path in paths:
             own = replace(path.service, servers=(path.server,))
             has_served = any(self._sessions_of(own, self._completed.values()))
             has_new = any(self._sessions_of(own, self._new.values()))
-            stuck = (
-                [] if is_stray and has_served else [each for each, _ in self._sessions_of(own, self._stuck)]
-            )
+            stuck = [session for session, _ in self._sessions_of(own, self._stuck)]
+            if is_stray and has_served:
+                stuck = []
             is_answering = has_answers and path.server not in silent
             finding = path.way_back(
                 prober, stuck, has_served=has_served, has_new=has_new, is_answering=is_answering
@@ -530,19 +613,19 @@ class Doctor:
                 yield finding
             if path.method is Forwarding.TUN and not path.route.is_local:
                 counters = self._counters.get(path.service.table_key)
-                states = [each.state for each, _ in self._sessions_of(own, sample)]
+                states = [session.state for session, _ in self._sessions_of(own, sample)]
                 is_stalled = 2 * states.count("ESTABLISHED") > len(states)
                 yield mtu.tunnel_finding(path, prober, counters.service if counters else None, is_stalled)
 
 
 def _note_service(report: Report, seen: Sequence[Sighting], *, has_handshakes: bool) -> None:
     """Note whether a client was served. Handshakes count only if no watched client waits for an answer."""
-    complete = [each for each in seen if each.is_complete]
-    has_answer = any(each.has_answer and not each.is_waiting for each in complete)
-    waiting = [each for each in seen if each.is_waiting]
-    if any(each.is_one_way for each in complete):
+    complete = [sighting for sighting in seen if sighting.is_complete]
+    has_answer = any(sighting.has_answer and not sighting.is_waiting for sighting in complete)
+    waiting = [sighting for sighting in seen if sighting.is_waiting]
+    if any(sighting.is_one_way for sighting in complete):
         # Until its server has closed, a one-way client cannot be told from one that waits for an answer.
-        waiting = [each for each in waiting if not each.is_latecomer]
+        waiting = [sighting for sighting in waiting if not sighting.is_latecomer]
     report.is_waiting = not has_answer and bool(waiting)
     report.is_seen = (has_handshakes or bool(complete)) and not report.is_waiting
 

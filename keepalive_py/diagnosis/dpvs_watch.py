@@ -17,7 +17,7 @@ __all__ = ["DpvsWatch"]
 
 DEAD: Final = "DPVS is dead"
 EMPTY: Final = "DPVS has restarted, and lacks its table"
-DOUBT_TIME: Final = 600.0  # s for which UNKNOWN_NETWORK stays after a restart
+WARNING_TIME: Final = 600.0  # s for which UNKNOWN_NETWORK stays after a restart
 UNKNOWN_NETWORK: Final = Problem(
     "dpvs_network_unknown",
     "DPVS has restarted, and may lack the addresses and routes of its devices",
@@ -27,12 +27,13 @@ UNKNOWN_NETWORK: Final = Problem(
 
 
 class DpvsWatch:
-    """Finds the `outage`: why DPVS certainly forwards nothing, or "". The node gives up its addresses for it.
+    """The watch of DPVS. `outage` is why DPVS certainly forwards nothing, or "".
 
-    Without that, routers and VRRP go on sending clients to a node that drops them, while other nodes could
-    serve them. All services pay, because all are in that one process. An agent that is silent proves nothing,
-    since DPVS forwards without it: then only the end of the process that it has served counts. An outage
-    lasts until the table is written again."""
+    During an outage the node gives up its addresses. Otherwise routers and VRRP would go on sending clients
+    to a node that drops them, while other nodes could serve them. This affects all services, because all are
+    in that one process. A silent agent proves nothing, since DPVS forwards without it: then only the end of
+    the DPVS process counts. An outage lasts until the table is written again.
+    """
 
     def __init__(self, dataplane: DpvsDataplane, writer: TableWriter) -> None:
         self.outage = ""
@@ -40,7 +41,7 @@ class DpvsWatch:
         self._writer = writer
         self._process = DpvsProcess(dataplane.agent)
         self._was_silent = False
-        self._doubt = Condition()
+        self._network_warning = Condition()
 
     async def look(self) -> list[Problem]:
         """Update `outage`, and return the problems."""
@@ -83,7 +84,7 @@ class DpvsWatch:
             return
         has_restarted = self.outage == EMPTY or (self.outage and self._writer.mirror.sent != sent)
         if has_restarted and not self._dataplane.agent.addresses:
-            self._doubt.report(UNKNOWN_NETWORK, lasts=DOUBT_TIME)
+            self._network_warning.report(UNKNOWN_NETWORK, lasts=WARNING_TIME)
         self.outage = ""
         self._was_silent = False
 

@@ -1,22 +1,20 @@
-"""Let what clients were seen to do decide about what was inferred. Pure.
+"""Decides which of the doctor's findings are critical, from what clients were seen to do. Pure.
 
-A finding is critical only if clients fail: a watched connection has failed, connections are stuck, or the
-node certainly passes none on. A connection that completes refutes the findings about its way.
+An inferred finding comes from the configuration, the kernel's settings or a probe. A sighting is one traced
+connection of a real client. The rules:
 
-When a connection completes, the doctor drops its warnings about that server and its path. A client that is
-barred while others are served is only a warning, unless it is named with `--client`. So is a client that
-never completes its handshake while others do, because its address may be forged.
-
-A scanner's SYN looks like a client that does not get the server's answer (`answers_lost`, or `no_answer` with
-DR and TUN). So that is only a warning, unless both of these hold:
-
-- The client is named, or it was served recently.
-- No other connection from its address completes meanwhile.
-
-Half-open connections count against a server until it completes a later one, however many it has completed
-before. The daemon tells the doctor this order, and the last 2,000 clients that it saw served within two
-minutes. If the order is unknown, as without the daemon or within one second, half-open connections are a
-warning.
+- A finding is critical only if clients fail: a watched connection has failed, connections are stuck, or the
+  node certainly forwards none.
+- A connection that completes refutes the inferred findings about its server and its path.
+- A client that is denied while others are served is only a warning, unless it is named with `--client`. So is
+  a client that never completes its handshake while others do, because its address may be forged.
+- A scanner's SYN looks like a client that does not get the server's answer (`answers_lost`, or `no_answer`
+  with DR and TUN). So that is critical only if the client is named or was served recently, and no other
+  connection from its address completes meanwhile.
+- Half-open connections count against a server until it completes a later one, however many it has completed
+  before. The daemon tells the doctor this order, and the last 2,000 clients that it saw served within two
+  minutes. If the order is unknown, as without the daemon or within one second, half-open connections are a
+  warning.
 """
 
 from __future__ import annotations
@@ -32,7 +30,8 @@ from keepalive_py.net import Address
 from keepalive_py.problem import Severity
 
 CERTAIN: Final = (Step.FIREWALL, Step.TABLE, Step.FORWARDING)  # their findings are read, not probed
-WAY: Final = (*CERTAIN, Step.ROUTE, Step.SERVER, Step.WAY_BACK)  # what a handshake tests
+PROBED: Final = (Step.ROUTE, Step.SERVER, Step.WAY_BACK)
+PATH: Final = (*CERTAIN, *PROBED)  # the steps that a completed handshake proves
 # These suspicions are the cause if clients fail, and their packets show no other.
 CAUSES: Final = frozenset((
     "address_missing", "address_hidden", "loopback_server", "not_on_link", "protocol_missing",
@@ -42,29 +41,26 @@ CAUSES: Final = frozenset((
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Evidence:
-    """`served`: the clients that have recently completed a connection. `stuck`: clients and servers of the
-    half-open ones. `is_named`: the operator has named the client. `may_be_unused`: the service may have no
-    clients on other hosts. `new`: clients and servers of the handshakes that have completed during this
-    run."""
+    """What the clients of one service were seen to do."""
 
     sightings: Sequence[Sighting] = ()
-    served: Collection[Address] = ()
-    stuck: Sequence[tuple[Address, Server]] = ()
-    is_named: bool = False
-    may_be_unused: bool = False
-    new: Collection[tuple[Address, Server]] = ()
+    served: Collection[Address] = ()  # the clients that have recently completed a connection
+    stuck: Sequence[tuple[Address, Server]] = ()  # client and server of each half-open connection
+    is_named: bool = False  # the operator has named the client
+    may_be_unused: bool = False  # the service may have no clients on other hosts
+    new: Collection[tuple[Address, Server]] = ()  # client and server of the handshakes completed in this run
 
     def is_real(self, client: Address, *, may_be_forged: bool = False) -> bool:
-        """Return whether a client that does not go on counts. A SYN can have a false source. If that would
-        explain all, the client has to be known."""
-        known = {*self.served, *(each.client for each in self.sightings if each.is_complete)}
+        """Return whether the failure of this client counts. A SYN can have a false source, so an unknown
+        client does not count if others get through, or if a forged source would explain the failure."""
+        known = {*self.served, *(sighting.client for sighting in self.sightings if sighting.is_complete)}
         return self.is_named or client in known or not (known or may_be_forged)
 
     def fails(self, sighting: Sighting) -> bool:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
         if not sighting.kind:
             return False
-        working = {(each.client, each.server) for each in self.sightings if _is_working(each, sighting)}
+        working = {(other.client, other.server) for other in self.sightings if _is_working(other, sighting)}
         if not sighting.has_handshake:
             working.update(self.new)
         clients = {client for client, _ in working}
@@ -84,55 +80,84 @@ def _is_working(other: Sighting, failing: Sighting) -> bool:
 
 
 def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> list[Finding]:
+    """Return the inferred findings that are not refuted, and those of the sightings, with their severity.
+
+    The sets in this function hold locations as problems spell them: a server, or the service as a whole.
+    """
+
     def name(server: Server | None) -> str:
         return str(service.key) if server is None else service.name_of(server)
 
-    failures = [each for each in evidence.sightings if evidence.fails(each)]
-    complete = [each for each in evidence.sightings if each.is_complete]
-    failing = {name(each.server) for each in failures}
-    working = {name(server) for each in complete for server in (each.server, None)} - failing
-    answering = {name(each.server) for each in evidence.sightings if each.kind == "answers_lost"}
-    answering -= {name(each.server) for each in evidence.sightings if each.kind == "no_answer"}
-    doubted = answering | {each.problem.where for each in inferred if each.problem and each.may_be_forged}
+    sightings = evidence.sightings
+    failures = [sighting for sighting in sightings if evidence.fails(sighting)]
+    complete = [sighting for sighting in sightings if sighting.is_complete]
+
+    # Where clients fail, where they get through, and whose answers were seen to leave this node.
+    failing = {name(sighting.server) for sighting in failures}
+    working = {name(sighting.server) for sighting in complete}
+    if complete:
+        working.add(name(None))
+    working -= failing
+    answering = {name(sighting.server) for sighting in sightings if sighting.kind == "answers_lost"}
+    answering -= {name(sighting.server) for sighting in sightings if sighting.kind == "no_answer"}
+
+    # A stuck handshake makes its server fail, unless the server works or the SYN may be forged.
+    maybe_forged = set(answering)
+    maybe_forged.update(
+        finding.problem.where for finding in inferred if finding.problem and finding.may_be_forged
+    )
     completing = {name(server) for _, server in evidence.new}
-    connecting = {client for client, _ in evidence.new} | {each.client for each in complete}
+    connecting = {client for client, _ in evidence.new} | {sighting.client for sighting in complete}
     for client, server in evidence.stuck:
-        at = name(server)
-        is_excused = at in working or (at in doubted and (at in completing or client in connecting))
-        if not is_excused and evidence.is_real(client, may_be_forged=at in doubted):
-            failing.add(at)
-    kept = [each for each in inferred if not _is_refuted(each, working, answering)]
-    is_shut = any(_is_critical(each) and each.step in CERTAIN for each in kept)
+        where = name(server)
+        if where in working:
+            continue
+        if where in maybe_forged and (where in completing or client in connecting):
+            continue
+        if evidence.is_real(client, may_be_forged=where in maybe_forged):
+            failing.add(where)
+
+    kept = [finding for finding in inferred if not _is_refuted(finding, working, answering)]
+    is_shut = any(_is_critical(finding) and finding.step in CERTAIN for finding in kept)
     if is_shut and not complete and not evidence.may_be_unused:
         failing.add(name(None))
     servers = set(map(name, service.servers))
-    is_located = any(each.is_located for each in failures)
-    told = {each.kind for each in failures}
+    is_located = any(sighting.is_located for sighting in failures)  # a trace shows the cause
 
     def weighed(finding: Finding) -> Finding:
+        """Make an inferred finding critical if it is the best explanation of failing clients."""
         problem = finding.problem
         if problem is None or finding.is_seen or finding.outcome is Outcome.NOTE:
             return finding
         is_suspect = _is_critical(finding) or problem.kind in CAUSES
         is_general = name(None) in failing or problem.where not in servers
-        is_cause = is_suspect and not is_located and (problem.where in failing or (failing and is_general))
-        return _with_severity(finding, is_critical=bool(is_cause))
+        fits_failures = problem.where in failing or (bool(failing) and is_general)
+        return _with_severity(finding, is_critical=is_suspect and not is_located and fits_failures)
 
     if is_located:  # what was seen replaces the guesses about it
+        seen_kinds = {sighting.kind for sighting in failures}
         kept = [
-            each
-            for each in kept
-            if not each.problem or (each.step is not Step.WAY_BACK and each.problem.kind not in told)
+            finding
+            for finding in kept
+            if not finding.problem
+            or (finding.step is not Step.WAY_BACK and finding.problem.kind not in seen_kinds)
         ]
-    findings = list(_cause_first([weighed(each) for each in kept]))
+    findings = list(_cause_first([weighed(finding) for finding in kept]))
+
+    # Add the findings of the sightings. A step that they cover is no longer untested.
     is_explained = any(map(_is_critical, findings))
-    for sighting in evidence.sightings:
+    seen_steps: set[Step] = set()
+    for sighting in sightings:
         findings += sighting.findings
+        seen_steps.update(finding.step for finding in sighting.findings)
         if sighting.failure is not None:
             is_critical = sighting in failures and (sighting.is_located or not is_explained)
             findings.append(_with_severity(sighting.failure, is_critical=is_critical))
-    seen = {each.step for sighting in evidence.sightings for each in sighting.findings}
-    return [each for each in findings if each.outcome is not Outcome.UNTESTED or each.step not in seen]
+    return [
+        finding
+        for finding in findings
+        if finding.outcome is not Outcome.UNTESTED or finding.step not in seen_steps
+    ]
 
 
 def _is_refuted(finding: Finding, working: Collection[str], answering: Collection[str]) -> bool:
@@ -144,15 +169,16 @@ def _is_refuted(finding: Finding, working: Collection[str], answering: Collectio
         return True
     if problem.where not in working:
         return False
-    return finding.step in WAY or problem.kind in ("address_missing", "address_hidden")
+    return finding.step in PATH or problem.kind in ("address_missing", "address_hidden")
 
 
 def _cause_first(findings: Sequence[Finding]) -> Iterator[Finding]:
-    """A table that the checks have emptied is only a consequence of servers that fail."""
-    has_cause = any(_is_critical(each) and each.step in WAY[len(CERTAIN) :] for each in findings)
-    for each in findings:
-        is_effect = has_cause and each.problem is not None and each.problem.kind == "no_server"
-        yield _with_severity(each, is_critical=False) if is_effect else each
+    """Lower `no_server` to a warning if servers fail: that the checks have emptied the table is only a
+    consequence."""
+    has_cause = any(_is_critical(finding) and finding.step in PROBED for finding in findings)
+    for finding in findings:
+        is_effect = has_cause and finding.problem is not None and finding.problem.kind == "no_server"
+        yield _with_severity(finding, is_critical=False) if is_effect else finding
 
 
 def _is_critical(finding: Finding) -> bool:

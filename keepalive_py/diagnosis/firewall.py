@@ -1,7 +1,8 @@
-"""What the rules of nf_tables do with a packet of which only a part is known. Pure.
+"""Simulates what the rules of nf_tables do with a packet of which only a part is known. Pure.
 
-A rule whose match depends on something unknown, such as the client's address or a rate, is followed both
-ways. A packet counts as dropped only if every way drops it, and as admitted only if none does.
+`_Walk` interprets the expressions of each rule as the kernel does, with registers whose bytes may be unknown
+(None). A rule whose match depends on something unknown, such as the client's address or a rate, is followed
+both ways. A packet counts as dropped only if every way drops it, and as admitted only if none does.
 
 Standard: linux/netfilter/nf_tables.h.
 """
@@ -27,9 +28,34 @@ from keepalive_py.text import encode_text
 
 Bytes = list[int | None]  # None: unknown
 
-INVALID, ESTABLISHED, NEW = 1, 2, 8  # states of conntrack, as bits
+# The states of conntrack, as bits.
+INVALID: Final = 1
+ESTABLISHED: Final = 2
+NEW: Final = 8
+
+# The bases of a `payload` expression.
+NETWORK_HEADER: Final = 1
+TRANSPORT_HEADER: Final = 2
+
+# The keys of a `meta` expression.
+META_IIF: Final = 4
+META_OIF: Final = 5
+META_IIFNAME: Final = 6
+META_OIFNAME: Final = 7
+META_NFPROTO: Final = 15
+META_L4PROTO: Final = 16
+
+# The keys of a `ct` expression.
+CT_STATE: Final = 0
+CT_STATUS: Final = 2
+
+LOOKUP_INVERTED: Final = 1  # a flag of a `lookup` expression
+INTERFACE_NAME_SIZE: Final = 16
+
+# The operations of a `cmp` expression, by their number.
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
-AT_MOST, AT_LEAST = 3, 5  # among them
+AT_MOST: Final = COMPARISONS.index(operator.le)
+AT_LEAST: Final = COMPARISONS.index(operator.ge)
 HARMLESS: Final = frozenset(("counter", "log", "last", "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS"))
 # These may take a packet elsewhere, or change what later rules see.
 DIVERTING: Final = frozenset(
@@ -44,14 +70,17 @@ OBJECT_COUNTER: Final = 1  # NFT_OBJECT_COUNTER
 
 
 class _SourceByte(int):
-    """A byte of the source address in a register: its place there, and the bits that masks have left."""
+    """A byte of the source address in a register. It remembers its index in the address (`place`) and the
+    bits that masks have left, so that `Inquiry.note_test` can tell which other addresses a rule treats alike.
+    """
 
     place: int
     bits: int
 
     def __new__(cls, value: int, place: int, bits: int = 0xFF) -> _SourceByte:
         byte = super().__new__(cls, value & bits)
-        byte.place, byte.bits = place, bits
+        byte.place = place
+        byte.bits = bits
         return byte
 
 
@@ -73,7 +102,8 @@ class Ruleset(typing.Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Packet:
-    """None, and 0 for a port, is unknown. Interfaces are index and name."""
+    """What is known of a packet. None, and 0 for a port, is unknown. An interface is its index and its
+    name."""
 
     family: Family
     protocol: Protocol | None = None
@@ -89,30 +119,44 @@ class Packet:
     outgoing: tuple[int, str] | None = None
 
     def header(self, base: int) -> Bytes:
-        """Return the network header (1) or the transport header (2)."""
-        protocol, source, target = (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
-        flags = self.tcp_flags if self.protocol is Protocol.TCP else None
-        transport = (0, self.source_port, 2), (2, self.target_port, 2), (13, flags, 1)
-        numbers = ((protocol, self.protocol, 1),) if base == 1 else transport
-        known = [(at, value.to_bytes(size)) for at, value, size in numbers if value]
-        if base == 1:
-            known += [(at, end.packed) for at, end in ((source, self.source), (target, self.target)) if end]
+        """Return the bytes of the NETWORK_HEADER or the TRANSPORT_HEADER."""
         header: Bytes = [None] * REGISTER_BYTES
-        for offset, value in known:
-            header[offset : offset + len(value)] = value
-        for place, byte in enumerate(self.source.packed) if base == 1 and self.source else ():
-            header[source + place] = _SourceByte(byte, place)
+
+        def put_number(offset: int, size: int, value: int | None) -> None:
+            if value:
+                header[offset : offset + size] = value.to_bytes(size)
+
+        if base != NETWORK_HEADER:
+            put_number(offset=0, size=2, value=self.source_port)
+            put_number(offset=2, size=2, value=self.target_port)
+            if self.protocol is Protocol.TCP:
+                put_number(offset=13, size=1, value=self.tcp_flags)
+            return header
+        protocol_offset, source_offset, target_offset = (
+            (9, 12, 16) if self.family is Family.INET else (6, 8, 24)
+        )
+        put_number(offset=protocol_offset, size=1, value=self.protocol)
+        if self.target:
+            header[target_offset : target_offset + len(self.target.packed)] = self.target.packed
+        if self.source:
+            for index, byte in enumerate(self.source.packed):
+                header[source_offset + index] = _SourceByte(byte, index)
         return header
 
     def meta(self, key: int) -> bytes | None:
-        link = self.incoming if key in (4, 6) else self.outgoing
-        if key in (4, 5) and link:
-            return link[0].to_bytes(4, sys.byteorder)
-        if key in (6, 7) and link:
-            return encode_text(link[1]).ljust(16, b"\0")
-        if key == 15:
+        """Return what a `meta` expression loads, or None if that is unknown."""
+        link = self.incoming if key in (META_IIF, META_IIFNAME) else self.outgoing
+        if link:
+            index, name = link
+            if key in (META_IIF, META_OIF):
+                return index.to_bytes(4, sys.byteorder)
+            if key in (META_IIFNAME, META_OIFNAME):
+                return encode_text(name).ljust(INTERFACE_NAME_SIZE, b"\0")
+        if key == META_NFPROTO:
             return bytes([nft.NFPROTO[self.family], 0, 0, 0])
-        return bytes([self.protocol, 0, 0, 0]) if key == 16 and self.protocol else None
+        if key == META_L4PROTO and self.protocol:
+            return bytes([self.protocol, 0, 0, 0])
+        return None
 
 
 class Drop(NamedTuple):
@@ -128,8 +172,11 @@ def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.max
 
 
 class Inquiry:
-    """Questions about packets from one source. The answers also hold for all higher addresses below
-    `next_source`, and without `has_read_interface` for all incoming interfaces."""
+    """A series of questions about packets from one source address.
+
+    It records how far the answers generalize. They also hold for all higher addresses below `next_source`,
+    and for all incoming interfaces unless `has_read_interface` is set.
+    """
 
     def __init__(self, ruleset: Ruleset) -> None:
         self.ruleset = ruleset
@@ -154,20 +201,30 @@ class Inquiry:
         return ""
 
     def note_test(self, source: Address, held: Bytes, values: Sequence[bytes]) -> None:
-        """Lower `next_source` for a comparison of what a register holds with these sorted values."""
-        own = [(at, byte) for at, byte in enumerate(held) if isinstance(byte, _SourceByte)]
-        if not own:
+        """Lower `next_source` to the next address for which a test may have another result.
+
+        The test compares the register's bytes `held` with the sorted `values`.
+        """
+        source_bytes = [(at, byte) for at, byte in enumerate(held) if isinstance(byte, _SourceByte)]
+        if not source_bytes:
             return
-        start, size, present = own[0][0], len(source.packed), int(source)
-        bits = sum(byte.bits << 8 * (size - 1 - byte.place) for _, byte in own)
-        step = bits & -bits  # so many addresses in a row look the same to the test
+        start, _ = source_bytes[0]
+        size = len(source.packed)
+        present = int(source)
+        tested_bits = sum(byte.bits << 8 * (size - 1 - byte.place) for _, byte in source_bytes)
+        # The lowest tested bit: so many addresses in a row look the same to the test.
+        step = tested_bits & -tested_bits
         following: float = present - present % step + step
-        if bits + step == 1 << 8 * size and all(byte.place == at - start for at, byte in own):  # a prefix
-            key = bytes(byte or 0 for byte in held[: start + len(own)])
+        is_prefix_mask = tested_bits + step == 1 << 8 * size
+        is_in_order = all(byte.place == at - start for at, byte in source_bytes)
+        if is_prefix_mask and is_in_order:
+            # The test is of a prefix, so its result stays the same up to the next of the values.
+            key = bytes(byte or 0 for byte in held[: start + len(source_bytes)])
             index = bisect_left(values, key)
             if index == len(values) or not values[index].startswith(key[:start]):
                 return
-            following = max(following, int.from_bytes(values[index][start : len(key)].ljust(size, b"\0")))
+            next_value = values[index][start : len(key)].ljust(size, b"\0")
+            following = max(following, int.from_bytes(next_value))
         self.next_source = min(self.next_source, following)
 
 
@@ -182,7 +239,7 @@ def possible_changes(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[t
 
 
 def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChain]:
-    families = (1, nft.NFPROTO[packet.family])
+    families = (nft.NFPROTO_INET, nft.NFPROTO[packet.family])
     return (base for base in ruleset.base_chains() if base.hook == hook and base.table.family in families)
 
 
@@ -195,15 +252,19 @@ class _Ways(NamedTuple):
 
 
 class _Walk:
-    """Unless it `is_thorough`, it ends at the first way that may accept the packet."""
+    """The passage of one packet through the chains of one table. Unless it `is_thorough`, it ends at the
+    first way that may accept the packet."""
 
     def __init__(self, inquiry: Inquiry, table: Table, packet: Packet, *, is_thorough: bool = False) -> None:
-        self._inquiry, self._ruleset, self._table, self._packet = inquiry, inquiry.ruleset, table, packet
+        self._inquiry = inquiry
+        self._ruleset = inquiry.ruleset
+        self._table = table
+        self._packet = packet
         self._is_thorough = is_thorough
-        self._headers = {base: packet.header(base) for base in (1, 2)}
+        self._headers = {base: packet.header(base) for base in (NETWORK_HEADER, TRANSPORT_HEADER)}
         self._known: dict[str, _Ways] = {}
         self._registers: Bytes = []
-        self.matching: list[tuple[str, Rule]] = []  # those that may, with their chain
+        self.matching: list[tuple[str, Rule]] = []  # the rules that may match, each with its chain
 
     def chain(self, name: str) -> _Ways:
         if name not in self._known:
@@ -212,10 +273,13 @@ class _Walk:
         return self._known[name]
 
     def _follow(self, name: str) -> _Ways:
-        may_accept, may_return, dropper = False, False, ""
+        may_accept = False
+        may_return = False
+        dropper = ""
         for rule in self._ruleset.rules(self._table, name):
             verdict, is_certain = self._run(rule)
-            self.matching += [(name, rule)] if verdict.code != BREAK else []
+            if verdict.code != BREAK:
+                self.matching.append((name, rule))
             if verdict.code in (CONTINUE, BREAK):
                 continue
             if verdict.code in (JUMP, GOTO):
@@ -237,7 +301,8 @@ class _Walk:
 
     def _run(self, rule: Rule) -> tuple[Verdict, bool]:
         """Return the verdict that a rule can give, and whether it certainly does."""
-        self._registers, is_certain = [None] * REGISTER_BYTES, True
+        self._registers = [None] * REGISTER_BYTES
+        is_certain = True
         for name, fields in rule.expressions:
             result = self._execute(name, fields)
             if isinstance(result, Verdict):
@@ -264,16 +329,29 @@ class _Walk:
         if name == "cmp":
             return self._compare(fields, nft.number_in(fields, "op"), "data")
         if name == "range":
-            low, high = self._compare(fields, AT_LEAST, "first"), self._compare(fields, AT_MOST, "last")
-            return None if None in (low, high) else (low and high) != bool(nft.number_in(fields, "op"))
+            low = self._compare(fields, AT_LEAST, "first")
+            high = self._compare(fields, AT_MOST, "last")
+            if low is None or high is None:
+                return None
+            is_inverted = bool(nft.number_in(fields, "op"))
+            return (low and high) != is_inverted
         if name == "lookup":
             return self._look_up(fields)
         if name == "match":
-            tests = nft_rules.decode_match(fields)
-            results = [each.passes(getattr(self._packet, each.subject, 0) or None) for each in tests or ()]
-            return False if False in results else None if tests is None or None in results else True
+            return self._match(fields)
+        # An unknown expression may have written to any register.
         self._registers = [None] * REGISTER_BYTES
         return None
+
+    def _match(self, fields: Fields) -> bool | None:
+        """Evaluate a match of iptables."""
+        tests = nft_rules.decode_match(fields)
+        if tests is None:
+            return None
+        results = [test.passes(getattr(self._packet, test.subject, 0) or None) for test in tests]
+        if False in results:
+            return False
+        return None if None in results else True
 
     def _load(self, name: str, fields: Fields) -> None:
         value: Sequence[int | None] | None
@@ -281,14 +359,20 @@ class _Walk:
         if register is None:  # a statement that sets a mark or the like
             return
         if name == "payload":
-            offset, length = nft.number_in(fields, "offset"), nft.number_in(fields, "len")
+            offset = nft.number_in(fields, "offset")
+            length = nft.number_in(fields, "len")
             known = self._headers.get(nft.number_in(fields, "base"), [])[offset : offset + length]
-            value = [*known, *[None] * (length - len(known)), *bytes(-length % 4)]
+            unknown = [None] * (length - len(known))
+            padding = bytes(-length % 4)
+            value = [*known, *unknown, *padding]
         elif name == "meta":
-            value = self._packet.meta(key := nft.number_in(fields, "key"))
-            self._inquiry.has_read_interface |= key in (4, 6)
+            key = nft.number_in(fields, "key")
+            value = self._packet.meta(key)
+            self._inquiry.has_read_interface |= key in (META_IIF, META_IIFNAME)
         elif name == "ct":
-            bits = {0: self._packet.state, 2: self._packet.status}.get(nft.number_in(fields, "key"))
+            bits = {CT_STATE: self._packet.state, CT_STATUS: self._packet.status}.get(
+                nft.number_in(fields, "key")
+            )
             value = None if bits is None else bits.to_bytes(4, sys.byteorder)
         elif name == "fib":
             is_type = (nft.number_in(fields, "result"), nft.number_in(fields, "flags")) == TYPE_OF_TARGET
@@ -297,7 +381,8 @@ class _Walk:
         elif nft.number_in(fields, "op"):  # a shift, or an operation with a second register
             value = None
         else:
-            masks, flips = nft.value_in(fields, "mask"), nft.value_in(fields, "xor")
+            masks = nft.value_in(fields, "mask")
+            flips = nft.value_in(fields, "xor")
             value = list(map(_masked, self._read(fields, len(masks)), masks, flips))
         start = _offset(register)
         value = [None] * (REGISTER_BYTES - start) if value is None else value
@@ -307,7 +392,8 @@ class _Walk:
         return self._registers[_offset(fields["sreg"]) :][:length]
 
     def _compare(self, fields: Fields, operation: int, operand: str) -> bool | None:
-        held = self._read(fields, len(value := nft.value_in(fields, operand)))
+        value = nft.value_in(fields, operand)
+        held = self._read(fields, len(value))
         self._note_test(held, [value])
         known = bytes(byte for byte in held if byte is not None)
         return bool(COMPARISONS[operation](known, value)) if len(known) == len(value) else None
@@ -317,28 +403,34 @@ class _Walk:
             self._inquiry.note_test(self._packet.source, held, values)
 
     def _look_up(self, fields: Fields) -> Verdict | bool | None:
-        is_verdict_map, is_map = fields.get("dreg") == bytes(4), "dreg" in fields
+        is_verdict_map = fields.get("dreg") == bytes(4)  # register 0 holds the verdict
+        is_map = "dreg" in fields
         # A set of blocked clients can be large, and is not read for an unknown address.
         is_unknown = None in self._read(fields, 1) or (is_map and not is_verdict_map)
-        found = None if is_unknown else self._ruleset.set(self._table, nft.text_of(fields["set"]))
-        key = bytes(byte for byte in self._read(fields, found.key_length if found else 0) if byte is not None)
-        if found is None or len(key) < found.key_length:
+        nft_set = None if is_unknown else self._ruleset.set(self._table, nft.text_of(fields["set"]))
+        key = bytes(
+            byte for byte in self._read(fields, nft_set.key_length if nft_set else 0) if byte is not None
+        )
+        if nft_set is None or len(key) < nft_set.key_length:
             self._registers = [None] * REGISTER_BYTES
             return UNKNOWN if is_verdict_map else None
-        self._note_test(self._read(fields, found.key_length), found.keys)
-        if found.bounds:
-            index = bisect(found.bounds, (key, True))
-            key, is_member = found.bounds[index - 1] if index else (b"", False)
+        self._note_test(self._read(fields, nft_set.key_length), nft_set.keys)
+        if nft_set.bounds:
+            index = bisect(nft_set.bounds, (key, True))
+            key, is_member = nft_set.bounds[index - 1] if index else (b"", False)
         else:
-            is_member = key in found.elements
+            is_member = key in nft_set.elements
         if is_verdict_map and is_member:
-            return found.elements[key]
-        return is_member != bool(nft.number_in(fields, "flags") & 1)
+            return nft_set.elements[key]
+        return is_member != bool(nft.number_in(fields, "flags") & LOOKUP_INVERTED)
 
 
 def _masked(byte: int | None, mask: int, flip: int) -> int | None:
-    if not mask or byte is None:
-        return None if mask else flip
+    """Return `byte & mask ^ flip`, for a byte that may be unknown or of the source address."""
+    if not mask:
+        return flip
+    if byte is None:
+        return None
     if isinstance(byte, _SourceByte) and byte.bits & mask:
         return None if flip else _SourceByte(byte, byte.place, byte.bits & mask)
     return byte & mask ^ flip

@@ -22,7 +22,10 @@ HALF_OPEN: Final = frozenset(("SYN_RECV", "SYN_SENT", "SYNACK"))
 UNPROVEN: Final = HALF_OPEN | {"CLOSE", "NONE"}  # a reset may have refused the connection
 MIN_STUCK: Final = 2  # connections; one may be a stray packet
 
-Connection = tuple[object, ...]
+# The first fields of a Session identify its connection: protocol, client, virtual address, and their ports.
+IDENTITY_FIELDS: Final = 5
+
+Connection = tuple[object, ...]  # see `connection_of`
 Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, with their ports
 
 
@@ -34,7 +37,7 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
         with contextlib.closing(kernel.entries()) as entries:
             sessions = list(kernel.decode_sessions(islice(entries, SAMPLE_SIZE), copies_too=copies_too))
     # An entry without the client's port is a template of persistence.
-    return [each for each in sessions if each.protocol == Protocol.TCP and each.client_port]
+    return [session for session in sessions if session.protocol == Protocol.TCP and session.client_port]
 
 
 def traffic_stamp(dataplane: str) -> str:
@@ -45,8 +48,8 @@ def traffic_stamp(dataplane: str) -> str:
 
 
 def connection_of(session: Session) -> Connection:
-    """Return the name of an entry. A client that is redispatched has another entry with each server."""
-    return (*session[:5], session.server, session.server_port)
+    """Return the key of an entry. A client that is redispatched has another entry with each server."""
+    return (*session[:IDENTITY_FIELDS], session.server, session.server_port)
 
 
 def target_of(session: Session) -> Target:
@@ -54,13 +57,16 @@ def target_of(session: Session) -> Target:
 
 
 class HalfOpenTracker:
-    """Compares samples that are at least a second apart.
+    """Finds stuck handshakes by comparing samples that are at least a second apart.
 
-    `stuck` are the connections that were half open in the last two, and since whose start their server has
-    completed none; for those in `overtaken` it has. One that appears together with a completed one is in
-    neither. `completed` counts those of the last sample that prove a handshake. Since the sample before, the
-    targets in `progressing` have got such a connection or a half open one, and those in `reset` one that is
-    closed."""
+    A connection that was half open in the last two samples is `stuck` if its server has completed no
+    connection since it began, and `overtaken` if the server has. A half-open connection that first appears
+    together with a completed one is in neither list, because their order is unknown.
+
+    `completed` counts, by target, the connections of the last sample that prove a handshake. Since the sample
+    before, the targets in `progressing` have got a new connection that is not closed, and those in `reset` a
+    closed one.
+    """
 
     def __init__(self) -> None:
         self.stuck: list[Session] = []
@@ -69,34 +75,42 @@ class HalfOpenTracker:
         self.progressing: set[Target] = set()
         self.reset: set[Target] = set()
         self._was_half_open: dict[Connection, bool] = {}
-        self._excused: set[Connection] = set()
+        self._excused: set[Connection] = set()  # half open, but their server has completed another one
 
     @property
     def has_half_open(self) -> bool:
         return any(self._was_half_open.values())
 
     def update(self, sample: Iterable[Session], *, is_baseline: bool = False) -> None:
-        """`is_baseline`: the age of the completed connections in this sample is unknown."""
-        sessions, before = {connection_of(session): session for session in sample}, self._was_half_open
-        half_open = {name: each for name, each in sessions.items() if each.state in HALF_OPEN}
-        others = {name: target_of(each) for name, each in sessions.items() if each.state not in UNPROVEN}
-        new = [each for name, each in sessions.items() if before.get(name, True)]
-        self.reset = {target_of(each) for each in new if each.state == "CLOSE"}
-        self.progressing = {target_of(each) for each in new if each.state != "CLOSE"}
-        working = (
-            set() if is_baseline else {target for name, target in others.items() if before.get(name, True)}
-        )
-        self._excused = {
-            name for name, each in half_open.items() if name in self._excused or target_of(each) in working
+        """Take the next sample. With `is_baseline`, the age of its completed connections is unknown."""
+        sessions = {connection_of(session): session for session in sample}
+        was_half_open = self._was_half_open
+        half_open = {key: session for key, session in sessions.items() if session.state in HALF_OPEN}
+        completed = {
+            key: target_of(session) for key, session in sessions.items() if session.state not in UNPROVEN
         }
-        self.stuck = [
-            each for name, each in half_open.items() if before.get(name) and name not in self._excused
-        ]
-        overtaken = set(map(connection_of, self.overtaken))
-        self.overtaken = [
-            each
-            for name, each in half_open.items()
-            if name in overtaken or (before.get(name) and target_of(each) in working)
-        ]
-        self.completed = Counter(others.values())
-        self._was_half_open = {name: name in half_open for name in sessions}
+
+        # A connection is new if the last sample lacked it, or had it half open.
+        new = [session for key, session in sessions.items() if was_half_open.get(key, True)]
+        self.reset = {target_of(session) for session in new if session.state == "CLOSE"}
+        self.progressing = {target_of(session) for session in new if session.state != "CLOSE"}
+        working = set()  # the targets that have just completed a handshake
+        if not is_baseline:
+            working = {target for key, target in completed.items() if was_half_open.get(key, True)}
+
+        was_excused = self._excused
+        was_overtaken = {connection_of(session) for session in self.overtaken}
+        self._excused = set()
+        self.stuck = []
+        self.overtaken = []
+        for key, session in half_open.items():
+            is_old = was_half_open.get(key, False)
+            is_server_working = target_of(session) in working
+            if is_server_working or key in was_excused:
+                self._excused.add(key)
+            elif is_old:
+                self.stuck.append(session)
+            if key in was_overtaken or (is_old and is_server_working):
+                self.overtaken.append(session)
+        self.completed = Counter(completed.values())
+        self._was_half_open = {key: key in half_open for key in sessions}

@@ -51,9 +51,9 @@ class HandshakeCounter:
                 results.append((session, Result.COMPLETED))
             elif session.state in HALF_OPEN and now - since < STUCK_TIME:
                 waiting_since[connection] = since
+            elif session.state == "SYN_SENT":
+                results.append((session, Result.UNANSWERED))
             elif session.state in HALF_OPEN:
-                results.append(
-                    (session, Result.UNANSWERED if session.state == "SYN_SENT" else Result.UNFINISHED)
-                )
+                results.append((session, Result.UNFINISHED))
         self._waiting_since = waiting_since
         return results

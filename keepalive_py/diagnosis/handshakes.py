@@ -1,4 +1,7 @@
-"""What the daemon remembers for the doctor, as conntrack forgets a closed connection in a minute. Pure."""
+"""The recent handshakes of clients, which the daemon remembers and sends to the doctor. Pure.
+
+The doctor needs them because conntrack forgets a closed connection within a minute.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,8 @@ class Handshakes(NamedTuple):
 
 
 class RecentClients:
-    """Keeps as many as a sample has, and forgets the oldest first."""
+    """The latest completed connection of each client with each server. It keeps at most SAMPLE_SIZE, and
+    forgets the oldest first."""
 
     def __init__(self) -> None:
         self._latest: dict[tuple[bytes, Target], tuple[Session, float]] = {}
@@ -37,7 +41,7 @@ class RecentClients:
     def update(self, sample: Iterable[Session], now: float) -> None:
         completed = (session for session in sample if session.state not in UNPROVEN)
         new = {(session.client, target_of(session)): (session, now) for session in completed}
-        older = [item for item in self._latest.items() if item[0] not in new]
+        older = [(key, latest) for key, latest in self._latest.items() if key not in new]
         self._latest = dict([*older, *new.items()][-SAMPLE_SIZE:])
 
     def sessions(self, now: float) -> list[Session]:

@@ -30,11 +30,15 @@ def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
 
 def without_default_route(families: Iterable[Family]) -> frozenset[Family]:
     with contextlib.closing(Host()) as host:
-        return frozenset(each for each in families if host.route(ANY_CLIENT[each]) is None)
+        return frozenset(family for family in families if host.route(ANY_CLIENT[family]) is None)
 
 
 def local_programs() -> frozenset[Listener]:
-    return frozenset(each for kind in LISTENING for each in listeners(kind) if may_serve_clients(each))
+    """Return the listening sockets that may have clients of their own."""
+    programs: set[Listener] = set()
+    for protocol in LISTENING:
+        programs.update(filter(may_serve_clients, listeners(protocol)))
+    return frozenset(programs)
 
 
 def full_conntrack() -> tuple[str, str, str, str] | None:
@@ -43,7 +47,8 @@ def full_conntrack() -> tuple[str, str, str, str] | None:
     count, limit = (int(read_sysctl(f"net/netfilter/nf_conntrack_{name}") or 0) for name in ("count", "max"))
     if not limit or count < 0.99 * limit:
         return None
-    what, remedy = "the conntrack table is full", "raise net.netfilter.nf_conntrack_max"
+    what = "the conntrack table is full"
+    remedy = "raise net.netfilter.nf_conntrack_max"
     return "conntrack_full", what, f"it has {count} of at most {limit} entries", remedy
 
 
@@ -55,6 +60,8 @@ def rp_filter_drops() -> int:
 def unforwarded_packets(family: Family) -> int:
     """Return the counter of the packets that the kernel has dropped because it does not forward."""
     if family is Family.INET6:
-        return int(dict(map(str.split, (thread_net() / "snmp6").read_text().splitlines()))["Ip6InAddrErrors"])
+        lines = (thread_net() / "snmp6").read_text().splitlines()
+        counters = dict(map(str.split, lines))
+        return int(counters["Ip6InAddrErrors"])
     names, values = map(str.split, (thread_net() / "snmp").read_text().splitlines()[:2])
     return int(values[names.index("InAddrErrors")])

@@ -1,8 +1,8 @@
-"""Whether the filters at the hook `input` admit every client that is served.
+"""Finds clients that the host's filters at the hook `input` would deny, but that are served all the same.
 
-The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook. So what cannot be
-shown to be admitted there is a problem. The addresses are tried in ascending order: each attempt tells the
-next one that any of its rules would treat differently.
+The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook. So it is a problem
+unless every served client can be shown to be admitted there. Client addresses are tried in ascending order,
+and each attempt yields the next address that any of its rules would treat differently (`firewall.Inquiry`).
 """
 
 from __future__ import annotations
@@ -32,33 +32,37 @@ NO_CLIENTS: Final = {
 LISTS: Final = "the clients in an allow_address_group or deny_address_group of it, or "
 
 
-class Bar(NamedTuple):
+class Denial(NamedTuple):
+    """A rule that denies a client at `input`, certainly or possibly."""
+
     evidence: str
     is_certain: bool = False
 
 
 class InputFilters:
-    """The methods block, and raise KeepaliveError and OSError."""
+    """The search for such clients. The methods block, and raise KeepaliveError and OSError."""
 
     def __init__(self, checks: NodeChecks, lists: Policies) -> None:
-        self._checks, self._lists = checks, lists
+        self._checks = checks
+        self._lists = lists
         self._legacy = cache(input_filters)
         self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
 
     def bypassed(self, service: Service) -> Iterator[Problem]:
         if service.vs.bypass_input_filter or self._lists.config.global_defs.bypass_input_filter:
             return
-        found = None
-        for bar in self._bars(service):
-            found = bar if bar.is_certain else found or bar
-            if bar.is_certain:
+        denial = None  # the first certain denial, or else the first possible one
+        for candidate in self._denials(service):
+            if candidate.is_certain:
+                denial = candidate
                 break
-        if found is None:
+            denial = denial or candidate
+        if denial is None:
             return
-        what = f"clients that the firewall {'bars' if found.is_certain else 'may bar'} are served"
-        evidence = f"{found.evidence}, but {self._checks.forwarder} does not pass `input`"
+        what = f"clients that the firewall {'bars' if denial.is_certain else 'may bar'} are served"
+        evidence = f"{denial.evidence}, but {self._checks.forwarder} does not pass `input`"
         # A firewall that closes the port on all addresses to everybody may never have meant the service.
-        is_critical = found.is_certain and not dropped_from_outside(
+        is_critical = denial.is_certain and not dropped_from_outside(
             self._checks.ruleset,
             self._checks.host,
             Hook.INPUT,
@@ -75,10 +79,11 @@ class InputFilters:
     def _request(self, service: Service) -> Packet:
         return replace(self._checks.first_packet(service), state=NEW)
 
-    def _bars(self, service: Service) -> Iterator[Bar]:
-        family, attempts = service.key.family, 0
+    def _denials(self, service: Service) -> Iterator[Denial]:
+        family = service.key.family
+        attempts = 0
         yield from (
-            Bar(f"iptables-legacy filters INPUT in the table {name}") for name in self._legacy(family)
+            Denial(f"iptables-legacy filters INPUT in the table {name}") for name in self._legacy(family)
         )
         try:
             request = self._request(service)
@@ -87,16 +92,20 @@ class InputFilters:
         if not any(chains_at(self._checks.ruleset, Hook.INPUT, request)):
             return
         spans = self._clients(service)
-        links = [each for each in self._checks.host.links.values() if each.is_up and not each.is_loopback]
-        number = 0.0
-        while (index := bisect(spans, number, key=lambda span: span[1])) < len(spans):
-            client = (IPv4Address if family is Family.INET else IPv6Address)(
-                max(int(number), spans[index][0])
-            )
+        links = [link for link in self._checks.host.links.values() if link.is_up and not link.is_loopback]
+        address_class = IPv4Address if family is Family.INET else IPv6Address
+        number = 0.0  # the lowest address that no attempt has covered
+        while True:
+            index = bisect(spans, number, key=lambda span: span[1])  # the first span that ends after it
+            if index == len(spans):
+                return
+            span_start, _ = spans[index]
+            client = address_class(max(int(number), span_start))
             inquiry = Inquiry(self._checks.ruleset)
             for link in links:
-                if (attempts := attempts + 1) > MAX_ATTEMPTS:
-                    yield Bar("the firewall tells too many clients apart to try them all")
+                attempts += 1
+                if attempts > MAX_ATTEMPTS:
+                    yield Denial("the firewall tells too many clients apart to try them all")
                     return
                 packet = replace(request, source=client, incoming=(link.ifindex, link.name))
                 yield from _try(inquiry, service, packet, f"{client} on {link.name}", self._checks.is_patched)
@@ -105,10 +114,14 @@ class InputFilters:
             number = inquiry.next_source
 
     def _clients(self, service: Service) -> list[Span]:
-        if (key := (self._lists.of(service.vs), service.key.family)) not in self._admitted:
-            others = [(int(each[0]), int(each[-1]) + 1) for each in map(ip_network, NO_CLIENTS[key[1]])]
-            self._admitted[key] = without(self._lists.admitted(*key), others)
-        return self._admitted[key]
+        """Return the ranges of addresses that the service's access lists admit."""
+        policy = self._lists.of(service.vs)
+        family = service.key.family
+        if (policy, family) not in self._admitted:
+            networks = map(ip_network, NO_CLIENTS[family])
+            impossible = [(int(network[0]), int(network[-1]) + 1) for network in networks]
+            self._admitted[policy, family] = without(self._lists.admitted(policy, family), impossible)
+        return self._admitted[policy, family]
 
 
 def _at_input(packet: Packet) -> Packet:
@@ -116,15 +129,24 @@ def _at_input(packet: Packet) -> Packet:
     return replace(packet, status=0, target_type=TO_LOCAL)
 
 
-def _try(inquiry: Inquiry, service: Service, packet: Packet, client: str, is_patched: bool) -> Iterator[Bar]:
-    if not (rule := inquiry.possible_drop(Hook.INPUT, _at_input(packet))):
+def _try(
+    inquiry: Inquiry, service: Service, packet: Packet, client: str, is_patched: bool
+) -> Iterator[Denial]:
+    """Yield a denial if `input` may drop the packet, unless a hook that it does pass drops it anyway."""
+    rule = inquiry.possible_drop(Hook.INPUT, _at_input(packet))
+    if not rule:
         return
     ends = (server.endpoint for server in service.servers)
     onward = (replace(packet, target=end.address, target_port=end.port or packet.target_port) for end in ends)
     if is_patched:
         if inquiry.drop(Hook.PREROUTING, packet, PATCHED_PRIORITY):
             return
-    elif inquiry.drop(Hook.PREROUTING, packet) or all(inquiry.drop(Hook.FORWARD, each) for each in onward):
+    elif inquiry.drop(Hook.PREROUTING, packet) or all(
+        inquiry.drop(Hook.FORWARD, forwarded) for forwarded in onward
+    ):
         return
     drop = inquiry.drop(Hook.INPUT, _at_input(packet))
-    yield Bar(f"{drop.rule} bars {client}", is_certain=True) if drop else Bar(f"{rule} may bar {client}")
+    if drop:
+        yield Denial(f"{drop.rule} bars {client}", is_certain=True)
+    else:
+        yield Denial(f"{rule} may bar {client}")

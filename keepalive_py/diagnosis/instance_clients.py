@@ -1,4 +1,8 @@
-"""What the clients of a VRRP address get: from a program on the master, or from two balancing nodes."""
+"""The doctor's findings about the clients of a VRRP address.
+
+It checks that a program on the master accepts them, and that two nodes which are each other's DR servers do
+not balance connections in a loop. `instances` calls it with the packets that `overheard` has captured.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +60,7 @@ class InstanceClients:
         return any(map(self._counts, self._wire.begun))
 
     def close_list(self) -> None:
-        """Leave out later handshakes, whose answers may not be seen."""
+        """Fix the list of handshakes to evaluate. Later ones are left out, as their answers may be missed."""
         self._begun = list(filter(self._counts, self._wire.begun))
 
     def _counts(self, handshake: Handshake) -> bool:
@@ -102,7 +106,8 @@ class InstanceClients:
         self, instance: VrrpInstance, where: str, addresses: list[Address], *, is_served: bool
     ) -> Finding:
         programs = [program for program in self._programs if any(map(program.takes, addresses))]
-        if ports := sorted({(program.endpoint.port, program.protocol.name) for program in programs}):
+        ports = sorted({(program.endpoint.port, program.protocol.name) for program in programs})
+        if ports:
             return passed(Step.LISTENER, ", ".join(f"{name} {port}" for port, name in ports[:MAX_PORTS]))
         if is_served:
             return passed(Step.LISTENER, "the node passes the connections on")

@@ -1,4 +1,8 @@
-"""Whether a VRRP instance has exactly one master, and if not, why its nodes do not hear each other."""
+"""Whether a VRRP instance has exactly one master, and if not, why its nodes do not hear each other.
+
+`instances` gathers the inputs, and creates an `Election` for each instance. A split is a state with two
+masters. A host claims an address when it answers ARP or neighbour discovery for it.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,8 @@ def _explains_split(problem: Problem) -> bool:
 
 
 def _as_cause_of_split(cause: Finding) -> Finding:
-    """Make a warning critical, and put the harm in place of the consequence that it had foretold."""
+    """Turn a warning into the critical cause of a split. The consequence that its text predicts, after ", so
+    ", is replaced by the fact that two nodes are masters."""
     assert cause.problem is not None
     if cause.problem.severity is not Severity.WARNING:
         return cause
@@ -74,12 +79,13 @@ class Election:
             advert for advert in adverts if not advert.is_sent and advert.source not in host.own_addresses
         ]
         # A virtual address of each other host that has one, by its hardware address.
-        self._owners = {
-            mac: address for address in self._addresses for mac in sorted(claims.get(address, ()))
-        }
+        self._owners: dict[bytes, Address] = {}
+        for address in self._addresses:
+            for mac in sorted(claims.get(address, ())):
+                self._owners[mac] = address
         # A single advert may be the last of an election.
-        self._goes_on = any(wire.adverts[advert] > 1 for advert in self.heard)
-        has_rival = bool(self._owners or self._goes_on or row.get("other_master"))
+        self._hears_repeatedly = any(wire.adverts[advert] > 1 for advert in self.heard)
+        has_rival = bool(self._owners or self._hears_repeatedly or row.get("other_master"))
         self._is_split = self.is_master and self.is_steady and has_rival
 
     def findings(self, diagnostics: Sequence[Diagnostic], known: Sequence[Problem]) -> Iterator[Finding]:
@@ -134,7 +140,8 @@ class Election:
                 yield self._problem(Step.PEERS, "vrrp_wrong_peer", diagnostic.summary, line, remedy)
 
     def _of_interface(self) -> Iterator[Finding]:
-        """A backup that hears its master shows that the way works."""
+        """Find unicast peers on another interface. A backup that hears its master shows that the path
+        works."""
         own = self._instance.interface
         if not own or self._row.get("master"):
             return
@@ -149,7 +156,7 @@ class Election:
 
     def _of_heard_adverts(self) -> Iterator[Finding]:
         """Explain why the adverts of another master do not count, although they reach this node."""
-        if not (self.is_master and self.is_steady and self._goes_on):
+        if not (self.is_master and self.is_steady and self._hears_repeatedly):
             return
         own = self._instance.interface
         advert = min(self.heard, key=lambda heard: heard.interface != own)
@@ -192,6 +199,7 @@ class Election:
         return row.get("statistics", {}).get("advert_rcvd"), row.get("refused_advert")
 
     def _other_setting(self, advert: SeenAdvert) -> str:
+        """Return the name of a setting in which the advert differs from this instance, or ""."""
         instance = self._instance
         defs = self._defs
         uses_ah = instance.authentication is not None and instance.authentication.type == "AH"
@@ -199,15 +207,13 @@ class Election:
             return "auth_type"
         if advert.destination.is_multicast == bool(instance.unicast_peers):
             return "choice of multicast or unicast_peer"
-        usual = (
-            defs.vrrp_mcast_group4 or GROUP_IPV4
-            if instance.family is Family.INET
-            else defs.vrrp_mcast_group6 or GROUP_IPV6
-        )
         if advert.destination.is_multicast:
-            return (
-                "multicast group" if str(advert.destination) != str(instance.multicast_group or usual) else ""
-            )
+            if instance.family is Family.INET:
+                usual = str(defs.vrrp_mcast_group4 or GROUP_IPV4)
+            else:
+                usual = str(defs.vrrp_mcast_group6 or GROUP_IPV6)
+            own_group = str(instance.multicast_group or usual)
+            return "multicast group" if str(advert.destination) != own_group else ""
         return "unicast address" if instance.source not in (None, advert.destination) else ""
 
     def _other_peers(self) -> list[Address]:
@@ -235,7 +241,7 @@ class Election:
                     )
 
     def _second_master(self, known: Sequence[Problem]) -> Finding:
-        """The cause is not on this node."""
+        """Report a split whose cause is not on this node."""
         kind = "vrrp_second_master"
         if self.heard:
             what = "two nodes are masters: the other one does not take this node's adverts"

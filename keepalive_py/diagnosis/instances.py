@@ -1,4 +1,8 @@
-"""Examine VRRP instances: gather what the daemon, the host and the wire say about each."""
+"""`keepalive-ctl doctor` for VRRP instances.
+
+It gathers the daemon's status, the host's addresses, captured packets (`overheard`) and the answers to ARP.
+`instance_election` and `instance_clients` turn these into findings.
+"""
 
 from __future__ import annotations
 
@@ -117,7 +121,8 @@ class InstanceDoctor:
         return time.monotonic() - wire.began >= needed
 
     def _ask_neighbours(self, host: Host) -> dict[Address, set[bytes]]:
-        """Return the other hosts that claim each virtual address and peer. Absent: it cannot be asked."""
+        """Return the hardware addresses of the other hosts that answer ARP for each virtual address and peer.
+        An address that cannot be asked for is left out."""
         questions = list(self._questions(host))
         with contextlib.closing(Prober()) as prober:
             prober.run((), 0, questions)
@@ -136,5 +141,8 @@ class InstanceDoctor:
         for instance in self._instances:
             peers = (peer.address for peer in instance.unicast_peers)
             for address in (*addresses_of(instance)[:MAX_ASKED], *peers):
-                if not address.is_link_local and (subnet := host.subnet_of(address, without_itself=True)):
-                    yield WhoHas(address, subnet[1].ip, subnet[0].name)
+                if address.is_link_local:
+                    continue
+                if subnet := host.subnet_of(address, without_itself=True):
+                    link, own = subnet
+                    yield WhoHas(address, own.ip, link.name)

@@ -35,16 +35,18 @@ def are_mostly_too_big(counters: Counters, errors: int, mtu: int) -> bool:
     """Return whether the ICMP errors account for several packets of each connection of a service, and for
     half of all that it has received. IPVS counts a packet before it refuses it."""
     refused = min(errors, counters.bytes_in // mtu)
-    is_repeated = refused >= MIN_ERRORS_PER_CONNECTION * counters.connections > 0
+    is_repeated = counters.connections > 0 and refused >= MIN_ERRORS_PER_CONNECTION * counters.connections
     return is_repeated and 2 * refused * mtu >= counters.bytes_in
 
 
 def tunnel_finding(path: Path, prober: Prober, counters: Counters | None, is_stalled: bool) -> Finding:
-    """`is_stalled`: most connections of the service are still open."""
-    key, size = path.service.key, path.client_packet_size(prober)
+    """Return the finding about a tunnel's MTU. `is_stalled` says that most connections are still open."""
+    key = path.service.key
+    size = path.client_packet_size(prober)
     if size <= path.mtu:
         return passed(Step.MTU, "the packets of clients fit into the tunnel")
-    errors, severity = errors_sent(key.family), Severity.WARNING
+    errors = errors_sent(key.family)
+    severity = Severity.WARNING
     if key.endpoint in prober.ignoring_mtu:
         evidence = f"{prober.ignoring_mtu[key.endpoint]} repeats a packet that this node answered as too big"
         severity = Severity.CRITICAL

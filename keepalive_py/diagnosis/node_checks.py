@@ -1,4 +1,8 @@
-"""What the kernel of this node shows about a service, without a packet being sent."""
+"""What the kernel of this node shows about a service, without a packet being sent.
+
+It examines the virtual address, the routes to the servers, and the firewall. The doctor and the daemon's
+`component` both use it.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +39,13 @@ from keepalive_py.sessions.kernel import has_kernel_fullnat
 IPVS_PRIORITY: Final = 99  # of its hooks at input and forward
 DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
 PATCHED_PRIORITY: Final = -201  # of an IPVS with the FULLNAT patches at prerouting
-SYN, SYN_ACK = 0x02, 0x12
+SYN = 0x02
+SYN_ACK = 0x12
 SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
 LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
 IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
+IPTABLES_FAMILIES: Final = (2, 10)  # NFPROTO_IPV4, NFPROTO_IPV6
 
 
 def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
@@ -48,7 +54,10 @@ def routed_methods(dataplane: str) -> tuple[Forwarding, ...]:
 
 
 class NodeChecks:
-    """The methods block, and raise KeepaliveError and OSError. `dataplane` is `ipvs` or `nftables`."""
+    """The examinations of one node, whose `dataplane` is `ipvs` or `nftables`.
+
+    The methods block, and raise KeepaliveError and OSError.
+    """
 
     def __init__(self, config: Config, dataplane: str) -> None:
         self.host = Host()
@@ -56,9 +65,11 @@ class NodeChecks:
         self.has_ipvs = dataplane == IPVS
         self.is_patched = self.has_ipvs and has_kernel_fullnat()
         self.passes_input = self.has_ipvs and not self.is_patched
-        self.priority = (
-            PATCHED_PRIORITY if self.is_patched else IPVS_PRIORITY if self.has_ipvs else DNAT_PRIORITY
-        )
+        self.priority: int = DNAT_PRIORITY  # of the hook at which the dataplane takes packets
+        if self.is_patched:
+            self.priority = PATCHED_PRIORITY
+        elif self.has_ipvs:
+            self.priority = IPVS_PRIORITY
         self._dataplane = dataplane
         self._dropped = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
@@ -132,24 +143,25 @@ class NodeChecks:
         if subnet is None or address in self.managed or service.vs.vip_device:
             return None
         name = subnet[0].name
-        ignore = max(link_setting(Family.INET, each, "arp_ignore") for each in ("all", name))
-        places = [self.host.links.get(index) for index, own in self.host.addresses if own.ip == address]
-        if ignore not in SILENT_ARP or not places or any(link and link.has_arp for link in places):
+        ignore = max(link_setting(Family.INET, scope, "arp_ignore") for scope in ("all", name))
+        holders = [self.host.links.get(index) for index, own in self.host.addresses if own.ip == address]
+        if ignore not in SILENT_ARP or not holders or any(link and link.has_arp for link in holders):
             return None
-        what, remedy = (
-            "this node does not answer ARP for the virtual address",
-            f"ip address add {address}/32 dev {shlex.quote(name)}",
-        )
+        what = "this node does not answer ARP for the virtual address"
+        remedy = f"ip address add {address}/32 dev {shlex.quote(name)}"
         evidence = f"it is not on {name}, whose arp_ignore is {ignore}"
         return failed(Step.ADDRESS, Problem("address_hidden", what, str(service.key), evidence, remedy))
 
     def route(self, service: Service, server: Server) -> Iterator[Finding]:
-        address, where = server.endpoint.address, service.name_of(server)
-        route, family = self.host.route(address), server.endpoint.family
+        address = server.endpoint.address
+        where = service.name_of(server)
+        route = self.host.route(address)
+        family = server.endpoint.family
         if route is None and not self.has_ipvs and self.host.has_routing_policy(family):
             yield untested(Step.ROUTE, "the routing policy decides, which only a client's packet shows")
         elif route is None:
-            evidence, remedy = f"`ip route get {address}` fails", f"ip route add {address} via GATEWAY"
+            evidence = f"`ip route get {address}` fails"
+            remedy = f"ip route add {address} via GATEWAY"
             problem = Problem("no_route", "this node has no route to the server", where, evidence, remedy)
             yield failed(Step.ROUTE, replace(problem, severity=Severity.CRITICAL))
         elif route.is_local:
@@ -157,14 +169,17 @@ class NodeChecks:
         elif server.forwarding is Forwarding.DR and route.gateway is not None:
             if not self.host.has_host_route(address):  # whose next hop can be the server itself
                 yield failed(Step.ROUTE, not_on_link(where, f"the route is {route}"))
-        elif server.forwarding in self.routed and self._forwards_except(family, link := route.link.name):
+        elif server.forwarding in self.routed and self._forwards_except(family, route.link.name):
+            link = route.link.name
             what = f"forwarding is off on {link}, where the answers of the server arrive"
             name = "forwarding" if family is Family.INET else "force_forwarding"
             problem = Problem("forwarding_off", what, where, "it is 0", sysctl_command(family, name, 1, link))
             yield failed(Step.FORWARDING, problem)
 
     def _local_server(self, service: Service, server: Server) -> Iterator[Finding]:
-        address, vip, where = server.endpoint.address, service.address, service.name_of(server)
+        address = server.endpoint.address
+        vip = service.address
+        where = service.name_of(server)
         if address.is_loopback:
             links = (link.name for link in self.host.links.values())
             is_routed = any(link_setting(Family.INET, name, "route_localnet") for name in ("all", *links))
@@ -174,7 +189,9 @@ class NodeChecks:
                 remedy = "give the server an address of an interface"
                 yield failed(Step.ROUTE, Problem("loopback_server", what, where, "", remedy))
         elif address not in self.host.own_addresses:
-            for own in (own for _, own in self.host.addresses if own.ip == vip and address in own.network):
+            for _, own in self.host.addresses:
+                if own.ip != vip or address not in own.network:
+                    continue
                 what = "the prefix of the virtual address on `lo` makes this node take the server's packets"
                 remedy = f"ip address del {own} dev lo; ip address add {vip}/{own.max_prefixlen} dev lo"
                 problem = Problem("address_covers_server", what, where, f"lo has {own}", remedy)
@@ -182,10 +199,13 @@ class NodeChecks:
 
     def unbound_problem(self, service: Service, address: Address) -> Problem | None:
         """Return the problem of a local address that servers would look for on a link, in vain."""
-        subnet = None if service.local[address] or address in self.managed else self.host.subnet_of(address)
+        if service.local[address] or address in self.managed:  # the daemon adds it to an interface
+            return None
+        subnet = self.host.subnet_of(address)
         if subnet is None or self.host.is_local(address):
             return None
-        name, group = subnet[0].name, service.vs.local_address_group
+        name = subnet[0].name
+        group = service.vs.local_address_group
         if link_setting(service.key.family, name, "proxy_arp" if address.version == 4 else "proxy_ndp"):
             return None
         return Problem(
@@ -225,8 +245,10 @@ class NodeChecks:
         )  # fmt: skip
 
     def _drops(self, ruleset: KernelRuleset, service: Service) -> Iterator[Problem]:
-        key, request = service.key, self.first_packet(service)
-        for hook in (Hook.PREROUTING, Hook.INPUT) if self.passes_input else (Hook.PREROUTING,):
+        key = service.key
+        request = self.first_packet(service)
+        hooks = (Hook.PREROUTING, Hook.INPUT) if self.passes_input else (Hook.PREROUTING,)
+        for hook in hooks:
             if drop := dropped_from_outside(ruleset, self.host, hook, request, self.priority):
                 yield firewall_problem(drop, request, "the packets of clients", str(key))
                 return
@@ -238,7 +260,9 @@ class NodeChecks:
     def _server_drops(
         self, ruleset: KernelRuleset, service: Service, server: Server, route: Route, request: Packet
     ) -> Iterator[Problem]:
-        link, end, where = (route.link.ifindex, route.link.name), server.endpoint, service.name_of(server)
+        link = (route.link.ifindex, route.link.name)
+        end = server.endpoint
+        where = service.name_of(server)
         onward = replace(request, outgoing=link)
         if server.forwarding in TRANSLATED:
             onward = replace(onward, target=end.address, target_port=end.port)
@@ -270,6 +294,7 @@ class NodeChecks:
 
 
 def _forwards_except(family: Family, link: str) -> bool:
+    """Return whether forwarding is on in general, but off for this interface."""
     return not forwards_from(family, link) and not is_forwarding_off(family)
 
 
@@ -309,7 +334,7 @@ def firewall_problem(drop: Drop, packet: Packet, packets: str, where: str) -> Pr
 
 
 def _is_of_iptables(table: Table, chain: str) -> bool:
-    return table.name in IPTABLES and table.family in (2, 10) and not chain.islower()
+    return table.name in IPTABLES and table.family in IPTABLES_FAMILIES and not chain.islower()
 
 
 def icmp_accepting_command(table: Table, chain: str, family: Family) -> str:
@@ -324,15 +349,22 @@ def icmp_accepting_command(table: Table, chain: str, family: Family) -> str:
 
 
 def accepting_command(table: Table, chain: str, packet: Packet) -> str:
-    is_ipv4, side = packet.family is Family.INET, "s" if packet.source else "d"
-    address, port = packet.source or packet.target, packet.source_port or packet.target_port
+    """Return the command of iptables or nft that lets such a packet pass the chain."""
+    is_ipv4 = packet.family is Family.INET
+    side = "s" if packet.source else "d"
+    address = packet.source or packet.target
+    port = packet.source_port or packet.target_port
     protocol = packet.protocol and packet.protocol.name.lower()
     if _is_of_iptables(table, chain):
         words = ["iptables" if is_ipv4 else "ip6tables", "-t", table.name, "-I", chain]
-        words += [f"-{side}", str(address)] if address else []
-        words += ["-p", protocol, f"--{side}port", str(port)] if protocol and port else []
+        if address:
+            words += [f"-{side}", str(address)]
+        if protocol and port:
+            words += ["-p", protocol, f"--{side}port", str(port)]
         return shlex.join([*words, "-j", "ACCEPT"])
     words = ["nft", "insert", "rule", FAMILY_NAMES[table.family], table.name, chain]
-    words += ["ip" if is_ipv4 else "ip6", f"{side}addr", str(address)] if address else []
-    words += [protocol, f"{side}port", str(port)] if protocol and port else []
+    if address:
+        words += ["ip" if is_ipv4 else "ip6", f"{side}addr", str(address)]
+    if protocol and port:
+        words += [protocol, f"{side}port", str(port)]
     return shlex.join([*words, "accept"])

@@ -1,4 +1,7 @@
-"""Read adverts and TCP handshakes on all interfaces, outside of the firewall. Needs CAP_NET_RAW."""
+"""Captures VRRP adverts and TCP handshakes on all interfaces, for the doctor of VRRP instances.
+
+Packet sockets see them whatever the firewall does. Needs CAP_NET_RAW.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,8 @@ SNAP_BYTES: Final = 4200  # an advert with 255 IPv6 addresses
 MAX_HANDSHAKES: Final = 2000
 MAX_LATE: Final = 5000  # packets that are read after the time
 TCP_HEAD: Final = struct.Struct("!HH9xB")  # the ports and the flags
-ADVERTS: Final = (  # classic BPF
+# Two filters in classic BPF. An instruction is: opcode, jump if true, jump if false, operand.
+ADVERTS: Final = (
     (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
     (0x15, 0, 2, ETHERTYPE[4]),
     (0x30, 0, 0, 9),  # ldb the protocol
@@ -97,9 +101,11 @@ class Overheard:
         late = 0
         while late < MAX_LATE:
             left = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)
-            if not (ready := select.select(self._sockets, [], [], left)[0]):
+            ready, _, _ = select.select(self._sockets, [], [], left)
+            if not ready:
                 return
-            late += not left
+            if not left:
+                late += 1
             for listener in ready:
                 with contextlib.suppress(BlockingIOError, IndexError, ValueError, struct.error, WireError):
                     packet, (interface, ethertype, direction, _, mac) = listener.recvfrom(SNAP_BYTES)
@@ -135,5 +141,8 @@ class Overheard:
                     self.passed_on.add(key)
                 else:
                     senders.add(neighbour)
-        elif is_sent and flags & (tcp.SYN | tcp.RST) and (key := Handshake(target, source)) in self.begun:
-            (self.refused if flags & tcp.RST else self.accepted).add(key)
+        elif is_sent and flags & (tcp.SYN | tcp.RST):  # this node's answer
+            key = Handshake(target, source)
+            if key in self.begun:
+                answered = self.refused if flags & tcp.RST else self.accepted
+                answered.add(key)

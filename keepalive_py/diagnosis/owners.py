@@ -1,4 +1,8 @@
-"""Find other hosts that answer ARP or neighbour discovery for a virtual or local address."""
+"""Finds other hosts that answer ARP or neighbour discovery for a virtual or local address.
+
+Such a host is called an owner of the address, and takes its traffic away from this node. The doctor sends the
+`questions` with its probes, and `second_owners` evaluates the answers.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,19 @@ from keepalive_py.problem import Problem, Severity
 
 
 def questions(host: Host, service: Service) -> Iterator[WhoHas]:
+    """Yield an ARP question for each address of the service that lies in a subnet of this node."""
     for address in (service.address, *islice(service.local, MAX_LOCAL_ADDRESSES)):
-        # An owner would take a question from the address itself for a forgery.
-        if address is not None and (subnet := host.subnet_of(address, without_itself=True)):
-            yield WhoHas(address, subnet[1].ip, subnet[0].name)
+        if address is None:
+            continue
+        # Ask from another address: an owner would take a question from the address itself for a forgery.
+        subnet = host.subnet_of(address, without_itself=True)
+        if subnet:
+            link, own = subnet
+            yield WhoHas(address, own.ip, link.name)
 
 
 def moving_remedy(address: Address) -> str:
-    """The other owner of an address of VRRP may be a node that hears no adverts."""
+    """Return the remedy for an address of VRRP, whose other owner may be a peer that hears no adverts."""
     return (
         f"remove {address} from that host; if it is the other node, compare unicast_peer and interface, and"
         " let IP protocol 112 pass its firewall and the network"
@@ -37,30 +46,39 @@ def second_owners(
     neighbours: Mapping[tuple[int, Address], bytes],
     managed: ManagedAddresses,
 ) -> Iterator[Finding]:
-    """One owner is right for an address that this node does not have, unless that is a real server. Where the
-    nodes of a pair are the servers, it is the master."""
-    own = {link.mac for link in host.links.values()}
-    addresses = {server.endpoint.address for server in service.servers}
-    servers = {mac: address for (_, address), mac in neighbours.items() if address in addresses}
+    """Yield a finding for each other host that should not have answered.
+
+    If this node does not have an address, one other owner is normal, unless it is a real server.
+    `neighbours` is the kernel's neighbour table: hardware addresses by interface and address.
+    """
+    own_macs = {link.mac for link in host.links.values()}
+    server_addresses = {server.endpoint.address for server in service.servers}
+    server_by_mac = {mac: address for (_, address), mac in neighbours.items() if address in server_addresses}
     for address, _, interface in questions(host, service):
-        macs = sorted({claim.mac for claim in prober.claims.get(address, ())} - own)
-        is_here = any(
-            each.ip == address and not host.links[index].is_loopback for index, each in host.addresses
+        owners = sorted({claim.mac for claim in prober.claims.get(address, ())} - own_macs)
+        is_on_link_here = any(
+            own.ip == address and not host.links[index].is_loopback for index, own in host.addresses
         )
-        if len(macs) == 1 and address in managed and not is_here and any(map(host.is_local, addresses)):
-            continue
-        for mac in macs:
+        has_single_other_owner = len(owners) == 1 and not is_on_link_here
+        if has_single_other_owner and address in managed and any(map(host.is_local, server_addresses)):
+            continue  # the nodes of a pair are also the servers, and the owner is the master
+        for mac in owners:
             evidence = f"{mac.hex(':')} on {interface} claims {address}"
-            if mac in servers and address == service.address:
-                kind, evidence = "server_answers_arp", f"{evidence}, and has {servers[mac]}"
+            if mac in server_by_mac and address == service.address:
+                kind = "server_answers_arp"
                 what = "a server answers ARP for the virtual address, so clients can go to it past this node"
-                remedy = "on the server: " + (ARP_REMEDY if address.version == 4 else f"move {address} to lo")
-            elif len(macs) > 1 or host.is_local(address):
-                kind, remedy = "second_owner", f"remove {address} from that host, or use another address"
-                remedy = moving_remedy(address) if address in managed else remedy
-                what = f"another host has the {'local' if address in service.local else 'virtual'} address"
+                evidence += f", and has {server_by_mac[mac]}"
+                fix = ARP_REMEDY if address.version == 4 else f"move {address} to lo"
+                remedy = f"on the server: {fix}"
+            elif len(owners) > 1 or host.is_local(address):
+                kind = "second_owner"
+                role = "local" if address in service.local else "virtual"
+                what = f"another host has the {role} address"
+                if address in managed:
+                    remedy = moving_remedy(address)
+                else:
+                    remedy = f"remove {address} from that host, or use another address"
             else:
                 continue
-            yield failed(
-                Step.ADDRESS, Problem(kind, what, str(service.key), evidence, remedy, Severity.CRITICAL)
-            )
+            problem = Problem(kind, what, str(service.key), evidence, remedy, Severity.CRITICAL)
+            yield failed(Step.ADDRESS, problem)

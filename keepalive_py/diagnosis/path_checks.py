@@ -1,8 +1,14 @@
-"""Probe one real server along the path of its forwarding method, and say what the answers mean."""
+"""Probe one real server along the path of its forwarding method, and say what the answers mean.
+
+The direct probe goes from this node to the server's own address, as a health check does. The probes along the
+path look like the forwarded packets of a client. If the direct probe is answered and those are not, the fault
+is in the set-up of the forwarding method. `prober` sends them all.
+"""
 
 from __future__ import annotations
 
 import errno
+import math
 import os
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_address
@@ -29,20 +35,28 @@ ARP_REMEDY: Final = "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.
 
 
 class Path:
-    """The way to one server. Send `direct`, which also resolves the neighbour, call `plan`, send `probes`,
-    and then ask for the findings. `severity` is that of a failure of this server."""
+    """The path to one real server, with its probes. `severity` is that of a failure of this server.
+
+    Send `direct`, which also resolves the neighbour. Then call `plan`, send `probes`, and ask for the
+    `findings`.
+    """
 
     def __init__(
         self, checks: NodeChecks, service: Service, server: Server, route: Route, severity: Severity
     ) -> None:
-        self.service, self.server, self.route = service, server, route
-        self._checks, self._host, self._severity = checks, checks.host, severity
-        self._address, self._port = server.endpoint.address, server.endpoint.port or ANY_PORT
-        self.method = (
-            Forwarding.NAT
-            if server.forwarding is Forwarding.FNAT and not service.local
-            else server.forwarding
-        )
+        self.service = service
+        self.server = server
+        self.route = route
+        self._checks = checks
+        self._host = checks.host
+        self._severity = severity
+        self._address = server.endpoint.address
+        self._port = server.endpoint.port or ANY_PORT
+        self.method = server.forwarding
+        if (
+            server.forwarding is Forwarding.FNAT and not service.local
+        ):  # no address to translate the source to
+            self.method = Forwarding.NAT
         self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
         self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
         self._neighbour: Neighbour | None = None
@@ -64,9 +78,8 @@ class Path:
 
     def client_packet_size(self, prober: Prober) -> int:
         """Return the size of the packets that the server asks clients for."""
-        mss = next(
-            (each.mss for each in map(prober.answer, (*self._along, self.direct)) if each.mss), CLIENT_MTU
-        )
+        answers = map(prober.answer, (*self._along, self.direct))
+        mss = next((answer.mss for answer in answers if answer.mss), CLIENT_MTU)
         return min(CLIENT_MTU, mss + self._headers)
 
     @property
@@ -78,6 +91,7 @@ class Path:
         return self.route.link.has_arp and not self.route.is_local and self._neighbour is None
 
     def plan(self, prober: Prober, neighbours: Mapping[tuple[int, Address], bytes]) -> None:
+        """Choose the further probes, after `direct` was sent."""
         link = self.route.link
         mac = neighbours.get((link.ifindex, self.route.gateway or self._address))
         self._neighbour = Neighbour(link.name, mac) if mac and link.has_arp else None
@@ -104,10 +118,12 @@ class Path:
                 for address, interface in self.service.local.items()
                 if not (interface or address in self._checks.managed) or self._host.is_local(address)
             ]
-            spread = usable[:: -(-len(usable) // MAX_SOURCES) or 1]
+            stride = max(1, math.ceil(len(usable) / MAX_SOURCES))
+            spread = usable[::stride]
             self._along = [direct._replace(source=address) for address in spread]
             return
-        self._along, vip = [direct], self.service.address
+        self._along = [direct]
+        vip = self.service.address
         if (
             vip is not None
             and not self.route.is_local
@@ -117,8 +133,8 @@ class Path:
             self._from_outside = direct._replace(source=vip)
 
     def _plan_untranslated(self, direct: Probe, vip: Address) -> None:
-        own = (each.ip for _, each in self._host.addresses if each.version == vip.version and each.ip != vip)
-        routable = (each for each in own if not (each.is_loopback or each.is_link_local))
+        others = (own.ip for _, own in self._host.addresses if own.version == vip.version and own.ip != vip)
+        routable = (address for address in others if not (address.is_loopback or address.is_link_local))
         source = direct.source if direct.source.version == vip.version else next(routable, None)
         if source is None or source == vip:
             return
@@ -146,7 +162,8 @@ class Path:
     def findings(self, prober: Prober) -> Iterator[Finding]:
         direct = prober.answer(self.direct)
         if self._lacks_neighbour and direct.kind in (Kind.SILENT, Kind.REJECTED):
-            hop, link = self.route.gateway or self._address, self.route.link.name
+            hop = self.route.gateway or self._address
+            link = self.route.link.name
             what = f"{'the gateway to the server' if self.route.gateway else 'the server'} is not on the link"
             evidence = (
                 f"{hop} does not answer {'ARP' if hop.version == 4 else 'neighbour discovery'} on {link}"
@@ -173,20 +190,20 @@ class Path:
             yield from self._listener(prober, answers)
             if self.method is Forwarding.FNAT and any(answer.has_arrived for answer in answers):
                 lost = [probe.source for probe in self._along if not prober.answer(probe).has_arrived]
-                yield (
-                    self._local_way_back(lost)
-                    if lost
-                    else passed(Step.WAY_BACK, "the local addresses are answered")
-                )
-                if lost:  # the answer to a large probe can be lost in the same way
+                if lost:
+                    yield self._local_return_path(lost)
+                    # The answer to a large probe could be lost in the same way.
                     yield untested(Step.MTU, "it takes local addresses that are all answered")
                     return
+                yield passed(Step.WAY_BACK, "the local addresses are answered")
             yield from self._packet_size(prober)
 
     def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:
         target = self._along[0].target
-        answer = next((each for each in answers if each.has_arrived), answers[0])
-        answer = answer if self._is_tcp else prober.answer(self._datagram)
+        if self._is_tcp:
+            answer = next((reply for reply in answers if reply.has_arrived), answers[0])
+        else:
+            answer = prober.answer(self._datagram)
         if answer.kind is Kind.ACCEPTED:
             yield passed(Step.SERVER, f"a SYN along the path of {self.method.value} is accepted")
             return
@@ -194,7 +211,8 @@ class Path:
             yield passed(Step.SERVER, f"packets along the path of {self.method.value} arrive")
             yield untested(Step.SERVER, "probes arrive, but only a client shows whether a program answers")
             return
-        what, evidence = "nothing listens on the server's port", f"{target} {answer}"
+        what = "nothing listens on the server's port"
+        evidence = f"{target} {answer}"
         remedy = f"on the server: start the application on port {target.port}"
         if target.address != self._address:
             remedy = f"on the server: let the application listen on {target}, or on all addresses"
@@ -204,7 +222,9 @@ class Path:
         yield self._failed(Step.SERVER, "not_listening", what, evidence, remedy)
 
     def _unanswered(self, prober: Prober, direct: Answer, answer: Answer) -> Finding:
-        probe, vip = self._along[0], self.service.address
+        """Explain why no probe along the path was answered. `answer` is the result of the first one."""
+        probe = self._along[0]
+        vip = self.service.address
         if self.method is Forwarding.DR and self.route.gateway and answer.kind is Kind.REJECTED:
             problem = not_on_link(self.service.name_of(self.server), f"the next hop {answer}")
             return failed(Step.ROUTE, problem)
@@ -222,7 +242,7 @@ class Path:
                 Step.SERVER, "server_silent", "the server does not answer", evidence, remedy
             )
         elif self.method is Forwarding.FNAT:
-            finding = self._local_way_back([each.source for each in self._along])
+            finding = self._local_return_path([sent.source for sent in self._along])
         elif self._into_tunnel is not None and not prober.answer(self._into_tunnel).has_arrived:
             what = "rp_filter on the server's tunnel device, or a firewall, drops the tunnelled packets"
             evidence = f"{self.server.endpoint} answers directly, but not through the tunnel"
@@ -230,7 +250,8 @@ class Path:
             remedy = (
                 f"on the server: sysctl -w net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.{device}.rp_filter=0"
             )
-            remedy = remedy if probe.target.address.version == 4 else "let the tunnel pass the firewalls"
+            if probe.target.address.version == 6:
+                remedy = "let the tunnel pass the firewalls"
             if self.server.tunnel.type is TunnelType.GRE and self.server.tunnel.checksum:
                 remedy += "; and use a GRE interface with `icsum`"
             finding = self._failed(Step.SERVER, "tunnel_filtered", what, evidence, remedy)
@@ -241,15 +262,17 @@ class Path:
             )
             device = tunnel_device(self.server, vip) if self.method is Forwarding.TUN else "lo"
             remedy = f"ip address add {vip}/{probe.target.address.max_prefixlen} dev {device}"
-            remedy = f"{ARP_REMEDY}; {remedy}" if probe.target.address.version == 4 else remedy
+            if probe.target.address.version == 4:
+                remedy = f"{ARP_REMEDY}; {remedy}"
             finding = self._failed(
                 Step.SERVER, "server_lacks_address", what, evidence, f"on the server: {remedy}"
             )
         if self._is_tcp or finding.problem is None:
             return finding
-        return failed(finding.step, replace(finding.problem, severity=Severity.WARNING))  # a SYN stood in
+        # The probe was a SYN, which proves little for a service that is not TCP to one port.
+        return failed(finding.step, replace(finding.problem, severity=Severity.WARNING))
 
-    def _local_way_back(self, lost: Sequence[Address]) -> Finding:
+    def _local_return_path(self, lost: Sequence[Address]) -> Finding:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):
             return failed(Step.WAY_BACK, replace(unbound, severity=self._severity))
         vip = self.service.address
@@ -285,7 +308,7 @@ class Path:
         elif self.method in TRANSLATED:
             yield passed(Step.MTU, f"packets of {size} bytes reach the servers")
         else:
-            note = f"packets of {size} bytes reach the servers, but only a download shows the way back"
+            note = f"packets of {size} bytes reach the servers, but only a download shows the return path"
             yield untested(Step.MTU, note)
 
     # ------------------------------------------------------------ the connections of clients
@@ -294,14 +317,15 @@ class Path:
         self, prober: Prober, stuck: Sequence[Session], *, has_served: bool, has_new: bool,
         is_answering: bool = False,
     ) -> Finding | None:  # fmt: skip
-        """Judge by the connections to this server: `stuck` are half open, and no later one is known to have
-        completed. `has_served`: one has completed recently. `has_new`: it has begun during this run.
-        `is_answering`: the traces show that the answers pass this node."""
-        direct, outside, vip = (
-            prober.answer(self.direct),
-            prober.answer(self._from_outside),
-            self.service.address,
-        )
+        """Return the finding about the return path, from the connections of clients to this server.
+
+        `stuck` are half open, and no later connection is known to have completed. `has_served` says that a
+        connection has completed recently, and `has_new` that one which began during this run has.
+        `is_answering` says that the traces show answers passing this node.
+        """
+        direct = prober.answer(self.direct)
+        outside = prober.answer(self._from_outside)
+        vip = self.service.address
         is_detour = (
             outside.has_arrived and not self.route.gateway and direct.sender not in (None, outside.sender)
         )
@@ -323,7 +347,8 @@ class Path:
         clients = [ip_address(session.client) for session in stuck]
         evidence = f"connections stay half open: {len(stuck)}, such as from {clients[0]}"
         if self.method in TRANSLATED and self._host.route(clients[0]) is None:
-            what, remedy = "this node has no route to the clients", "ip route add default via GATEWAY"
+            what = "this node has no route to the clients"
+            remedy = "ip route add default via GATEWAY"
             return self._failed(Step.WAY_BACK, "no_route_to_client", what, evidence, remedy)
         if self.method is Forwarding.NAT and not is_answering and all(map(self._is_beside, clients)):
             what = "the client is in the subnet of the server, which answers it directly, past this node"
@@ -336,7 +361,8 @@ class Path:
             return replace(self._no_return_route(evidence), may_be_forged=is_guessed)
         host = "this node" if self.method in TRANSLATED else "the server"
         remedy = f"on {host}: check `ip route get {clients[0]}`, and the source filters of its routers"
-        remedy += "" if self.method in TRANSLATED else "; the route must not lead through this node"
+        if self.method not in TRANSLATED:
+            remedy += "; the route must not lead through this node"
         what = "the answers do not reach the clients"
         return replace(
             self._failed(Step.WAY_BACK, "answers_lost", what, evidence, remedy), may_be_forged=True
@@ -360,9 +386,8 @@ def tunnel_device(server: Server, vip: Address | None) -> str:
 
 def tunnel_command(server: Server, vip: Address | None) -> str:
     device = tunnel_device(server, vip)
-    module = {"gre0": "ip_gre", "ip6gre0": "ip6_gre", "ip6tnl0": "ip6_tunnel", "sit0": "sit"}.get(
-        device, "ipip"
-    )
+    modules = {"gre0": "ip_gre", "ip6gre0": "ip6_gre", "ip6tnl0": "ip6_tunnel", "sit0": "sit"}
+    module = modules.get(device, "ipip")
     command = f"modprobe {module}; ip link set {device} up"
     if server.tunnel.type is TunnelType.GUE:
         family = " -6" if server.endpoint.address.version == 6 else ""

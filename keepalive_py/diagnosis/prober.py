@@ -23,7 +23,8 @@ from keepalive_py.wire import probes as packets
 from keepalive_py.wire import tcp
 from keepalive_py.wire.probes import ETHERTYPE, Kind, Reply
 
-FIRST_PORT, PORTS = 61000, 4536  # above those that Linux gives to sockets
+FIRST_PORT: Final = 61000  # of the probes' sources; above the ports that Linux gives to sockets
+PORTS: Final = 65536 - FIRST_PORT
 ATTEMPTS: Final = 3  # each from another port
 BATCH_SIZE: Final = 32  # probes between two readings of the answers
 MAX_LATE: Final = 1000  # packets that are read after the time
@@ -33,6 +34,7 @@ BUFFER_BYTES: Final = 4 << 20
 CLAIM_TIME: Final = 0.1  # s
 RETRANSMISSION_GAP: Final = 0.15  # s; Linux waits at least 0.2 s
 # Classic BPF for ARP, ICMP, and the resets and SYN-ACKs to our ports.
+# An instruction is: opcode, jump if true, jump if false, operand.
 FILTER: Final = (
     (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
     (0x15, 17, 0, packets.ETHERTYPE_ARP),
@@ -89,7 +91,7 @@ class WhoHas(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """`sender` is the neighbour that delivered it."""
+    """The result of a probe. `sender` is the neighbour that delivered the answer."""
 
     kind: Kind
     mss: int = 0
@@ -109,8 +111,11 @@ SILENT: Final = Answer(Kind.SILENT)
 
 
 class Prober:
-    """`claims` has the neighbours that claim an address. `ignoring_mtu` has, by virtual address, a client
-    that sent a segment again after this node had told it that it is too big."""
+    """The sockets that send probes and ARP questions, and the answers so far.
+
+    `claims` has the neighbours that have answered for each address. `ignoring_mtu` has, by virtual address, a
+    client that sent a segment again after this node had answered it as too big.
+    """
 
     def __init__(self) -> None:
         """Raises OSError."""
@@ -143,7 +148,8 @@ class Prober:
                 self.claims[address] = set()
         self.listen(CLAIM_TIME if questions else 0)
         for _ in range(ATTEMPTS):
-            for count, probe in enumerate([each for each in wanted if each not in self._answers], 1):
+            unanswered = [probe for probe in wanted if probe not in self._answers]
+            for count, probe in enumerate(unanswered, 1):
                 self._start(probe)
                 if count % BATCH_SIZE == 0:
                     self.listen(0.002)
@@ -154,10 +160,14 @@ class Prober:
                 return
 
     def listen(self, seconds: float) -> None:
-        """Also read what has come meanwhile: on a busy host the time can pass before the first look."""
-        deadline, late, listener = time.monotonic() + seconds, 0, [self._listener]
+        """Read answers for this time. Packets that are already queued are read even after it, because on a
+        busy host the time can pass before the first reading."""
+        deadline = time.monotonic() + seconds
+        late = 0
+        listener = [self._listener]
         while late < MAX_LATE and select.select(listener, [], [], max(deadline - time.monotonic(), 0))[0]:
-            late += time.monotonic() > deadline
+            if time.monotonic() > deadline:
+                late += 1
             with contextlib.suppress(BlockingIOError):
                 packet, (interface, ethertype, direction, _, mac) = self._listener.recvfrom(SNAP_BYTES)
                 self._on_packet(packet, ethertype, direction, Neighbour(interface, mac))
@@ -190,7 +200,8 @@ class Prober:
                     )
 
     def _start(self, probe: Probe) -> None:
-        source, sequence = Endpoint(probe.source, next(self._ports)), secrets.randbits(32)
+        source = Endpoint(probe.source, next(self._ports))
+        sequence = secrets.randbits(32)
         self._sent[source.port] = probe, sequence
         if probe.is_udp:
             packet = packets.datagram(source, probe.target)
@@ -204,7 +215,8 @@ class Prober:
             self._answers[probe] = Answer(Kind.NOT_SENT, detail=error.strerror or "")
 
     def _send(self, probe: Probe, source: Endpoint, packet: bytes) -> None:
-        via, target = probe.via, probe.target.address
+        via = probe.via
+        target = probe.target.address
         if isinstance(via, Neighbour):
             self._sender(via.interface).sendto(
                 packet, (via.interface, ETHERTYPE[target.version], 0, 0, via.mac)

@@ -1,4 +1,7 @@
-"""Examine whether this host is set up as a real server of a service."""
+"""Examine whether this host is set up as a real server of a service.
+
+This is `keepalive-ctl doctor --real-server`. It reads the host's addresses, routes, settings and sockets.
+"""
 
 from __future__ import annotations
 
@@ -44,20 +47,17 @@ REDIRECTED: Final = (Step.ADDRESS, Step.ARP, Step.LISTENER)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Role:
-    """This host as `server` of the service at `virtual`. `nodes` are addresses of the load balancers,
-    `local` their local addresses. `toa`: what reads client addresses here; `expects_toa`: they are sent.
-    `sent_kind` is the number of the nodes' TCP option, or 0 if it is unknown. `read_kinds` are those that the
-    eBPF program reads."""
+    """The role that this host should have: it is `server` of the service at `virtual`."""
 
     virtual: Endpoint
     protocol: Protocol
     server: Server
-    nodes: Sequence[Address] = ()
-    local: Sequence[Address] = ()
-    toa: Sequence[str] = ()
-    expects_toa: bool = False
-    sent_kind: int = 0
-    read_kinds: Collection[int] = ()
+    nodes: Sequence[Address] = ()  # the addresses of the load balancers
+    local: Sequence[Address] = ()  # their local addresses for FULLNAT
+    toa: Sequence[str] = ()  # the names of the modules and programs that read client addresses here
+    expects_toa: bool = False  # the nodes send client addresses
+    sent_kind: int = 0  # the number of the nodes' TCP option; 0 if it is unknown
+    read_kinds: Collection[int] = ()  # the numbers of the options that the eBPF program reads
 
     @property
     def target(self) -> Endpoint:
@@ -76,15 +76,12 @@ def examine(host: Host, role: Role) -> Report:
     if role.server.forwarding not in TRANSLATED:
         findings += [_address(host, role), _arp(host, role)]
     firewall, redirect = _firewall(host, role)
-    findings += [firewall, _listener(role), _way_back(host, role), _client_address(role)]
+    findings += [firewall, _listener(role), _return_path(host, role), _client_address(role)]
     if redirect:  # the packets then need neither the address nor a listener on it
         note = f"{redirect} may take the packets elsewhere; the doctor on a node sees the result"
-        findings = [
-            untested(each.step, note)
-            if each.outcome is Outcome.CRITICAL and each.step in REDIRECTED
-            else each
-            for each in findings
-        ]
+        for index, finding in enumerate(findings):
+            if finding.outcome is Outcome.CRITICAL and finding.step in REDIRECTED:
+                findings[index] = untested(finding.step, note)
     return Report(str(role), findings)
 
 
@@ -93,8 +90,10 @@ def _critical(step: Step, role: Role, kind: str, what: str, evidence: str, remed
 
 
 def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
-    server, vip = role.server, role.virtual.address
-    kind, command = TUNNEL_KINDS[tunnel_device(server, vip)], tunnel_command(server, vip)
+    server = role.server
+    vip = role.virtual.address
+    kind = TUNNEL_KINDS[tunnel_device(server, vip)]
+    command = tunnel_command(server, vip)
     links = [link for link in host.links.values() if link.kind == kind and link.is_up]
     if not links:
         yield _critical(
@@ -102,14 +101,14 @@ def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
         )
         return
     if server.tunnel.type is TunnelType.GUE and all(
-        each.endpoint.port != server.tunnel.port for each in listeners(Protocol.UDP)
+        listener.endpoint.port != server.tunnel.port for listener in listeners(Protocol.UDP)
     ):
         evidence = f"UDP port {server.tunnel.port} is closed"
         yield _critical(Step.TUNNEL, role, "no_tunnel", "there is no endpoint for GUE", evidence, command)
     if vip.version == 4 and all(_filters_sources(host, link) for link in links):
         name = links[0].name
         values = ", ".join(
-            f"{link_setting(Family.INET, each, 'rp_filter')} for {each}" for each in ("all", name)
+            f"{link_setting(Family.INET, scope, 'rp_filter')} for {scope}" for scope in ("all", name)
         )
         remedy = sysctl_command(Family.INET, "rp_filter", 0, "all", name)
         what = "rp_filter drops what comes through the tunnel"
@@ -130,25 +129,23 @@ def _address(host: Host, role: Role) -> Finding:
     if host.is_local(vip):
         return passed(Step.ADDRESS, f"{vip} is on this host")
     device = tunnel_device(role.server, vip) if role.server.forwarding is Forwarding.TUN else "lo"
-    what, remedy = (
-        "this host lacks the virtual address",
-        f"ip address add {vip}/{vip.max_prefixlen} dev {device}",
-    )
+    what = "this host lacks the virtual address"
+    remedy = f"ip address add {vip}/{vip.max_prefixlen} dev {device}"
     return _critical(Step.ADDRESS, role, "server_lacks_address", what, f"no interface has {vip}", remedy)
 
 
 def _arp(host: Host, role: Role) -> Finding:
-    vip, subnet = role.virtual.address, host.subnet_of(role.virtual.address)
+    vip = role.virtual.address
+    subnet = host.subnet_of(role.virtual.address)
     if subnet is None:
         return passed(Step.ARP, f"{vip} is in no subnet of this host")
-    link, what = subnet[0], "this host answers ARP for the virtual address, so clients can bypass the nodes"
+    link = subnet[0]
+    what = "this host answers ARP for the virtual address, so clients can bypass the nodes"
     with contextlib.suppress(KeepaliveError, OSError), contextlib.closing(KernelRuleset()) as ruleset:
         if vip.version == 4 and ruleset.arp_tables():
             return untested(Step.ARP, "there are firewall rules for ARP; the doctor on a node asks this host")
-    ignore, announce = (
-        max(link_setting(Family.INET, each, name) for each in ("all", link.name))
-        for name in ("arp_ignore", "arp_announce")
-    )
+    ignore = max(link_setting(Family.INET, scope, "arp_ignore") for scope in ("all", link.name))
+    announce = max(link_setting(Family.INET, scope, "arp_announce") for scope in ("all", link.name))
     for index, own in host.addresses:
         if own.ip == vip and index == link.ifindex:
             remedy = f"ip address del {own} dev {shlex.quote(link.name)}"
@@ -177,7 +174,8 @@ def _firewall(host: Host, role: Role) -> tuple[Finding, str]:
             )  # fmt: skip
             changes = possible_changes(ruleset, Hook.PREROUTING, packet)
             redirect = next((name for change, name in changes if change is Change.DNAT), "")
-            for hook in (Hook.PREROUTING,) if redirect else (Hook.PREROUTING, Hook.INPUT):
+            hooks = (Hook.PREROUTING,) if redirect else (Hook.PREROUTING, Hook.INPUT)
+            for hook in hooks:
                 if drop := dropped_from_outside(ruleset, host, hook, packet):
                     problem = firewall_problem(drop, packet, "the packets of clients", str(role))
                     return failed(Step.FIREWALL, problem), redirect
@@ -190,32 +188,37 @@ def _listener(role: Role) -> Finding:
     target = role.target
     if role.protocol not in LISTENING or not target.port:
         return untested(Step.LISTENER, "it is only known for one port of TCP or UDP")
-    bound = [each.endpoint for each in listeners(role.protocol) if each.endpoint.port == target.port]
+    bound = [
+        listener.endpoint for listener in listeners(role.protocol) if listener.endpoint.port == target.port
+    ]
     is_direct_udp = role.protocol is Protocol.UDP and role.server.forwarding not in TRANSLATED
-    for each in bound:
-        is_wildcard = each.address.is_unspecified and each.address.version >= target.address.version
+    for endpoint in bound:
+        is_wildcard = endpoint.address.is_unspecified and endpoint.address.version >= target.address.version
         is_any = (
-            target.address.is_unspecified and each.family is target.family and not each.address.is_loopback
+            target.address.is_unspecified
+            and endpoint.family is target.family
+            and not endpoint.address.is_loopback
         )
         if is_wildcard and is_direct_udp and target not in bound:
-            note = f"a socket listens on {each}, but clients ignore its answers unless they come from "
+            note = f"a socket listens on {endpoint}, but clients ignore its answers unless they come from "
             return untested(Step.LISTENER, f"{note}{target.address}: let the application bind that address")
-        if is_wildcard or is_any or each == target:
-            return passed(Step.LISTENER, f"a socket listens on {each}")
-    place = f"port {target.port}" if target.address.is_unspecified else str(target)
+        if is_wildcard or is_any or endpoint == target:
+            return passed(Step.LISTENER, f"a socket listens on {endpoint}")
+    wanted = f"port {target.port}" if target.address.is_unspecified else str(target)
     evidence = f"only {', '.join(map(str, bound))} has the port" if bound else "no socket has the port"
-    remedy = f"let the application listen on {place}, or on all addresses"
-    return _critical(Step.LISTENER, role, "not_listening", f"nothing listens on {place}", evidence, remedy)
+    remedy = f"let the application listen on {wanted}, or on all addresses"
+    return _critical(Step.LISTENER, role, "not_listening", f"nothing listens on {wanted}", evidence, remedy)
 
 
-def _way_back(host: Host, role: Role) -> Finding:
+def _return_path(host: Host, role: Role) -> Finding:
     method = role.server.forwarding
     if method is Forwarding.FNAT:
         if not role.local:
             return untested(Step.WAY_BACK, "the local addresses are not known; run the doctor on a node")
         for address in role.local[:MAX_LOCAL_ADDRESSES]:
             if host.route(address) is None:
-                what, remedy = "there is no route to a local address", f"ip route add {address} via NODE"
+                what = "there is no route to a local address"
+                remedy = f"ip route add {address} via NODE"
                 return _critical(Step.WAY_BACK, role, "no_return_route", what, str(address), remedy)
         return passed(Step.WAY_BACK, "there are routes to the local addresses")
     route = host.route(ANY_CLIENT[role.virtual.family])
@@ -239,10 +242,8 @@ def _way_back(host: Host, role: Role) -> Finding:
     beside = [node for node in role.nodes if host.subnet_of(node)]
     if not beside:
         return untested(Step.WAY_BACK, f"{evidence}, and has to lead through the node: see --node")
-    what, remedy = (
-        "the answers do not go through the node, which NAT needs",
-        f"ip route replace default via {beside[0]}",
-    )
+    what = "the answers do not go through the node, which NAT needs"
+    remedy = f"ip route replace default via {beside[0]}"
     return _critical(Step.WAY_BACK, role, "no_return_route", what, evidence, remedy)
 
 
@@ -251,7 +252,8 @@ def _option_kind(role: Role) -> Finding:
     readers = ", ".join(role.toa)
     if role.sent_kind in role.read_kinds:
         return passed(Step.CLIENT_ADDRESS, f"the TCP option {role.sent_kind} is read by: {readers}")
-    has_module = len(role.toa) > bool(role.read_kinds)
+    programs = 1 if role.read_kinds else 0
+    has_module = len(role.toa) > programs
     if has_module or not role.sent_kind:
         note = f"a TCP option is read by: {readers}; it has to have the nodes' `option_kind`"
         return untested(Step.CLIENT_ADDRESS, note)
@@ -273,10 +275,8 @@ def _client_address(role: Role) -> Finding:
         return passed(
             Step.CLIENT_ADDRESS, "applications see the local addresses of the nodes: no TOA is loaded"
         )
-    what, evidence = (
-        "applications see the nodes as their clients",
-        "neither a TOA module nor the program is loaded",
-    )
+    what = "applications see the nodes as their clients"
+    evidence = "neither a TOA module nor the program is loaded"
     return failed(
         Step.CLIENT_ADDRESS, Problem("toa_not_read", what, str(role), evidence, "keepalive-ctl toa load")
     )

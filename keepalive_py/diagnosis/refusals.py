@@ -30,6 +30,11 @@ RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
 
 
 class Refusals:
+    """The servers that are suspected of refusing clients, and those that are confirmed to.
+
+    `find_suspects` adds servers to `watched`, and `compare` tests them by their counters.
+    """
+
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
         self._keys: list[ServiceKey] = []
@@ -43,9 +48,13 @@ class Refusals:
     ) -> None:
         """It blocks, in the namespace of the table. Raises KeepaliveError, OSError."""
         new = _closed(table, tracker) if self._dataplane == IPVS else self._vanished(table, tracker)
-        members = (each for each in (*self.watched, *new) if is_ours(each[0]) and _serves(table, each))
-        self.watched = {as_in(table, each): self.watched.get(each) for each in members}
-        self._refused = {each: count for each, count in self._refused.items() if each in self.watched}
+        members = [
+            (key, server)
+            for key, server in (*self.watched, *new)
+            if is_ours(key) and _serves(table, (key, server))
+        ]
+        self.watched = {as_in(table, member): self.watched.get(member) for member in members}
+        self._refused = {member: count for member, count in self._refused.items() if member in self.watched}
 
     def compare(self, counters: Mapping[ServiceKey, ServiceCounters], now: float) -> None:
         for member, earlier in list(self.watched.items()):
@@ -53,10 +62,14 @@ class Refusals:
             after = counters[key].destinations.get(server) if key in counters else None
             if after is None:
                 continue
-            since, before = self.watched[member] = earlier or (now, after)
+            if earlier is None:  # the first reading is only the base for the next
+                self.watched[member] = (now, after)
+                continue
+            since, before = earlier
             count = after.connections - before.connections
             if count >= MIN_CONNECTIONS and _are_refusals(before, after, server):
-                self.watched[member], self._refused[member] = (now, after), count
+                self.watched[member] = (now, after)
+                self._refused[member] = count
             elif count >= MIN_CONNECTIONS or now - since > IDLE_TIME:
                 del self.watched[member]
                 self._refused.pop(member, None)
@@ -75,11 +88,14 @@ class Refusals:
 
     def _vanished(self, table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
         """Yield the servers with new connections of which the sample has none."""
-        before, self._counted = self._counted, {}
+        before = self._counted
+        self._counted = {}
         present = tracker.progressing | tracker.reset
+        # Encoded as in the keys of the counters: with a padded port, and without one.
         seen = {server + port.to_bytes(2) + bytes(2) for _, _, server, port in present}
         seen |= {server for _, _, server, _ in present}
-        if (keys := list(table)) != self._keys:
+        keys = list(table)
+        if keys != self._keys:
             self._keys = keys
             # The counter of a firewall mark may be that of UDP.
             self._kinds = {kind_of(key) for key in keys if key.protocol is Protocol.TCP}
@@ -91,10 +107,13 @@ class Refusals:
                         key = kind.decode(raw[: kind.key_length])
                         server = decode_endpoint(raw[kind.key_length :], kind.family)
                         own = [server] if server.port or key not in table else table[key].destinations
-                        yield from ((key, each) for each in own if each.address == server.address)
+                        yield from (
+                            (key, candidate) for candidate in own if candidate.address == server.address
+                        )
 
 
 def _closed(table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
+    """Yield the servers whose new connections in IPVS are all closed."""
     if targets := tracker.reset - tracker.progressing:
         owners = Owners.of_table(table)
         for target in targets:
@@ -108,7 +127,9 @@ def _serves(table: Table, member: Member) -> bool:
 
 
 def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:
-    count, answers = after.connections - before.connections, after.packets_out - before.packets_out
+    """Return whether most new connections had one packet in each direction, and a bare reset as answer."""
+    count = after.connections - before.connections
+    answers = after.packets_out - before.packets_out
     is_bare = after.bytes_out - before.bytes_out < answers * (RESET_BYTES[server.address.version] + 4)
     sent = after.packets_in - before.packets_in  # none, if the firewall of this node has reset them
     return is_bare and answers > count / 2 and count / 2 < sent < 1.5 * count

@@ -11,8 +11,11 @@ from keepalive_py.problem import Problem, Severity, merged
 
 
 class Step(enum.Enum):
-    """In the order of a connection. TUNNEL, ARP and LISTENER are examined on a real server; TRACKERS, PEERS,
-    ADVERTS and LISTENER for a VRRP instance."""
+    """A step of a connection's path, in order. WAY_BACK is the return path.
+
+    TUNNEL, ARP and LISTENER are examined on a real server; TRACKERS, PEERS, ADVERTS and LISTENER for a VRRP
+    instance.
+    """
 
     CONFIGURATION = "configuration"
     TRACKERS = "trackers"
@@ -45,8 +48,11 @@ class Outcome(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """`is_seen`: the packets of a client show it. `may_be_forged`: it rests on half-open connections alone,
-    which SYNs with a false source would leave as well."""
+    """What was found at one step.
+
+    `is_seen` says that the packets of a client show it. `may_be_forged` says that it rests only on half-open
+    connections, which SYNs with a false source would leave as well.
+    """
 
     step: Step
     outcome: Outcome
@@ -107,9 +113,12 @@ class Report:
         """Return each step with its worst outcome, and the notes of that outcome."""
         results = []
         for step in Step:
-            if findings := [finding for finding in self.findings if finding.step is step]:
+            findings = [finding for finding in self.findings if finding.step is step]
+            if findings:
                 worst = min((finding.outcome for finding in findings), key=list(Outcome).index)
-                notes = dict.fromkeys(each.note for each in findings if each.outcome is worst and each.note)
+                notes = dict.fromkeys(
+                    other.note for other in findings if other.outcome is worst and other.note
+                )
                 results.append(StepResult(step, worst, list(notes), merged(problems_of(findings))))
         return results
 
@@ -118,12 +127,14 @@ class Report:
 
     def expect(self, expected: Sequence[Sequence[str]]) -> None:
         """Apply the lines of `expected_problem`."""
-        self.findings = [
-            each
-            if each.problem is None
-            else failed(each.step, each.problem.unless_expected(expected), is_seen=each.is_seen)
-            for each in self.findings
-        ]
+        findings = []
+        for finding in self.findings:
+            if finding.problem is None:
+                findings.append(finding)
+            else:
+                problem = finding.problem.unless_expected(expected)
+                findings.append(failed(finding.step, problem, is_seen=finding.is_seen))
+        self.findings = findings
 
     @property
     def has_failed(self) -> bool:

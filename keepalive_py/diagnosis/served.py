@@ -1,11 +1,11 @@
-"""Clients that get through refute what addresses and routes only suggest. Pure."""
+"""Remembers where clients get through, which refutes suspicions about addresses and routes. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Final
 
-from keepalive_py.diagnosis.half_open import UNPROVEN, Target, target_of
+from keepalive_py.diagnosis.half_open import IDENTITY_FIELDS, UNPROVEN, Target, target_of
 from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.model import Session, show_end
 
@@ -26,14 +26,22 @@ class Served:
         self._seen_at: dict[Target, float] = {}
 
     def update(self, sample: Iterable[Session], now: float) -> None:
-        complete = [each for each in sample if each.state not in UNPROVEN and each.client != each.virtual]
-        known, self._known = self._known, {each[:5] for each in complete}
-        recent = {target: at for target, at in self._seen_at.items() if now - at < MAX_AGE}
-        new = () if known is None else (each for each in complete if each[:5] not in known)
-        self._seen_at = recent | dict.fromkeys(map(target_of, new), now)
+        complete = [
+            session
+            for session in sample
+            if session.state not in UNPROVEN and session.client != session.virtual
+        ]
+        known = self._known
+        self._known = {session[:IDENTITY_FIELDS] for session in complete}
+        seen_at = {target: at for target, at in self._seen_at.items() if now - at < MAX_AGE}
+        if known is not None:  # the connections of the first sample may be old
+            for session in complete:
+                if session[:IDENTITY_FIELDS] not in known:
+                    seen_at[target_of(session)] = now
+        self._seen_at = seen_at
 
     def places(self, now: float) -> set[str]:
-        """Return them as problems name them."""
+        """Return these services and servers, spelled as in the `where` of a problem."""
         places = set()
         for (virtual, port, server, server_port), at in self._seen_at.items():
             if now - at < MAX_AGE:

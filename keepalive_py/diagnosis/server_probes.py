@@ -21,7 +21,7 @@ TIMEOUT: Final = 1.0  # s for an answer; a run waits for it twice at most
 
 
 class ProbeResult(NamedTuple):
-    """Without an answer and without a failure, the path could not be tested."""
+    """The result for one server. If it has neither an answer nor a failure, its path could not be tested."""
 
     is_answered: bool = False
     failure: Problem | None = None
@@ -48,8 +48,8 @@ def probe_servers(
         prober.run([probe for path in paths for probe in path.probes], TIMEOUT)
         for path in paths:
             findings = list(path.findings(prober))
-            if way_back := path.way_back(prober, stuck=(), has_served=False, has_new=False):
-                findings.append(way_back)
+            if return_path := path.way_back(prober, stuck=(), has_served=False, has_new=False):
+                findings.append(return_path)
             results[path.service.key, path.server.endpoint] = _result_of(findings)
     return results
 

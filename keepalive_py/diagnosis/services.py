@@ -1,4 +1,5 @@
-"""The services of a configuration, as far as their packets are concerned. Pure."""
+"""The services of a configuration in the form that the diagnosis examines: addresses, servers, methods.
+Pure."""
 
 from __future__ import annotations
 
@@ -27,8 +28,12 @@ class Server(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """`table_key` differs from `key` if its group is served by fwmark. `local` has the local addresses of
-    FULLNAT, each with the interface to which the daemon adds it, or "". `sorry`: the sorry server."""
+    """One address and port, or one firewall mark, of a virtual server.
+
+    `table_key` differs from `key` if its group is served by fwmark. `local` has the local addresses of
+    FULLNAT, each with the interface to which the daemon adds it, or "". `sorry` has the sorry server, if
+    there is one.
+    """
 
     vs: VirtualServer
     key: ServiceKey
@@ -47,7 +52,8 @@ class Service:
         return own is not None and own.address == wanted.address and wanted.port in (0, own.port)
 
     def name_of(self, server: Server) -> str:
-        return server_place(f"{'sorry server ' * server.is_sorry}{server.endpoint}", str(self.key))
+        prefix = "sorry server " if server.is_sorry else ""
+        return server_place(f"{prefix}{server.endpoint}", str(self.key))
 
 
 def services_of(
@@ -60,15 +66,15 @@ def services_of(
         members: list[RealServer | SorryServer] = [*vs.real_servers, *filter(None, [vs.sorry_server])]
         for slot in slots(vs, config):
             key = slot.service.key
-            servers = tuple(
-                Server(endpoint, rs.forwarding, rs.tunnel, rs is vs.sorry_server)
-                for rs in members
-                if (endpoint := place_in(slot, rs.endpoint, rs.forwarding)) is not None
-            )
+            servers = []
+            for rs in members:
+                endpoint = place_in(slot, rs.endpoint, rs.forwarding)
+                if endpoint is not None:
+                    servers.append(Server(endpoint, rs.forwarding, rs.tunnel, rs is vs.sorry_server))
+            sorry = (servers.pop(),) if servers and servers[-1].is_sorry else ()
             local = {address: name for address, name in pool.items() if family_of(address) is key.family}
-            count = len(servers) - (bool(servers) and servers[-1].is_sorry)
             table_key = table_keys.get(key.family, key) if key.endpoint else key
-            yield Service(vs, key, table_key, servers[:count], local, servers[count:])
+            yield Service(vs, key, table_key, tuple(servers), local, sorry)
 
 
 class ManagedAddresses:
@@ -77,7 +83,7 @@ class ManagedAddresses:
 
     def __init__(self, config: Config) -> None:
         blocks = [
-            each for each in config.extensions.get("bgp_announcer", ()) if isinstance(each, BgpAnnouncer)
+            block for block in config.extensions.get("bgp_announcer", ()) if isinstance(block, BgpAnnouncer)
         ]
         self._prefixes = [prefix for block in blocks for prefix in block.prefixes]
         self.vips = [vip for block in blocks for vip in block.vips]

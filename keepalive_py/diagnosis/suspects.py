@@ -1,4 +1,4 @@
-"""What may keep clients from a service of which none was seen. These are only suspicions."""
+"""Possible reasons why the doctor saw no client of a service. They are suspicions, not proof."""
 
 from __future__ import annotations
 
@@ -22,15 +22,19 @@ from keepalive_py.sessions.model import Session
 def suspects(
     checks: NodeChecks, service: Service, sessions: Iterable[tuple[Session, Server]], *, has_served: bool
 ) -> Iterator[Finding]:
-    """`has_served`: the table has completed connections. Raises KeepaliveError, OSError."""
-    where, address = str(service.key), service.address
+    """Yield the suspicions. `has_served` says that the table has completed connections. Raises
+    KeepaliveError, OSError."""
+    where = str(service.key)
+    address = service.address
     for session, server in sessions:
         if server.forwarding is Forwarding.NAT and session.local not in (b"", session.client):
             yield hidden_clients(where, f"{ip_address(session.client)} became {ip_address(session.local)}")
             break
     subnet = checks.host.subnet_of(address) if address and address.version == 4 else None
-    if subnet is not None and (drops := rp_filter_drops()):
-        link, back = subnet[0], checks.host.route(ANY_CLIENT[Family.INET])
+    drops = 0 if subnet is None else rp_filter_drops()
+    if subnet is not None and drops:
+        link, _ = subnet
+        back = checks.host.route(ANY_CLIENT[Family.INET])
         mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
         if mode == 1 and back is not None and back.link != link:
             what = f"rp_filter may drop the clients on {link.name}: the default route is {back}"
@@ -41,7 +45,8 @@ def suspects(
     if has_served:
         return
     if address is None and not checks.ruleset.sets_marks:
-        what, evidence = "nothing seems to set the firewall mark", "no rule of nf_tables sets a mark"
+        what = "nothing seems to set the firewall mark"
+        evidence = "no rule of nf_tables sets a mark"
         remedy = (
             f"add a rule at prerouting, priority -150, that ends with `meta mark set {service.key.fwmark}`"
         )
@@ -50,5 +55,6 @@ def suspects(
     for change, name in possible_changes(checks.ruleset, Hook.PREROUTING, checks.first_packet(service)):
         if address and (change is Change.DNAT or (change is Change.NOTRACK and needs_tracking)):
             kind, text = MISDIRECTED[change]
-            what, remedy = f"{text} packets that may be of clients", "exempt the service from that rule"
+            what = f"{text} packets that may be of clients"
+            remedy = "exempt the service from that rule"
             yield failed(Step.FIREWALL, Problem(kind, what, where, f"{name} {change.value}", remedy))

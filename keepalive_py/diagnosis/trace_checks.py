@@ -1,4 +1,9 @@
-"""Say how far the packets of a watched connection got, and what ended them."""
+"""Turns the traced packets of one client's connection into findings: how far they got, and what ended them.
+
+A trace is the passage of one packet through the hooks of netfilter. Its `first` header is as it arrived, and
+its `last` as it left or ended. `watch` collects the traces. The result is a `Sighting`, which `evidence`
+weighs.
+"""
 
 from __future__ import annotations
 
@@ -36,19 +41,17 @@ FULL_SIZE: Final = 1500  # bytes; more data than this takes a packet of the usua
 
 
 class Sighting(NamedTuple):
-    """`server` is None if none was chosen, or the packets do not show it. `findings` has the steps that were
-    seen to work. `is_located`: `failure` has the cause, and not only the last place of the packet.
-    `has_handshake`: the client has proven its address. `may_be_forged`: a SYN with a false source would fail
-    in the same way. `is_waiting`, `has_answer`, `is_one_way`, `is_latecomer`: see `Connection`."""
+    """What one watched connection shows."""
 
     client: Address
-    server: Server | None
+    server: Server | None  # None if none was chosen, or the packets do not show it
     is_complete: bool
-    findings: list[Finding]
+    findings: list[Finding]  # the steps that were seen to work
     failure: Finding | None = None
-    is_located: bool = False
-    has_handshake: bool = False
-    may_be_forged: bool = False
+    is_located: bool = False  # `failure` has the cause, and not only the packet's last position
+    has_handshake: bool = False  # so the client has proven its address
+    may_be_forged: bool = False  # a SYN with a false source would fail in the same way
+    # These four are as in `Connection`.
     is_waiting: bool = False
     has_answer: bool = False
     is_one_way: bool = False
@@ -62,18 +65,17 @@ class Sighting(NamedTuple):
 
 def closing_servers(judged: Sequence[tuple[Connection, Sighting]]) -> Iterator[Finding]:
     """Yield the servers that have closed a connection without an answer, and answered no other."""
-    skipped = {sighting.server for each, sighting in judged if transfer.has_data(each.answers)}
+    skipped = {sighting.server for connection, sighting in judged if transfer.has_data(connection.answers)}
     for connection, sighting in judged:
         server = sighting.server
         if server is None or server in skipped or not sighting.is_complete:
             continue
         if transfer.is_closed_unanswered(connection.requests, connection.answers):
             skipped.add(server)
-            what, where = (
-                "the server accepts clients, and closes without an answer",
-                connection.service.name_of(server),
-            )
-            evidence, remedy = f"{connection.client} has sent data", "see the log of the application"
+            what = "the server accepts clients, and closes without an answer"
+            where = connection.service.name_of(server)
+            evidence = f"{connection.client} has sent data"
+            remedy = "see the log of the application"
             yield failed(
                 Step.SERVER, Problem("closed_unanswered", what, where, evidence, remedy), is_seen=True
             )
@@ -86,7 +88,8 @@ def silent_servers(judged: Sequence[tuple[Connection, Sighting]], timeout: float
     if not answering:
         return
     for connection, sighting in judged:
-        server, service = sighting.server, connection.service
+        server = sighting.server
+        service = connection.service
         if not (sighting.is_complete and sighting.is_waiting and connection.is_overdue):
             continue
         is_cut_short = connection.has_ended or len(connection.requests) >= FIRST_PACKETS
@@ -111,13 +114,17 @@ def may_answer_late(service: Service, expected: Sequence[Sequence[str]]) -> bool
 
 
 class TraceChecks:
-    """Judges one connection. `rp_filter_before` is the result of `rp_filter_drops` before it began."""
+    """The evaluation of one connection. `rp_filter_before` is `rp_filter_drops()` before it began."""
 
     def __init__(self, checks: NodeChecks, connection: Connection, rp_filter_before: int) -> None:
-        self._checks, self._host, self._rp_filter_before = checks, checks.host, rp_filter_before
-        self._connection, self._service = connection, connection.service
+        self._checks = checks
+        self._host = checks.host
+        self._rp_filter_before = rp_filter_before
+        self._connection = connection
+        self._service = connection.service
         self._request = max(connection.requests, key=lambda each: each.has_passed)
-        self._client, self._virtual = self._request.first.source, self._request.first.target
+        self._client = self._request.first.source
+        self._virtual = self._request.first.target
         self._server = next(filter(self._is_chosen, self._service.servers), None)
         self._is_routed = self._server is not None and self._server.forwarding not in TRANSLATED
         self._is_balanced = self._server is not None
@@ -159,7 +166,9 @@ class TraceChecks:
             yield passed(Step.MTU, "large answers reach a client")
 
     def _is_chosen(self, server: Server) -> bool:
-        request, target, own = self._request, self._request.last.target, server.endpoint
+        request = self._request
+        target = self._request.last.target
+        own = server.endpoint
         if server.forwarding in TRANSLATED:
             return target.address == own.address and own.port in (0, target.port)
         if "first_output" not in request.places:
@@ -167,7 +176,9 @@ class TraceChecks:
         return target.address == (self._virtual if server.forwarding is Forwarding.DR else own).address
 
     def _failure(self) -> Finding | None:
-        connection, request = self._connection, self._request
+        """Return why the connection has failed, or None. Lesser findings are added to `_findings`."""
+        connection = self._connection
+        request = self._request
         lost = connection.dropped()
         if not (connection.is_overdue or connection.is_complete):
             return None
@@ -178,9 +189,9 @@ class TraceChecks:
             return None  # the node does what its configuration asks for
         if self._service.vs.syn_proxy:
             return None  # it takes the packets, and makes new ones
-        if _is_dropped_by_operator(first := connection.requests[0]) and (
-            problem := self._dropped(first).problem
-        ):
+        first = connection.requests[0]
+        problem = self._dropped(first).problem if _is_dropped_by_operator(first) else None
+        if problem:
             what = "the firewall drops the first attempt of clients, which delays them"
             self._findings.append(
                 failed(Step.FIREWALL, replace(problem, what=what, severity=Severity.WARNING))
@@ -188,8 +199,9 @@ class TraceChecks:
         if not request.has_passed or not self._is_balanced:
             if not connection.is_complete:
                 return self._astray(request)
-            what, remedy = "clients are served past the balancer", "remove the rule if it is not wanted"
-            problem = Problem("diverted", what, str(self._service.key), self._story(request), remedy)
+            what = "clients are served past the balancer"
+            remedy = "remove the rule if it is not wanted"
+            problem = Problem("diverted", what, str(self._service.key), self._describe(request), remedy)
             self._findings.append(failed(Step.TABLE, problem))
             return None
         self._findings += [passed(Step.ROUTE, "a client's packet was sent on"), *self._source()]
@@ -198,7 +210,7 @@ class TraceChecks:
         answer = next(filter(connection.is_right_answer, connection.answers), None)
         if answer is None:
             return self._astray(connection.answers[0]) if connection.answers else self._unanswered()
-        if any(each.first.flags & RST for each in connection.requests):
+        if any(trace.first.flags & RST for trace in connection.requests):
             return None  # a scanner, or a client that has given up
         if answer.first.flags & RST:
             what = "the server refuses the clients"
@@ -208,7 +220,9 @@ class TraceChecks:
             return None
         remedy = f"check the route of `{self._route_command(answer)}`, and the source filters behind it"
         what = "the answers leave this node, but the client does not get them"
-        evidence = self._story(answer) + "".join(f"; {error.quote.detail}" for error in connection.errors[:1])
+        evidence = self._describe(answer) + "".join(
+            f"; {error.quote.detail}" for error in connection.errors[:1]
+        )
         self._may_be_forged = True
         return self._failed(Step.WAY_BACK, "answers_lost", what, evidence, remedy)
 
@@ -217,9 +231,10 @@ class TraceChecks:
         errors = self._connection.too_big()
         if len(errors) < transfer.MIN_ATTEMPTS:
             return None
-        error, traces = errors[0], self._connection.error_traces
+        error = errors[0]
+        traces = self._connection.error_traces
         sender = "server" if error.quote.target == self._client else "client"
-        what = f"large packets of the {sender} are lost, because it does not learn the MTU of the way"
+        what = f"large packets of the {sender} are lost, because it does not learn the MTU of the path"
         evidence = f"{error.sender} has refused the same segment {len(errors)} times as too big"
         remedy = f"let these ICMP errors pass to the {sender}, also in its own firewall"
         lost = self._failed(Step.MTU, "icmp_lost", what, evidence, remedy)
@@ -227,7 +242,9 @@ class TraceChecks:
             return lost
         dropped = next(filter(_is_dropped_by_operator, traces), None)
         if dropped is None or any(trace.has_passed for trace in traces):
-            return self._failed(Step.MTU, "icmp_lost", what, f"{evidence}: {self._story(traces[-1])}", remedy)
+            return self._failed(
+                Step.MTU, "icmp_lost", what, f"{evidence}: {self._describe(traces[-1])}", remedy
+            )
         assert lost.problem is not None
         self._findings.append(
             failed(Step.MTU, replace(lost.problem, severity=Severity.WARNING), is_seen=True)
@@ -243,10 +260,13 @@ class TraceChecks:
         attempts = self._connection.unacknowledged()
         if len(attempts) < transfer.MIN_ATTEMPTS or not self._connection.is_overdue:
             return None
-        trace, self._is_located = attempts[-1], False
+        trace = attempts[-1]
+        self._is_located = False
         sender = "client" if trace in self._connection.requests else "server"
         what = f"the handshake completes, but the data of the {sender} is never acknowledged"
-        evidence = f"the same {trace.first.data} bytes were sent {len(attempts)} times: {self._story(trace)}"
+        evidence = (
+            f"the same {trace.first.data} bytes were sent {len(attempts)} times: {self._describe(trace)}"
+        )
         remedy = (
             "the cause is unknown; if only large packets are lost, look for a smaller MTU on the way to "
             f"{trace.last.target.address}, and let its ICMP errors pass"
@@ -260,20 +280,23 @@ class TraceChecks:
         if self._is_routed or source == self._client.address:
             yield passed(Step.CLIENT_ADDRESS, "the servers see it as source address")
         else:
-            yield hidden_clients(str(self._service.key), self._story(self._request))
+            yield hidden_clients(str(self._service.key), self._describe(self._request))
 
     def _unanswered(self) -> Finding | None:
-        request, source = self._request, self._request.last.source.address
+        request = self._request
+        source = self._request.last.source.address
         is_fullnat = self._server is not None and self._server.forwarding is Forwarding.FNAT
         expected = self._service.local if is_fullnat and self._service.local else (self._client.address,)
         is_source_right = self._is_routed or source in expected or self._host.is_local(source)
-        if not is_source_right and (finding := self._misdirected(request, Change.SNAT, Change.NOTRACK)):
-            return finding
+        if not is_source_right:
+            finding = self._misdirected(request, Change.SNAT, Change.NOTRACK)
+            if finding:
+                return finding
         if not self._connection.is_tcp:
             return None  # it may need no answer
-        taken, own = (
-            self._host.route(request.last.target.address, how) for how in (self._arrival(request), None)
-        )
+        # If the packet took another route than this node's own packets, the routing policy is the cause.
+        taken = self._host.route(request.last.target.address, self._arrival(request))
+        own = self._host.route(request.last.target.address, None)
         self._is_located = taken is not None and str(taken) != str(own)
         what = "the requests leave this node, but " + (
             "the handshake does not complete" if self._is_routed else "no answer comes back"
@@ -284,13 +307,15 @@ class TraceChecks:
             remedy = f"unless {self._client.address} is forged, check the server's route back to it"
         if self._is_located:
             remedy = f"correct the routing policy: see `{self._route_command(request)}` and `ip rule`"
-        return self._failed(Step.SERVER, "no_answer", what, self._story(request), remedy)
+        return self._failed(Step.SERVER, "no_answer", what, self._describe(request), remedy)
 
     # ------------------------------------------------------------ packets that end on this node
 
     def _dropped(self, trace: Trace) -> Finding:
-        event, header = trace.events[-1], trace.last
-        source, target = header.source, header.target
+        event = trace.events[-1]
+        header = trace.last
+        source = header.source
+        target = header.target
         protocol = Protocol(header.protocol) if target.port else None
         packet = Packet(
             family=target.family, protocol=protocol, target=target.address, target_port=target.port
@@ -299,18 +324,18 @@ class TraceChecks:
             packet = replace(packet, source=source.address, source_port=source.port)
         table = Table(event.family, event.table)
         what = f"the firewall {'drops' if event.verdict == DROP else 'takes away'} {self._name(trace)}"
-        evidence = f"{rule_name(table, event.chain, event.handle)}: {self._story(trace)}"
+        evidence = f"{rule_name(table, event.chain, event.handle)}: {self._describe(trace)}"
         remedy = accepting_command(table, event.chain, packet)
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _beyond_limit(self, trace: Trace) -> Finding:
         what = "`max_connections` or `max_connection_rate` drops new connections"
         remedy = "`keepalive-ctl status` names the limit; raise it if these clients are to be served"
-        problem = Problem("limit_reached", what, str(self._service.key), self._story(trace), remedy)
+        problem = Problem("limit_reached", what, str(self._service.key), self._describe(trace), remedy)
         return failed(Step.FIREWALL, problem, is_seen=True)
 
     def _astray(self, trace: Trace) -> Finding:
-        """Explain a packet that no rule of the operator has dropped, but that has not gone its way."""
+        """Explain a packet that no rule of the operator has dropped, but that was not passed on correctly."""
         if finding := self._misdirected(trace, Change.NOTRACK, Change.DNAT, Change.REWRITE):
             return finding
         if trace.has_left and (finding := self._misdirected(trace, Change.SNAT)):
@@ -326,45 +351,56 @@ class TraceChecks:
         remedy = "compare `keepalive-ctl table` with the configuration; list the rules of iptables-legacy"
         if any(server.uthreshold for server in self._service.vs.real_servers):
             remedy = f"see whether `keepalive-ctl status` names servers at their `uthreshold`; else {remedy}"
-        return self._failed(Step.FORWARDING, "not_balanced", what, self._story(trace), remedy)
+        return self._failed(Step.FORWARDING, "not_balanced", what, self._describe(trace), remedy)
 
     def _misdirected(self, trace: Trace, *suspects: Change) -> Finding | None:
         needs_tracking = not self._checks.has_ipvs or bool(self._service.local)
         for change, name in self._changes(trace):
             if change in suspects and (needs_tracking or change is not Change.NOTRACK):
                 kind, text = MISDIRECTED[change]
-                what, remedy = f"{text} {self._name(trace)}", f"remove {name}, or exempt the service from it"
-                return self._failed(Step.FIREWALL, kind, what, self._story(trace), remedy)
+                what = f"{text} {self._name(trace)}"
+                remedy = f"remove {name}, or exempt the service from it"
+                return self._failed(Step.FIREWALL, kind, what, self._describe(trace), remedy)
         return None
 
     def _unrouted(self, trace: Trace) -> Finding:
         """Name the test of the kernel's routing that has failed."""
-        source, target, link = trace.last.source.address, trace.last.target.address, self._link(trace)
-        family, step, packets = trace.last.target.family, Step.ROUTE, self._name(trace)
+        source = trace.last.source.address
+        target = trace.last.target.address
+        link = self._link(trace)
+        family = trace.last.target.family
+        step = Step.ROUTE
+        packets = self._name(trace)
         if target.is_loopback:
-            kind, what = "loopback_server", f"the kernel does not route {packets} to a loopback address"
+            kind = "loopback_server"
+            what = f"the kernel does not route {packets} to a loopback address"
             remedy = "give the server an address of an interface"
         elif not self._host.is_local(target) and not forwards_from(family, link):
-            step, kind, what = Step.FORWARDING, "forwarding_off", f"{link} does not forward {packets}"
+            step = Step.FORWARDING
+            kind = "forwarding_off"
+            what = f"{link} does not forward {packets}"
             remedy = f"sysctl -w {dotted(FORWARDING[family])}=1"
             if family is Family.INET and link_setting(family, "all", "forwarding"):
                 remedy = sysctl_command(family, "forwarding", 1, link)
         elif self._host.is_local(source):
-            kind, what = "own_source", f"{packets} come through this node from its own address, {source}"
+            kind = "own_source"
+            what = f"{packets} come through this node from its own address, {source}"
             remedy = "on the server: ip route replace default via ROUTER"
             remedy += f"; or here: {sysctl_command(family, 'accept_local', 1, link)}"
         elif rp_filter_drops() > self._rp_filter_before and self._host.route(target) is not None:
-            kind, what = "rp_filter", f"rp_filter drops {packets}: the route to {source} is not on {link}"
+            kind = "rp_filter"
+            what = f"rp_filter drops {packets}: the route to {source} is not on {link}"
             remedy = f"add that route, or: {sysctl_command(family, 'rp_filter', 0, 'all', link)}"
         elif self._host.route(target, self._arrival(trace)) is not None:
-            step, kind = Step.FORWARDING, "cause_unknown"
+            step = Step.FORWARDING
+            kind = "cause_unknown"
             what = f"{packets} end on this node for an unknown reason"
             remedy = "the doctor cannot see into IPsec (`ip xfrm policy`), bridges (br_netfilter) and tc"
         else:
             kind = "no_route_to_client" if target == self._client.address else "no_route"
             what = f"this node has no route for {packets}"
             remedy = f"add a route, or correct `ip rule`, until `{self._route_command(trace)}` finds one"
-        return self._failed(step, kind, what, self._story(trace), remedy)
+        return self._failed(step, kind, what, self._describe(trace), remedy)
 
     # ------------------------------------------------------------ texts
 
@@ -400,12 +436,14 @@ class TraceChecks:
                     if rule.handle == event.handle and (change := change_of(rule)):
                         yield change, rule_name(table, event.chain, rule.handle)
 
-    def _story(self, trace: Trace) -> str:
+    def _describe(self, trace: Trace) -> str:
+        """Describe a packet's passage in words, as the evidence of a problem."""
         parts = [f"{_ends_of(trace.first)} came in on {self._link(trace)}"]
         parts += [f"{name} {change.value}" for change, name in self._changes(trace)][:MAX_RULE_NAMES]
-        if trace.last[1:3] != trace.first[1:3]:
+        if (trace.last.source, trace.last.target) != (trace.first.source, trace.first.target):
             parts.append(f"it became {_ends_of(trace.last)}")
-        side, _, hook = (trace.places or ["first_prerouting"])[-1].partition("_")
+        last_position = trace.places[-1] if trace.places else "first_prerouting"
+        side, _, hook = last_position.partition("_")
         if trace.has_left:
             route = self._host.route(trace.last.target.address, self._arrival(trace))
             parts.append(f"it left by the route {route}" if route and not self._is_routed else "it left")

@@ -17,34 +17,35 @@ AT_ONCE: Final = 0.3  # s after its last data, in which a client that closes has
 
 
 def _is_after(number: int, other: int) -> bool:
+    """Compare two sequence numbers of TCP, which wrap around."""
     return 0 < (number - other) % (1 << 32) < 1 << 31
 
 
 def has_data(sent: Sequence[Trace]) -> bool:
-    return any(each.first.data for each in sent)
+    return any(packet.first.data for packet in sent)
 
 
 def acknowledged_bytes(sent: Sequence[Trace]) -> int:
     """Return how much a client has acknowledged since its handshake. A FIN counts as one byte."""
-    numbers = [each.first.acknowledged for each in sent if each.first.flags & ACK]
+    numbers = [packet.first.acknowledged for packet in sent if packet.first.flags & ACK]
     later = [number for number in numbers if _is_after(number, numbers[0])]
     return max(((number - numbers[0]) % (1 << 32) for number in later), default=0)
 
 
 def has_acknowledged(sent: Sequence[Trace], sequence: int) -> bool:
-    return any(each.first.flags & ACK and _is_after(each.first.acknowledged, sequence) for each in sent)
+    return any(packet.first.flags & ACK and _is_after(packet.first.acknowledged, sequence) for packet in sent)
 
 
 def unacknowledged(sent: Sequence[Trace], received: Sequence[Trace]) -> list[Trace]:
     """Return the attempts to send the last segment with data, unless it was acknowledged."""
-    segments = [each for each in sent if each.first.data and not each.first.flags & (SYN | RST)]
+    segments = [packet for packet in sent if packet.first.data and not packet.first.flags & (SYN | RST)]
     if not segments:
         return []
     start = segments[-1].first.sequence
     # `last` has the numbers as the sender gets them, after any translation.
-    if any(each.last.flags & ACK and _is_after(each.last.acknowledged, start) for each in received):
+    if any(packet.last.flags & ACK and _is_after(packet.last.acknowledged, start) for packet in received):
         return []
-    attempts = [each for each in segments if each.first.sequence == start]
+    attempts = [packet for packet in segments if packet.first.sequence == start]
     return attempts if received or not _has_got_more(attempts[-1], sent) else []
 
 
@@ -56,21 +57,26 @@ def _has_got_more(attempt: Trace, sent: Sequence[Trace]) -> bool:
 def is_one_way(requests: Sequence[Trace], answers: Sequence[Trace]) -> bool:
     """Tell whether the client has sent data and closed at once, and then the server has closed too, as with
     syslog. An application that hangs does not close, and a client that gives up has waited."""
-    with_data = [each for each in requests if each.first.data]
-    fin = next((each for each in requests if each.first.flags & FIN), None)
+    with_data = [packet for packet in requests if packet.first.data]
+    fin = next((packet for packet in requests if packet.first.flags & FIN), None)
     if fin is None or not with_data or fin.seen_at - with_data[-1].seen_at > AT_ONCE:
         return False
     is_client_first = acknowledged_bytes(requests[: requests.index(fin) + 1]) == 0
     # With DR and TUN, only the client's acknowledgement shows the server's FIN.
-    has_server_closed = any(each.first.flags & FIN for each in answers) or acknowledged_bytes(requests) == 1
+    has_server_closed = (
+        any(packet.first.flags & FIN for packet in answers) or acknowledged_bytes(requests) == 1
+    )
     return is_client_first and has_server_closed and not has_data(answers)
 
 
 def is_closed_unanswered(requests: Sequence[Trace], answers: Sequence[Trace]) -> bool:
     """Tell whether the client has sent data, and the server has closed first and without any."""
-    server, client = (
-        next((each for each in side if each.first.flags & (FIN | RST)), None) for side in (answers, requests)
-    )
-    if server is None or not has_data(requests) or (client is not None and client.seen_at < server.seen_at):
+    server_close = next((trace for trace in answers if trace.first.flags & (FIN | RST)), None)
+    client_close = next((trace for trace in requests if trace.first.flags & (FIN | RST)), None)
+    if (
+        server_close is None
+        or not has_data(requests)
+        or (client_close is not None and client_close.seen_at < server_close.seen_at)
+    ):
         return False
-    return not _is_after(server.first.sequence, answers[0].first.sequence + 1) and not has_data(answers)
+    return not _is_after(server_close.first.sequence, answers[0].first.sequence + 1) and not has_data(answers)

@@ -1,4 +1,8 @@
-"""Watch the connections of real clients to some services, and sort their traced packets."""
+"""Watches real clients of some services, and groups their traced packets into connections.
+
+A trace is the passage of one packet through the hooks of netfilter. The doctor calls `watch`, and
+`trace_checks` evaluates each connection.
+"""
 
 from __future__ import annotations
 
@@ -26,16 +30,15 @@ SYN_REPEAT_MARGIN: Final = 0.25  # s; a client repeats a lost SYN after 1 s, whi
 
 @dataclass(slots=True)
 class Connection:
-    """`is_overdue`: it has had the time for an answer, and no packet of it was missed. `is_latecomer`: no
-    packet was missed, but the watch ended before that time and before the connection did. `errors` quote its
-    packets, and `error_traces` show what became of errors between the same hosts."""
+    """The traces of one client's connection."""
 
     service: Service
     requests: list[Trace]
     answers: list[Trace] = field(default_factory=list)
-    is_overdue: bool = False
-    errors: list[IcmpError] = field(default_factory=list)
-    error_traces: list[Trace] = field(default_factory=list)
+    is_overdue: bool = False  # it has had the time for an answer, and no packet of it was missed
+    errors: list[IcmpError] = field(default_factory=list)  # the ICMP errors that quote its packets
+    error_traces: list[Trace] = field(default_factory=list)  # of the ICMP errors between the same hosts
+    # No packet was missed, but the watch ended before the time for an answer, and before the connection did.
     is_latecomer: bool = False
 
     @property
@@ -50,21 +53,24 @@ class Connection:
     def is_complete(self) -> bool:
         if self.is_tcp:
             return any(
-                each.has_passed and each.first.flags & (SYN | ACK | RST) == ACK for each in self.requests
+                packet.has_passed and packet.first.flags & (SYN | ACK | RST) == ACK
+                for packet in self.requests
             )
         return any(map(self.is_right_answer, self.answers))
 
     def unacknowledged(self) -> list[Trace]:
         """Return the attempts of either side to send the data at which it is held up."""
-        sides = (self.requests, self.answers), (self.answers, self.requests)
-        return max((transfer.unacknowledged(*each) for each in sides), key=len)
+        of_client = transfer.unacknowledged(self.requests, self.answers)
+        of_server = transfer.unacknowledged(self.answers, self.requests)
+        return max(of_client, of_server, key=len)
 
     def too_big(self) -> list[IcmpError]:
         """Return the errors about the segment that was refused most often for its size, and never arrived."""
         lost = [error for error in self.errors if error.is_too_big and not self._has_arrived(error)]
-        for sequence, _ in Counter(error.quote.sequence for error in lost).most_common(1):
-            return [error for error in lost if error.quote.sequence == sequence]
-        return []
+        if not lost:
+            return []
+        sequence, _ = Counter(error.quote.sequence for error in lost).most_common(1)[0]
+        return [error for error in lost if error.quote.sequence == sequence]
 
     def _has_arrived(self, error: IcmpError) -> bool:
         if not self.is_tcp:
@@ -104,7 +110,7 @@ class Connection:
 
     @property
     def has_ended(self) -> bool:
-        return any(each.first.flags & (FIN | RST) for each in self.answers)
+        return any(packet.first.flags & (FIN | RST) for packet in self.answers)
 
     @property
     def is_settled(self) -> bool:
@@ -119,11 +125,11 @@ class Connection:
         """Return a packet that a rule has ended, and of which no repetition has passed. The end of a
         connection does not count: firewalls rightly drop what comes late."""
         for traces in (self.requests, self.answers):
-            passed = {(each.first.flags, each.first.sequence) for each in traces if each.has_passed}
-            for each in traces:
-                is_lost = (each.first.flags, each.first.sequence) not in passed
-                if each.is_ended_by_rule and is_lost and not each.first.flags & (FIN | RST):
-                    return each
+            passed = {(packet.first.flags, packet.first.sequence) for packet in traces if packet.has_passed}
+            for packet in traces:
+                is_lost = (packet.first.flags, packet.first.sequence) not in passed
+                if packet.is_ended_by_rule and is_lost and not packet.first.flags & (FIN | RST):
+                    return packet
         return None
 
 
@@ -139,31 +145,36 @@ def watch(
     twice as long while data is being repeated. `meanwhile` is called after each reading. `wants_more`
     prolongs the time for further clients beyond WINDOW, but not beyond `wait`."""
     with contextlib.closing(tracer), contextlib.closing(ErrorListener()) as errors:
-        end, seen = time.monotonic() + wait, list[Connection]()
+        end = time.monotonic() + wait
+        seen = list[Connection]()
         window_end = math.inf
-        while tracer.is_complete and (now := time.monotonic()) < end:
-            if now >= window_end and not wants_more(seen):
+        while tracer.is_complete:
+            now = time.monotonic()
+            if now >= end or (now >= window_end and not wants_more(seen)):
                 break
             tracer.read(0.1)
             meanwhile()
             seen = _with_errors(tracer.traces.all, services, errors)
-            if len({each.service.key for each in seen}) == len(services):
+            if len({connection.service.key for connection in seen}) == len(services):
                 window_end = min(window_end, now + WINDOW)
         timeout += SYN_REPEAT_MARGIN
         end = time.monotonic() + timeout
-        while tracer.is_complete and not all(each.is_settled for each in seen):
-            is_repeating = any(1 < each.attempts < transfer.MIN_ATTEMPTS for each in seen)
-            if time.monotonic() >= end + timeout * is_repeating:
+        while tracer.is_complete and not all(connection.is_settled for connection in seen):
+            is_repeating = any(1 < connection.attempts < transfer.MIN_ATTEMPTS for connection in seen)
+            deadline = end + timeout if is_repeating else end
+            if time.monotonic() >= deadline:
                 break
             tracer.read(0.1)
             meanwhile()
             seen = _with_errors(tracer.traces.all, services, errors)[: len(seen)]
         tracer.finish()
         seen = _with_errors(tracer.traces.all, services, errors)
-    for each in seen:
-        began = next((trace.seen_at for trace in each.requests if not is_held_back(trace)), math.inf)
-        each.is_overdue = tracer.is_complete and time.monotonic() - began >= timeout
-        each.is_latecomer = tracer.is_complete and not each.is_overdue and not each.has_ended
+    for connection in seen:
+        began = next((trace.seen_at for trace in connection.requests if not is_held_back(trace)), math.inf)
+        connection.is_overdue = tracer.is_complete and time.monotonic() - began >= timeout
+        connection.is_latecomer = (
+            tracer.is_complete and not connection.is_overdue and not connection.has_ended
+        )
     return seen
 
 
@@ -186,20 +197,23 @@ def _with_errors(
 
 
 def is_held_back(trace: Trace) -> bool:
-    """Return whether session replication has dropped a packet, to put its entry right for the retransmit."""
+    """Return whether session replication has dropped a packet on purpose, to correct its entry before the
+    client retransmits."""
     return trace.is_ended_by_rule and trace.events[-1].table == REPLICATION_TABLE
 
 
 def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Connection]:
-    """Sort the packets by connection. A client that is redispatched has one with each server."""
+    """Group the traces by connection. A client that is redispatched has one with each server."""
     attempts: list[Connection] = []
     by_ends: dict[tuple[Endpoint, Endpoint], Connection] = {}
     by_answer: dict[tuple[Endpoint | None, Endpoint], Connection] = {}
     for trace in traces:
-        source, target = trace.first.source, trace.first.target
+        source = trace.first.source
+        target = trace.first.target
         if trace.places == ["first_ingress"] and not trace.is_ended_by_rule:
             continue  # a bridge, a VLAN or a flowtable has taken it
-        if (connection := by_ends.get((source, target))) and _is_redispatched(trace, connection):
+        connection = by_ends.get((source, target))
+        if connection and _is_redispatched(trace, connection):
             connection = by_ends[source, target] = Connection(connection.service, [trace])
             attempts.append(connection)
         elif connection:
@@ -207,11 +221,12 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
         elif connection := by_answer.get((source, target)) or by_answer.get((None, target)):
             connection.answers.append(trace)
             continue
-        elif service := next((each for each in services if _begins(trace, each)), None):
+        elif service := next((candidate for candidate in services if _begins(trace, candidate)), None):
             connection = by_ends[source, target] = Connection(service, [trace])
             attempts.append(connection)
         else:
             continue
+        # An answer is recognized by the translated ends of the request, or by the client alone.
         by_answer[None, source] = by_answer[trace.last.target, trace.last.source] = connection
     return attempts
 
@@ -226,7 +241,8 @@ def _is_redispatched(trace: Trace, connection: Connection) -> bool:
 
 
 def _begins(trace: Trace, service: Service) -> bool:
-    key, header = service.key, trace.first
+    key = service.key
+    header = trace.first
     if header.target.family is not key.family or header.flags & ACK:
         return False
     if key.endpoint is None:
