@@ -4,8 +4,8 @@ A failure undoes the change on this node, and ends a rollout. Otherwise the same
 and all of them would fail at the same moment.
 
 `trial.NodeTrial` calls `judge_change` with two views of the node. Each function `_of_...` yields the findings
-about one subject. A critical finding is a failure, and any other is reported as not verified. The *place* of
-a problem is its location, such as a service. A *retained* server stays in service although its pool no
+about one subject. A critical finding is a failure, and any other is reported as not verified. The *places* of
+a problem are its locations, such as services. A *retained* server stays in service although its pool no
 longer lists it. A client is *barred* if an access list denies it.
 
 A rollback cures only what the change has caused. So a fault that was there before does not count. Neither
@@ -73,7 +73,7 @@ def judge_change(before: NodeView, after: NodeView) -> Judgement:
             failures.append(weighed)
         else:
             unverified.append(weighed)
-    names = _names_by_place({**after.services, **before.services}) if findings else {}
+    names = _names_by_location({**after.services, **before.services}) if findings else {}
     return Judgement(
         [_with_names(problem, names) for problem in merged(failures)],
         [_with_names(problem, names) for problem in merged(unverified)],
@@ -81,7 +81,7 @@ def judge_change(before: NodeView, after: NodeView) -> Judgement:
     )
 
 
-def _names_by_place(services: Mapping[ServiceKey, ServiceView]) -> dict[str, set[str]]:
+def _names_by_location(services: Mapping[ServiceKey, ServiceView]) -> dict[str, set[str]]:
     names: dict[str, set[str]] = {}
     for key, service in services.items():
         if service.name:
@@ -93,11 +93,13 @@ def _names_by_place(services: Mapping[ServiceKey, ServiceView]) -> dict[str, set
 
 def _with_names(problem: Problem, names: Mapping[str, set[str]]) -> Problem:
     """Spell out its places for people. `all_places` stays as `expected_problem` takes it."""
-    places = sorted(problem.all_places, key=lambda place: (not problem.has_first_place(place), place))
+    places = sorted(
+        problem.all_places, key=lambda location: (not problem.has_first_place(location), location)
+    )
     labels = []
-    for place in places[:MAX_NAMED]:
-        own = sorted(names.get(service_in(place), ()))[:MAX_NAMED]
-        labels.append(f"{place} ({', '.join(own)})" if own else place)
+    for location in places[:MAX_NAMED]:
+        own = sorted(names.get(service_in(location), ()))[:MAX_NAMED]
+        labels.append(f"{location} ({', '.join(own)})" if own else location)
     more = f" and {len(places) - MAX_NAMED} more" if len(places) > MAX_NAMED else ""
     return replace(problem, where=", ".join(labels) + more, places=problem.all_places)
 
@@ -612,11 +614,13 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 
 
 def _of_sources(after: NodeView) -> Iterator[Problem]:
-    for place, failure in after.unanswered.items():
+    for location, failure in after.unanswered.items():
         if failure is not None and (after.age >= ANSWER_TIME or after.is_overdue):
             yield _critical(failure)
         elif after.is_overdue:
-            yield _critical(Problem("verdict_open", "has not answered", place, remedy="check that it runs"))
+            yield _critical(
+                Problem("verdict_open", "has not answered", location, remedy="check that it runs")
+            )
 
 
 def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
@@ -631,15 +635,15 @@ def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
 
 def _new_critical_problems(before: Iterable[Problem], after: Iterable[Problem]) -> Iterator[Problem]:
     known_places: set[tuple[str, str]] = set()
-    known_evidence = set()  # a place can be a line of the file, which moves
+    known_evidence = set()  # a location can be a line of the file, which moves
     for problem in before:
         if problem.severity is Severity.CRITICAL:
-            known_places.update((problem.kind, place) for place in problem.all_places)
+            known_places.update((problem.kind, location) for location in problem.all_places)
             known_evidence.add((problem.kind, problem.evidence, len(problem.all_places)))
     for problem in after:
         if problem.severity is not Severity.CRITICAL or problem.kind in JUDGED_BY_SERVICE:
             continue
         if problem.evidence and (problem.kind, problem.evidence, len(problem.all_places)) in known_evidence:
             continue
-        if any((problem.kind, place) not in known_places for place in problem.all_places):
+        if any((problem.kind, location) not in known_places for location in problem.all_places):
             yield problem

@@ -38,7 +38,7 @@ Ask = Callable[[], Awaitable[Problem | None]]  # None: it has answered
 class ChangedSources:
     """The name servers and members of etcd that one trial has to ask.
 
-    `unanswered` has those that have not answered yet, each with its last failure. Its key is the *place*,
+    `unanswered` has those that have not answered yet, each with its last failure. Its key is the *location*,
     the text by which a problem names the source."""
 
     def __init__(self, look_up: LookUp, open_gateway: OpenGateway) -> None:
@@ -51,25 +51,25 @@ class ChangedSources:
         """Choose the sources to ask. Both configurations are as written, without the servers from DNS."""
         for question, former in _changed_questions(before, after):
             servers = " ".join(map(str, question.nameservers))
-            place = f"nameserver {servers}" if servers else HOST_SERVERS
-            if former is not None or place not in self._asks:
-                self._asks[place] = partial(self._ask_name_server, place, question, former)
+            location = f"nameserver {servers}" if servers else HOST_SERVERS
+            if former is not None or location not in self._asks:
+                self._asks[location] = partial(self._ask_name_server, location, question, former)
         for block in _changed_connections(cluster_of(before.extensions), cluster_of(after.extensions)):
-            place = f"endpoint {' '.join(block.endpoints)}"
-            self._asks[place] = partial(self._ask_etcd, place, block)
+            location = f"endpoint {' '.join(block.endpoints)}"
+            self._asks[location] = partial(self._ask_etcd, location, block)
         self.unanswered = dict.fromkeys(self._asks)
 
     async def keep_asking(self) -> None:
         await asyncio.gather(*map(self._ask_until_answered, self._asks))
 
-    async def _ask_until_answered(self, place: str) -> None:
-        while failure := await self._asks[place]():
-            self.unanswered[place] = failure
+    async def _ask_until_answered(self, location: str) -> None:
+        while failure := await self._asks[location]():
+            self.unanswered[location] = failure
             await asyncio.sleep(ASK_INTERVAL)
-        del self.unanswered[place]
+        del self.unanswered[location]
 
     async def _ask_name_server(
-        self, place: str, question: Question, former: Question | None
+        self, location: str, question: Question, former: Question | None
     ) -> Problem | None:
         """That the name does not exist is an answer too, unless the former name servers have it."""
         try:
@@ -77,11 +77,11 @@ class ChangedSources:
         except LookupFailed as failure:
             if not failure.cause.is_denial:
                 return Problem(
-                    "dns_failed", "gives no usable answer", place, str(failure), NAME_SERVER_REMEDY
+                    "dns_failed", "gives no usable answer", location, str(failure), NAME_SERVER_REMEDY
                 )
             if former is not None and await self._has_records(former):
                 what = f"denies {question.name}, which the former name servers have"
-                return Problem("dns_failed", what, place, str(failure), RECORDS_REMEDY)
+                return Problem("dns_failed", what, location, str(failure), RECORDS_REMEDY)
         return None
 
     async def _has_records(self, question: Question) -> bool:
@@ -90,14 +90,14 @@ class ChangedSources:
             return True
         return False
 
-    async def _ask_etcd(self, place: str, block: Cluster) -> Problem | None:
+    async def _ask_etcd(self, location: str, block: Cluster) -> Problem | None:
         """Read a key of the cluster, which also tries the certificates and the password."""
         gateway = self._open_gateway(block)
         try:
             await EtcdClient(gateway, f"{PREFIX}{block.name}/").get(REPAIR_KEY)
         except EtcdError as error:
             what, remedy = explain(str(error))
-            return Problem("etcd_unreachable", what, place, str(error), remedy)
+            return Problem("etcd_unreachable", what, location, str(error), remedy)
         finally:
             await gateway.close()
         return None

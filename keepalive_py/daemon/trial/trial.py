@@ -303,7 +303,9 @@ def _result_of(judgement: Judgement, *limits: str) -> TrialResult:
         lines = dict.fromkeys(map(_expecting_line, judgement.failures[:MAX_REPORTED]))
         consent = f"If this is meant, repeat with `--accept`, or add {' and '.join(lines)} to global_defs"
         shown = judgement.failures[:MAX_REPORTED]
-        effects = tuple((problem.kind, place) for problem in shown for place in sorted(problem.all_places))
+        effects = tuple(
+            (problem.kind, location) for problem in shown for location in sorted(problem.all_places)
+        )
         return TrialResult(failure=". ".join((*_first_lines(causes), consent)), effects=effects)
     return TrialResult(unverified=(*_first_lines(list(map(str, judgement.unverified))), *limits))
 
@@ -311,7 +313,7 @@ def _result_of(judgement: Judgement, *limits: str) -> TrialResult:
 def _expecting_line(problem: Problem) -> str:
     """Return the line of the configuration that lets this failure pass."""
     places = sorted(problem.all_places - {""})
-    named = [f'"{place}"' for place in places] if len(places) <= MAX_REPORTED else []
+    named = [f'"{location}"' for location in places] if len(places) <= MAX_REPORTED else []
     return f"`{' '.join(('expected_problem', problem.kind, *named))}`"
 
 
