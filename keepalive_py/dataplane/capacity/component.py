@@ -225,7 +225,7 @@ class Capacity(Component):
             return None
         is_filling = self._schedule.may_run_out_of_ports(usage.entries)
         classifier = await self._make_classifier()
-        sample, cost = await self._in_thread(partial(kernel.survey_sample, classifier))
+        sample, cost = await self._in_thread(partial(kernel.survey_sample, classifier, is_fine=is_filling))
         self._schedule.note_sample(time.monotonic(), cost, usage.entries, most_used_ports(sample))
         # Counting all entries takes seconds, in which the ports could run out before they get relief.
         must_hurry = relief.can_free_ports(sample) or (is_filling and not self._has_unexplained_drops())

@@ -34,6 +34,7 @@ from keepalive_py.sessions.port_usage import AddressUsage, address_usage, may_be
 # A sample has one entry in a hundred, within these bounds.
 MIN_SAMPLE_SIZE: Final = 2000
 MAX_SAMPLE_SIZE: Final = 20_000
+FINE_SAMPLE_SIZE: Final = 6000  # the lower bound while ports are about to run out
 # Entries are deleted in batches while the table is read, so that none has time to become busy again.
 DELETION_BATCH_SIZE: Final = 200
 
@@ -59,9 +60,10 @@ def read_and_grow(memory_percent: int) -> tuple[Usage, str]:
     return Usage(entries, size.limit, conntrack.read_failures()), remedy
 
 
-def survey_sample(classifier: Classifier) -> Survey:
+def survey_sample(classifier: Classifier, *, is_fine: bool = False) -> Survey:
     entries, limit = sessions.conntrack_entries()
-    size = min(max(MIN_SAMPLE_SIZE, entries // 100), MAX_SAMPLE_SIZE)
+    least = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
+    size = min(max(least, entries // 100), MAX_SAMPLE_SIZE)
     # No service should pay for entries that have expired.
     sample, scale = sessions.sample_entries(size, must_sweep=entries >= PRESSURE_RATIO * limit)
     return count_entries(map(classifier.classify, sample), limit, scale)

@@ -8,7 +8,7 @@ from typing import Final
 
 from keepalive_py.dataplane.capacity.census import Census, Survey, describe_service
 from keepalive_py.dataplane.capacity.entries import Service
-from keepalive_py.dataplane.capacity.relief import PRESSURE_RATIO, Shortening
+from keepalive_py.dataplane.capacity.relief import PORTS_PRESSURE_RATIO, PRESSURE_RATIO, Shortening
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend
 from keepalive_py.problem import Problem, Severity
 
@@ -21,9 +21,6 @@ FULL_RATIO: Final = 0.99  # at which we assume drops if the kernel has no counte
 HOLD_TIME: Final = 5.0  # s for which a problem outlasts its last sign
 ENDED_TIME: Final = 120.0  # s for which ended connections are a problem, so that an alert can fire
 MORE_ADDRESSES: Final = "add addresses to its local_address_group"
-FORECAST: Final = (
-    f"from {PRESSURE_RATIO:.0%} its heaviest users get shorter timeouts, which delays some of their clients"
-)
 
 
 class Shortage:
@@ -154,6 +151,8 @@ def _name_largest_user(census: Census) -> list[str]:
 
 
 def _forecast(trend: Trend, resource: str) -> list[str]:
+    ratio = PRESSURE_RATIO if resource == CONNTRACK else PORTS_PRESSURE_RATIO
+    forecast = f"from {ratio:.0%} its heaviest users get shorter timeouts, which delays some of their clients"
     if is_filling(trend, resource):
-        return ["at this rate there is no room in a minute", FORECAST]
-    return [FORECAST]
+        return ["at this rate there is no room in a minute", forecast]
+    return [forecast]

@@ -34,7 +34,10 @@ from keepalive_py.dataplane.capacity.census import Census, Survey
 from keepalive_py.dataplane.capacity.entries import Entry, Kind, PortRange, Service
 from keepalive_py.dataplane.session_rules.timeouts import SHORT_TIMEOUTS
 
-PRESSURE_RATIO: Final = 0.9  # of a resource; below it nothing is shortened or deleted
+PRESSURE_RATIO: Final = 0.9  # of the table; below it nothing is shortened or deleted
+# The same for a range of ports. The kernel tries only some hundred ports for a connection, and so begins to
+# drop connections when the range is little more than this full.
+PORTS_PRESSURE_RATIO: Final = 0.85
 EXHAUSTED_RATIO: Final = 0.95  # of a range of ports, from which the kernel often finds no free one
 RELAXED_RATIO: Final = 0.8  # timeouts get longer again if the use is expected to stay below this
 CURE_RATIO: Final = 0.1  # a remedy must free this share of the resource
@@ -88,7 +91,26 @@ def choose_reliefs(
         # an exact count can show the range, while an estimate is enough for shorter timeouts.
         is_fullest = survey.is_exact and census.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
         reliefs.append(_choose(census, ports, port_drops and is_fullest, established_idle_time))
-    return [relief for relief in reliefs if relief is not None]
+    chosen = [relief for relief in reliefs if relief is not None]
+    return chosen + _reliefs_in_advance(chosen, ranges)
+
+
+def _reliefs_in_advance(chosen: list[Relief], ranges: Mapping[PortRange, Census]) -> list[Relief]:
+    """Extend the remedies for ports to the other ranges that the same services have nearly filled.
+
+    The ranges of a service fill together, and the others could run out while entries of the first are being
+    deleted. Those services get the shorter timeout in all their ranges anyway."""
+    for_ports = [relief for relief in chosen if relief.ports is not None and relief.kind is Kind.TRANSIENT]
+    relieved = {relief.ports for relief in chosen}
+    further = []
+    for ports, census in ranges.items():
+        if ports in relieved or census.ratio < PORTS_PRESSURE_RATIO - CURE_RATIO:
+            continue
+        payers = _heavy_users(census, is_dropping=False)
+        fitting = [relief for relief in for_ports if payers and payers <= relief.services]
+        if fitting:
+            further.append(fitting[0]._replace(services=payers, ports=ports))
+    return further
 
 
 def can_free_ports(sample: Survey) -> bool:
@@ -107,7 +129,7 @@ def _choose(
     census: Census, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
 ) -> Relief | None:
     is_table = ports is None  # the kernel replaces entries only when the table is full, and not to get a port
-    if census.ratio < PRESSURE_RATIO:
+    if census.ratio < (PRESSURE_RATIO if is_table else PORTS_PRESSURE_RATIO):
         return None
     if is_table and census.foreign_replaceable >= FLOOD_RATIO * census.limit:
         return None

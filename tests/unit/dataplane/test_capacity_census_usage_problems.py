@@ -15,6 +15,7 @@ from keepalive_py.sessions.port_usage import AddressUsage
 
 WEB, DNS = ("web",), ("dns",)
 COUNTERS = {"drop": 0}
+FORECAST = "its heaviest users get shorter timeouts, which delays some of their clients"
 
 
 def ports(local=1, server=1, size=64_512):
@@ -194,7 +195,7 @@ def test_the_drops_of_the_table_are_those_that_lacking_ports_do_not_explain(
 def test_a_level_table_without_known_users_has_only_the_forecast(survey):
     trend = trend_of(Usage(85, 100))
     (problem,) = problems.table_problems(shortage_after(CONNTRACK, trend), 2000, trend, survey, "a remedy")
-    assert problem.evidence == f"85 of at most 100 entries; {problems.FORECAST}"
+    assert problem.evidence == f"85 of at most 100 entries; from 90% {FORECAST}"
 
 
 @pytest.mark.parametrize(
@@ -221,7 +222,7 @@ def test_shorter_timeouts_are_forecast_only_where_there_is_a_survey():
     shortage = shortage_after(PORTS, trend)
     (with_survey,) = problems.port_problems(shortage, 2000, trend, survey)
     (without,) = problems.port_problems(shortage, 2000, trend, None)
-    assert with_survey.evidence == f"{without.evidence}; web has 100% of them; {problems.FORECAST}"
+    assert with_survey.evidence == f"{without.evidence}; web has 100% of them; from 85% {FORECAST}"
 
 
 def test_what_a_service_pays_is_told_with_the_remedy_of_its_resource():

@@ -120,6 +120,14 @@ def test_a_range_of_ports_is_relieved_alone_and_not_by_a_coarse_sample():
     assert choose(transient(WEB, 95, 20, ports=large), limit=10**6, scale=660.0) == []
 
 
+def test_the_other_crowded_ranges_of_a_service_are_relieved_in_the_same_pass():
+    full = transient(WEB, 86, 20, ports=RANGE)
+    both = shorten(15, WEB, ports=RANGE) + shorten(15, WEB, ports=OTHER_RANGE)
+    assert choose(full + transient(WEB, 80, 20, ports=OTHER_RANGE), limit=10_000) == both
+    assert choose(full + transient(WEB, 70, 20, ports=OTHER_RANGE), limit=10_000) == both[:1]
+    assert choose(transient(WEB, 84, 20, ports=RANGE), limit=10_000) == []
+
+
 def test_a_fine_sample_shortens_timeouts_and_ends_no_established_connection():
     large = RANGE._replace(size=64_512)
     assert choose(transient(WEB, 950, 20, ports=large), limit=10**6, scale=66.0) == shorten(
