@@ -117,6 +117,7 @@ class Hooks:
 
     RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
+    LATE_ANSWERS = _at(PREROUTING, -180, FILTER, TIMEOUTS, "notes a server that answers a SYN too late")
     LOG_ENDS = _at(PREROUTING, -170, FILTER, CONNECTION_LOG_TABLE, "reports the end of a connection")
     LIMITS_EARLY = _at(PREROUTING, -161, FILTER, LIMITS_TABLE, "drops SYNs at a limit, notes stray ends")
     PROXY_CHOICE = _at(PREROUTING, -160, FILTER, SYN_PROXY, "chooses the packets for the SYN proxy")

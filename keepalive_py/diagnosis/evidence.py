@@ -64,6 +64,8 @@ class Evidence:
         if not sighting.has_handshake:
             working.update(self.new)
         clients = {client for client, _ in working}
+        if sighting.is_abandoned and not self._has_failed_repeatedly(sighting, working):
+            return False  # the network may have lost this one SYN
         if sighting.may_be_forged:
             # Behind a carrier's NAT, a scanner shares its address with clients that are served.
             return sighting.client not in clients and self.is_real(sighting.client, may_be_forged=True)
@@ -72,6 +74,12 @@ class Evidence:
         servers = {server for _, server in working}
         is_server_lost = sighting.server is not None and sighting.server not in servers
         return not working or is_server_lost or sighting.client in clients
+
+    def _has_failed_repeatedly(
+        self, sighting: Sighting, working: Collection[tuple[Address, Server | None]]
+    ) -> bool:
+        failures = sum(other.server == sighting.server and bool(other.kind) for other in self.sightings)
+        return failures > 1 and all(server != sighting.server for _, server in working)
 
 
 def _is_working(other: Sighting, failing: Sighting) -> bool:

@@ -4,19 +4,24 @@ The diagnosis and trials recognize a broken path by an entry that stays in the s
 `redispatch`, the nftables dataplane gives such an entry only a second or two, and the client then connects to
 another server (`session_rules.syn_timeouts`). An answered entry lasts much longer. So a short-lived entry
 that is missing from the next sample has got no answer.
+
+Each such entry stands for one SYN, which the network may simply have lost. So they count only when a server
+has left several unanswered, and has completed no handshake in between.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import Final
 
 from keepalive_py.dataplane.session_rules.syn_timeouts import SECOND_TIMEOUT
-from keepalive_py.diagnosis.half_open import SAMPLE_SIZE, Connection, connection_of
+from keepalive_py.diagnosis.half_open import SAMPLE_SIZE, UNPROVEN, Connection, connection_of, target_of
 from keepalive_py.diagnosis.handshake_counts import STEADY_PART
 from keepalive_py.sessions.model import Session
 
 MEMORY_TIME: Final = 120.0  # s; the kernel's default for an unanswered SYN
+MIN_EXPIRED: Final = 3  # entries of one server
 
 
 class ExpiredSyns:
@@ -30,9 +35,14 @@ class ExpiredSyns:
     def add_to(self, sample: Sequence[Session], now: float) -> list[Session]:
         """Return the sample, followed by the unanswered entries that have expired since earlier samples."""
         present = set(map(connection_of, sample))
+        working = {target_of(session) for session in sample if self._is_newly_completed(session)}
         expired = {}
         for connection, (session, seen_at) in self._unanswered.items():
-            if connection not in present and now - seen_at < MEMORY_TIME:
+            if (
+                connection not in present
+                and target_of(session) not in working
+                and now - seen_at < MEMORY_TIME
+            ):
                 expired[connection] = (session, seen_at)
         newest = list(expired.items())[-SAMPLE_SIZE:]
 
@@ -42,13 +52,22 @@ class ExpiredSyns:
                 unanswered[connection_of(session)] = (session, now)
         self._unanswered = unanswered
         self._previous_sample = present
-        return [*sample, *(session for _, (session, _) in newest)]
+
+        sessions = [session for _, (session, _) in newest]
+        counts = Counter(map(target_of, sessions))
+        return [*sample, *(session for session in sessions if counts[target_of(session)] >= MIN_EXPIRED)]
 
     def keep_only(self, matters: Callable[[Session], bool]) -> None:
         """Forget the other entries, such as those of a server that gets no more clients."""
         self._unanswered = {
             connection: entry for connection, entry in self._unanswered.items() if matters(entry[0])
         }
+
+    def _is_newly_completed(self, session: Session) -> bool:
+        if session.state in UNPROVEN:
+            return False
+        connection = connection_of(session)
+        return connection not in self._previous_sample or connection in self._unanswered
 
     def _is_short_lived(self, session: Session) -> bool:
         """An entry with the usual timeout has as little time left at its end, but we have seen it before."""

@@ -51,11 +51,12 @@ class Sighting(NamedTuple):
     is_located: bool = False  # `failure` has the cause, and not only the packet's last position
     has_handshake: bool = False  # so the client has proven its address
     may_be_forged: bool = False  # a SYN with a false source would fail in the same way
-    # These four are as in `Connection`.
+    # These five are as in `Connection`.
     is_waiting: bool = False
     has_answer: bool = False
     is_one_way: bool = False
     is_latecomer: bool = False
+    is_abandoned: bool = False
 
     @property
     def kind(self) -> str:
@@ -148,6 +149,7 @@ class TraceChecks:
             has_handshake=connection.is_complete, may_be_forged=self._may_be_forged,
             is_waiting=connection.is_waiting, has_answer=connection.has_answer,
             is_one_way=connection.is_one_way, is_latecomer=connection.is_latecomer,
+            is_abandoned=connection.is_abandoned,
         )  # fmt: skip
 
     def _working_steps(self) -> Iterator[Finding]:
@@ -207,6 +209,8 @@ class TraceChecks:
         self._findings += [passed(Step.ROUTE, "a client's packet was sent on"), *self._source()]
         if connection.is_complete:
             return self._too_big() or self._stalled()
+        if connection.is_abandoned and connection.answers:
+            return None  # the server is only slow, and the client has another by now
         answer = next(filter(connection.is_right_answer, connection.answers), None)
         if answer is None:
             return self._astray(connection.answers[0]) if connection.answers else self._unanswered()

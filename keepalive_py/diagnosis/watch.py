@@ -40,6 +40,7 @@ class Connection:
     error_traces: list[Trace] = field(default_factory=list)  # of the ICMP errors between the same hosts
     # No packet was missed, but the watch ended before the time for an answer, and before the connection did.
     is_latecomer: bool = False
+    is_abandoned: bool = False  # the client's next SYN went to another server
 
     @property
     def client(self) -> Endpoint:
@@ -214,6 +215,7 @@ def connections(traces: Iterable[Trace], services: Sequence[Service]) -> list[Co
             continue  # a bridge, a VLAN or a flowtable has taken it
         connection = by_ends.get((source, target))
         if connection and _is_redispatched(trace, connection):
+            connection.is_abandoned = True
             connection = by_ends[source, target] = Connection(connection.service, [trace])
             attempts.append(connection)
         elif connection:

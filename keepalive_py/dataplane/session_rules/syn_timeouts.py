@@ -4,9 +4,12 @@ The dataplane chooses a server when conntrack creates an entry, and a repeated S
 entry of an unanswered SYN expires before the client repeats it, the scheduler chooses again. So the client of
 a silent server gets another one, even while the daemon is busy or stopped.
 
-An answer that comes after its entry has expired is lost. So that a slow pool still serves every client, only
-the first two entries of a connection expire early, when TCP repeats a SYN: after one second, and after two
-more. The third entry has the usual timeout.
+An answer that comes after its entry has expired is lost. Two rules keep that from harming a slow pool:
+
+- Only the first two entries of a connection expire early, when TCP repeats a SYN: after one second, and after
+  two more. The third entry has the usual timeout, so every client is served in the end.
+- A late answer shows that its server is slow and not silent. For some minutes, the entries for that server
+  then have the usual timeout, so its further clients are not delayed.
 
 Two sets count the entries. They know a connection by the client's port and the sequence number, which all its
 SYNs have in common. If two connections have the same, or a set is full, an entry only lasts longer.
@@ -19,8 +22,10 @@ from typing import Final
 from keepalive_py.config.model import VirtualServer
 from keepalive_py.dataplane.nftables.support import HASHING
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Objects, Set
-from keepalive_py.net import Protocol
+from keepalive_py.kernel.codecs.nft_objects import SET_DYNAMIC, SET_TIMEOUT, Chain, Objects, Set
+from keepalive_py.kernel.codecs.nftables import DIGIT
+from keepalive_py.kernel_resources import Hooks
+from keepalive_py.net import Family, Protocol
 
 # Seconds for which the entry of an unanswered SYN lasts.
 FIRST_TIMEOUT: Final = 1
@@ -31,6 +36,9 @@ TRIED_TWICE: Final = "tried_twice"
 # Seconds for which these sets remember a connection. Every connection is in the first, so its time is short.
 ONCE_MEMORY: Final = 5
 TWICE_MEMORY: Final = 130  # Linux repeats a SYN for 127 s
+
+SLOW_MEMORY: Final = 600  # s for which a server counts as slow after a late answer
+MAX_SLOW_SERVERS: Final = 1 << 16
 
 CONNECTION: Final = (rule.SOURCE_PORT, rule.SEQUENCE)
 # The SYN proxy never repeats the SYN that it sends to a server. That SYN has a cookie as its acknowledgement.
@@ -48,14 +56,40 @@ def is_wanted(vs: VirtualServer) -> bool:
     return vs.redispatch and not chooses_the_same and len(vs.real_servers) > 1
 
 
-def add_rules(table: Objects, first_timeouts: bytes, second_timeouts: bytes) -> list[bytes]:
-    """Add the sets to the table, and return the rules for the first packet of an entry.
+def add_shared_objects(table: Objects) -> None:
+    """Add the sets that `rules` uses, and the chain that notes the slow servers.
 
-    The arguments end a rule: they give the entry its timeouts. A later entry matches none of the rules."""
+    Conntrack finds a SYN-ACK without an entry invalid. One with another cause, or a forged one, only leaves
+    the clients of its source to the daemon. The packet may not be ours, so it passes."""
     for name in (TRIED_ONCE, TRIED_TWICE):
         table.sets[name] = Set(CONNECTION, flags=SET_DYNAMIC | SET_TIMEOUT)
+    is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
+    is_answer = rule.tcp_flags(rule.SYN | rule.ACK, rule.SYN | rule.ACK)
+    notes = []
+    for family in Family:
+        server = (rule.SOURCE[family], rule.SOURCE_PORT)
+        name = _slow_servers(family)
+        table.sets[name] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_SLOW_SERVERS)
+        note = rule.load(*server) + rule.keep_in(name, SLOW_MEMORY)
+        notes.append(is_invalid + rule.only(family, Protocol.TCP) + is_answer + note)
+    table.chains["late_answers"] = Chain(tuple(notes), Hooks.LATE_ANSWERS)
+
+
+def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) -> list[bytes]:
+    """Return the rules for the first packet of an entry, whose destination is the server by then.
+
+    The arguments end a rule: they give the entry its timeouts. A third entry matches none of the rules."""
+    exemptions = []
+    for family in Family:
+        server = rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)
+        is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
+        exemptions.append(is_slow + usual_timeouts)
     connection = rule.load(*CONNECTION)
     may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
     first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
     second = connection + rule.is_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_TWICE, TWICE_MEMORY)
-    return [may_expire + first + first_timeouts, may_expire + second + second_timeouts]
+    return [*exemptions, may_expire + first + first_timeouts, may_expire + second + second_timeouts]
+
+
+def _slow_servers(family: Family) -> str:
+    return f"slow{DIGIT[family]}"

@@ -103,6 +103,8 @@ def _add_translated(
     redispatched: Collection[ServiceKey],
 ) -> None:
     """Add a chain for each step of timeouts, and the maps that send each service to its chain."""
+    if redispatched:
+        syn_timeouts.add_shared_objects(built)
     chains = {"usual": list(policies)}
     for limit in SHORT_TIMEOUTS:
         chains[f"within_{limit}s"] = [shortened(policy, limit) for policy in policies]
@@ -132,7 +134,7 @@ def _early_expiry_rules(built: Objects, policies: Sequence[Timeouts]) -> list[by
     (tcp,) = (policy for policy in policies if policy.protocol == Protocol.TCP)
     first = apply(built, _with_syn_timeout(tcp, syn_timeouts.FIRST_TIMEOUT))
     second = apply(built, _with_syn_timeout(tcp, syn_timeouts.SECOND_TIMEOUT))
-    return syn_timeouts.add_rules(built, first, second)
+    return syn_timeouts.rules(apply(built, tcp), first, second)
 
 
 def _with_syn_timeout(policy: Timeouts, timeout: int) -> Timeouts:
