@@ -1,19 +1,21 @@
 """Limits the CPU time of health checks whose servers keep sending.
 
 `ProbeRun` reads in *turns* of TURN_TIME. A run whose turns add up to more than FREE_TIME is a *long run*, and
-has to pause after each further turn.
+has to rest after each further SLICE_TIME.
 """
 
 from __future__ import annotations
 
+import time
 from typing import Final
 
-__all__ = ["FREE_TIME", "MAX_TURN_COST", "SHARE", "TURN_TIME", "LongRuns"]
+__all__ = ["FREE_TIME", "SHARE", "SLICE_TIME", "TURN_TIME", "WAKEUP_COST", "LongRuns"]
 
 TURN_TIME: Final = 0.001  # s for which a probe reads, before the others get their turn
 FREE_TIME: Final = 0.1  # s of turns after which a run is a long one
+SLICE_TIME: Final = 0.005  # s of turns between two rests of a long run
 SHARE: Final = 0.25  # of a processor, for all long runs together
-MAX_TURN_COST: Final = 0.02  # s; a turn that seems longer was interrupted by the host
+WAKEUP_COST: Final = 0.00005  # s that the event loop spends on a turn, about
 
 
 class LongRuns:
@@ -22,10 +24,14 @@ class LongRuns:
     A reply that needs less than FREE_TIME never waits here, so endless replies do not delay it.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, tick: float) -> None:
+        self.cpu_clock = time.thread_time
+        self._tick = tick
         self._paused_until = 0.0
 
     def next_turn(self, cost: float, now: float) -> float:
-        """Account for a turn of `cost` seconds that has just ended, and return when its run may continue."""
-        self._paused_until = max(self._paused_until, now) + cost / SHARE
+        """Account for a slice of `cost` seconds that has just ended, and return when its run may continue."""
+        # The slice was due when it began, or up to a tick of the timer wheel earlier.
+        due = now - cost - self._tick
+        self._paused_until = max(self._paused_until, due) + cost / SHARE
         return self._paused_until

@@ -39,7 +39,7 @@ from keepalive_py.probing.children import Launcher
 from keepalive_py.probing.connection import PENDING, Connection, RingConnection
 from keepalive_py.probing.errno_map import LocalProbeError, local_error
 from keepalive_py.probing.icmp_limits import IcmpLimits
-from keepalive_py.probing.long_runs import FREE_TIME, MAX_TURN_COST, TURN_TIME
+from keepalive_py.probing.long_runs import FREE_TIME, SLICE_TIME, TURN_TIME, WAKEUP_COST
 from keepalive_py.probing.own_drops import CONNTRACK_FULL, OWN_DROPS
 from keepalive_py.probing.packets.half_open import HalfOpenCheck, HalfOpenSockets
 from keepalive_py.probing.packets.pings import PendingEcho, Pings
@@ -97,7 +97,10 @@ class ProbeRun:
 
     A *turn* is one uninterrupted period of reading. After TURN_TIME the run goes into the reactor's backlog,
     so that other runs can proceed. Once its turns have taken FREE_TIME in all, it also *rests* after each
-    turn: its socket's events are muted until the time that `long_runs` gives it.
+    SLICE_TIME: its socket's events are muted until the time that `long_runs` gives it.
+
+    The server is not to blame for the time in the backlog, at rest or in the queue of calculations, so that
+    time is added to `deadline` and `_end`. The run's own work counts, which ends an endless reply.
     """
 
     __slots__ = (
@@ -112,6 +115,7 @@ class ProbeRun:
         "_time_used",
         "_turn_began",
         "_verdict",
+        "_waiting_since",
         "address",
         "connection",
         "context",
@@ -133,6 +137,7 @@ class ProbeRun:
         self.reactor = context.reactor
         self._on_finished = on_finished
         self.slot = NOT_SCHEDULED
+        self._waiting_since = 0.0  # in the backlog or at rest
         self.family = 0
         self.datagram_target: Endpoint | None = None
         self.sent_at = 0.0  # of the last datagram
@@ -264,33 +269,55 @@ class ProbeRun:
         """Repeat the pending operation, unless the run is in the backlog or rests."""
         if self._operation is None or self._is_in_backlog or self._is_resting:
             return
-        began = self._turn_began = self.reactor.clock()
+        self._turn_began = self.reactor.clock()
+        if self._time_used >= SLICE_TIME:
+            self._take_measured_turn()
+            return
+        # Most runs end here, and save the system calls that read the CPU time.
         self._repeat_operation()
         if self._operation is not None:
-            self._end_turn(began)
+            elapsed = self.reactor.clock() - self._turn_began
+            self._time_used += min(elapsed, SLICE_TIME)  # the host may have interrupted the turn
+
+    def _take_measured_turn(self) -> None:
+        """Add up the CPU time of the turns, and let a long run rest."""
+        long_runs = self.reactor.long_runs
+        began = long_runs.cpu_clock()
+        self._repeat_operation()
+        if self._operation is None:
+            return
+        self._time_used += long_runs.cpu_clock() - began + WAKEUP_COST
+        cost = self._time_used - FREE_TIME
+        if cost >= SLICE_TIME:
+            self._time_used = FREE_TIME
+            self._set_resting(True)
+            self._waiting_since = self.reactor.clock()
+            self._alarm = long_runs.next_turn(cost, self._waiting_since)
+            self.reactor.wheel.put(self, self._alarm)
 
     def gives_way(self) -> bool:
         """Return whether the turn is over. Then the pending operation is repeated after the other events."""
-        if self.reactor.clock() - self._turn_began < TURN_TIME:
+        now = self.reactor.clock()
+        if now - self._turn_began < TURN_TIME:
             return False
         self._is_in_backlog = True
+        self._waiting_since = now
         self.reactor.backlog.append(self._leave_backlog)
         return True
 
     def _leave_backlog(self) -> None:
         if self._is_in_backlog:
             self._is_in_backlog = False
-            self.on_progress()
+            self._end_waiting()
 
-    def _end_turn(self, began: float) -> None:
-        """Add up the time of the turns, and let a long run rest."""
-        now = self.reactor.clock()
-        cost = min(now - began, MAX_TURN_COST)
-        self._time_used += cost
-        if self._time_used > FREE_TIME:
-            self._set_resting(True)
-            self._alarm = min(self.reactor.long_runs.next_turn(cost, now), self.deadline)
-            self.reactor.wheel.put(self, self._alarm)
+    def _end_waiting(self) -> None:
+        self.postpone(self.reactor.clock() - self._waiting_since)
+        self.on_progress()
+
+    def postpone(self, seconds: float) -> None:
+        """Extend the time limits by the `seconds` for which this node has made the run wait."""
+        self.deadline += seconds
+        self._end += seconds
 
     def _set_resting(self, is_resting: bool) -> None:
         assert self.connection is not None
@@ -331,9 +358,9 @@ class ProbeRun:
         """Handle the alarm of the wheel. The deadline may have been moved since it was set."""
         self._alarm = NO_DEADLINE
         failure_type = ProbeFailed
-        if self._is_resting:  # what has arrived meanwhile counts, even at the deadline
+        if self._is_resting:
             self._set_resting(False)
-            self.on_progress()
+            self._end_waiting()
         if now >= self.deadline and self._awaited is CONNECTION:
             self._extend_for_reply()
         elif now >= self.deadline and self._awaited is FIRST_DATAGRAM:
@@ -343,7 +370,7 @@ class ProbeRun:
                 failure_type = SilenceInDoubt
         # The steps above may have extended the deadline.
         if now < self.deadline:
-            if self.deadline < self._alarm:
+            if self.deadline < self._alarm and not self._is_resting:
                 self._set_alarm()
         elif self._awaited is CONNECTION and self._may_be_own_drop():
             self._fail_locally(LocalProbeError(Reason.LOCAL_ERROR, CONNTRACK_FULL))
@@ -527,9 +554,22 @@ def _request_with_option(run: ProbeRun, request: RequestWithTcpOption) -> Any:
 
 
 def _calculate(run: ProbeRun, request: Calculate) -> Any:
-    run.deadline = NO_DEADLINE  # the server is not to blame for the time in the queue
+    deadline = run.deadline
+    queued_at = began = run.reactor.clock()
+
+    def calculate() -> Any:
+        nonlocal began
+        began = run.reactor.clock()
+        return request.function()
+
+    def on_result(result: Any) -> None:
+        run.deadline = deadline  # the next operation may have the timeout REMAINING
+        run.postpone(began - queued_at)
+        run.on_result(result)
+
+    run.deadline = NO_DEADLINE  # a calculation ends by itself
     try:
-        run.task = run.context.calculator.submit(request, run.on_result)
+        run.task = run.context.calculator.submit(Calculate(calculate, request.penalty), on_result)
     except OSError as error:
         raise local_error(error.errno or 0, "thread for calculations") from None
     return PENDING

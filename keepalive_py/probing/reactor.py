@@ -128,7 +128,7 @@ class Reactor:
         self.handlers: dict[int, FdHandler] = {}
         self.backlog = deque[Callable[[], None]]()
         self.pauses = Pauses()
-        self.long_runs = LongRuns()
+        self.long_runs = LongRuns(TICK)
         self.timed_runs = 0
         self._loop: Loop | None = None
         self._run_once: Callable[[], None] | None = None

@@ -2,12 +2,13 @@
 
 import select
 import socket
+import threading
 from contextlib import ExitStack
 from itertools import chain, repeat
 
 import pytest
 
-from keepalive_py.checkers.operations import REMAINING, Connect, Receive, StartTls
+from keepalive_py.checkers.operations import REMAINING, Calculate, Connect, Receive, StartTls
 from keepalive_py.health.verdict import PASSED, Reason
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.probing.connection import PENDING
@@ -24,6 +25,9 @@ class Streams:
         self.rig = rig
         self.stack = stack
         self.reads = []
+        self.cost = COST
+        self.interruption = 0.0  # by the host, during each read
+        rig.engine.reactor.long_runs.cpu_clock = lambda: len(self.reads) * self.cost
         self.listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         self.listener.settimeout(10)
 
@@ -36,7 +40,7 @@ class Streams:
             yield Receive(1, 1.0)
             for _ in range(length - 1):
                 yield Receive(1, timeout)
-                self.rig.loop.now += COST
+                self.rig.loop.now += self.cost + self.interruption
                 self.reads.append(name)
             return PASSED
 
@@ -64,12 +68,81 @@ def test_a_turn_ends_by_time(streams):
     assert "aaaa" not in "".join(streams.reads)
 
 
-def test_endless_replies_share_a_quarter_of_the_processor_and_end(streams):
-    streams.send([streams.connect(name, 20_000, bound=10.0) for name in range(5)], 20_000)
-    streams.rig.loop.run(11.0)
+@pytest.mark.parametrize("count", [1, 5])
+def test_endless_replies_share_a_quarter_of_the_processor(streams, count):
+    streams.cost = 0.001
+    streams.send([streams.connect(name, 20_000) for name in range(count)], 20_000)
+    streams.rig.loop.run(10.0)
 
-    assert [verdict.reason for verdict in streams.rig.verdicts()] == [Reason.TIMEOUT] * 5
-    assert len(streams.reads) * COST == pytest.approx(5 * FREE_TIME + 10.0 * SHARE, rel=0.1)
+    assert len(streams.reads) * streams.cost == pytest.approx(count * FREE_TIME + 10.0 * SHARE, rel=0.1)
+
+
+@pytest.mark.parametrize("count", [1, 5])
+def test_an_endless_reply_fails_when_its_own_work_reaches_the_limit(streams, count):
+    streams.send([streams.connect(name, 20_000, bound=1.0) for name in range(count)], 20_000)
+    streams.rig.loop.run(1.1 * count / SHARE)
+
+    assert [verdict.reason for verdict in streams.rig.verdicts()] == [Reason.TIMEOUT] * count
+    for name in range(count):
+        assert streams.reads.count(name) * COST == pytest.approx(1.0, rel=0.1)
+
+
+@pytest.mark.parametrize("limits", [{"bound": 1.0}, {"timeout": REMAINING}], ids=["run", "operation"])
+@pytest.mark.parametrize("others", [0, 20])
+def test_a_long_reply_passes_however_long_it_has_to_wait(streams, limits, others):
+    endless = [streams.connect(name, 20_000) for name in range(others)]
+    streams.send([streams.connect("long", 300, **limits), *endless], 20_000)
+    streams.rig.loop.run(60.0)
+
+    assert streams.rig.verdicts() == [PASSED]
+
+
+def test_a_long_run_fails_when_its_server_falls_silent(streams):
+    streams.send([streams.connect("a", 20_000)], 100)
+    streams.rig.loop.run(2.0)
+
+    assert [verdict.reason for verdict in streams.rig.verdicts()] == [Reason.TIMEOUT]
+
+
+def test_interruptions_by_the_host_cause_no_rest(streams):
+    streams.interruption = 0.02
+    streams.send([streams.connect("a", 40)], 40)
+    streams.rig.loop.run(40 * (COST + streams.interruption))
+
+    assert streams.rig.verdicts() == [PASSED]
+
+
+@pytest.mark.parametrize("timeout", [1.0, REMAINING])
+def test_the_wait_for_a_calculation_does_not_count(streams, timeout):
+    rig = streams.rig
+    target = Endpoint(parse_address("127.0.0.1"), streams.listener.getsockname()[1])
+    is_free = threading.Event()
+    results = []
+
+    def probe():
+        yield Connect(target, 1.0)
+        results.append((yield Calculate(lambda: "found")))
+        yield Receive(1, timeout)
+        return PASSED
+
+    def handle_events():
+        assert select.select([rig.engine.reactor.epoll], [], [], 10)[0]
+        rig.engine.run_once()
+
+    rig.engine.calculator.submit(Calculate(lambda: is_free.wait(10)), lambda result: None)
+    streams.stack.callback(rig.engine.calculator.close)
+    rig.listen("a", probe, every=10_000.0, bound=1.0)
+    rig.loop.run(5.0)
+    peer = streams.stack.enter_context(streams.listener.accept()[0])
+    is_free.set()
+    while not results:
+        handle_events()
+    rig.loop.run(0.5)
+    assert rig.verdicts() == []
+
+    peer.send(b"!")
+    handle_events()
+    assert rig.verdicts() == [PASSED]
 
 
 def test_a_short_reply_does_not_wait_for_endless_ones(streams):
@@ -90,16 +163,15 @@ def test_the_rest_of_a_long_run_is_no_timeout(streams):
 
 def test_a_long_run_keeps_the_deadline_that_its_reads_do_not_renew(streams):
     streams.send([streams.connect("a", 20_000, timeout=REMAINING)], 20_000)
-    streams.rig.loop.run(1.1)
+    streams.rig.loop.run(1.1 / SHARE)
 
     assert [verdict.reason for verdict in streams.rig.verdicts()] == [Reason.TIMEOUT]
 
 
 def test_packets_wake_nobody_while_a_run_rests(streams):
-    count = round(FREE_TIME / COST) + 2
     peer = streams.connect("a", 20_000)
     streams.send([peer], 1000)
-    while len(streams.reads) < count:
+    while streams.rig.engine.reactor.backlog:  # until it rests
         streams.rig.loop.run(0.001)
     peer.send(b"!")
 
