@@ -73,7 +73,7 @@ class Services:
     """The services in `ip_vs`. Ports may be 0 (any).
 
     `only_nat`: every real server has NAT or FULLNAT, so all sessions are tracked connections. `connections`:
-    the number of each real server, over all services. `in_use`: the services of IPVS that have any.
+    the number of each real server, over all services.
     """
 
     servers: dict[ServiceKey, set[Endpoint]] = field(default_factory=dict)
@@ -81,7 +81,6 @@ class Services:
     only_nat: bool = True
     in_ipvs: bool = True
     connections: Counter[tuple[bytes, int]] = field(default_factory=Counter)
-    in_use: set[ServiceKey] = field(default_factory=set)
 
     def owners(self) -> Owners:
         return Owners(self.servers, self.persistent, knows_ports=self.in_ipvs)
@@ -97,10 +96,7 @@ def parse_services(lines: Iterable[str]) -> Services:
             if len(words) > 2 and words[0] == "->":  # address, method, weight, active, inactive
                 address, port = _end(words[1])
                 services.only_nat &= words[2] == "Masq"
-                connections = sum(map(int, words[4:6]))
-                services.connections[address, port] += connections
-                if connections:
-                    services.in_use.update(keys)
+                services.connections[address, port] += sum(map(int, words[4:6]))
                 for key in keys:
                     services.servers[key].add(Endpoint(ip_address(address), port))
             elif len(words) > 1:

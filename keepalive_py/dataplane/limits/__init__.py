@@ -25,6 +25,7 @@ burst through. The set can be too full in two ways:
 | `rules` | the table that enforces the limits |
 | `connections` | reads the kernel's connections of these services |
 | `table` | writes the table, and enters the connections that are open already |
+| `inheritance` | reads the flows of UDP from the table that an earlier daemon has left |
 | `audit` | corrects the sets by the kernel's connections |
 | `crowding` | counts the clients of a service whose set is full |
 | `unplaced` | reads the clients that have passed without a slot |

@@ -133,16 +133,15 @@ class OpenConnections:
 
 
 def _read_ipvs(services: Sequence[LimitedService], seconds: float, incomplete: set[int]) -> Iterator[Session]:
-    """The list is not read for services in which IPVS counts no connection."""
-    in_kernel = kernel.services()
-    unused = in_kernel.servers.keys() - in_kernel.in_use
-    numbers = {service.number for service in services if not unused.issuperset(service.keys)}
-    if not numbers:
-        return
+    """IPVS keeps the connections of a server that has left its table. So neither the counters nor the methods
+    of the servers in that table prove that the list has nothing for these services."""
     limit = kernel.TimeLimit(seconds)
-    yield from kernel.read(limit.shorten)
+    if any(service.has_direct_replies for service in services) and kernel.services().only_nat:
+        yield from kernel.read_ipvs(limit.shorten, synced_too=True)  # `read` may ask only conntrack
+    else:
+        yield from kernel.read(limit.shorten)
     if limit.is_exceeded:
-        incomplete.update(numbers)
+        incomplete.update(service.number for service in services)
 
 
 def _encode(session: Session) -> bytes:

@@ -67,6 +67,7 @@ CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)
 FULL_TIME: Final = 2  # s for which LATELY_FULL has a service
 DROPPING_TIME: Final = 0.1  # s
 CONNECTION_SETS: Final = ("open", "flows")  # how their names begin
+FOLLOW_MAPS: Final = "follow_"  # how the names of the maps begin that lead to each `follow_chain`
 CHURNING: Final = tuple(f"churning{level}" for level in range(len(CHURN_SHARES)))
 CROWDED: Final = "crowded"
 RESERVED: Final = "reserved"
@@ -77,6 +78,7 @@ EXPIRING: Final = SET_DYNAMIC | SET_TIMEOUT
 # The sets that count the dropped packets of each service, by keyword.
 COUNTERS: Final = {"max_connections": "over_connections", "max_connection_rate": "over_rate"}
 UNLIMITED: Final = "unlimited"  # a chain
+BEFORE_IPVS: Final = "before_ipvs"  # a chain
 IS_LAST: Final = rule.tcp_flags(0, FIN | RST, equal=False)
 IS_FIRST: Final = rule.tcp_flags(SYN, SYN | ACK | FIN | RST)
 IS_KNOWN: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED)
@@ -100,6 +102,11 @@ def open_set(service: LimitedService, family: Family, idle: IdleTimes) -> str:
 
 def flow_set(service: LimitedService, family: Family, idle: IdleTimes) -> str:
     return f"flows{DIGIT[family]}_{service.number}_{idle.udp}"
+
+
+def follow_chain(service: LimitedService) -> str:
+    """Return the name of the chain that gets each packet of the service's clients."""
+    return f"follow_{service.number}"
 
 
 def unplaced_set(family: Family) -> str:
@@ -137,7 +144,7 @@ def table(
     passing = dict.fromkeys(exempt, UNLIMITED)
 
     if in_ipvs:
-        built.chains["before_ipvs"] = Chain(_dispatch(built, "follow", follow | passing), Hooks.LIMITS_IPVS)
+        built.chains[BEFORE_IPVS] = Chain(_dispatch(built, "follow", follow | passing), Hooks.LIMITS_IPVS)
         if proxied:
             built.chains["from_proxy"] = Chain(_dispatch(built, "proxied", proxied), Hooks.LIMITS_PROXIED)
     else:

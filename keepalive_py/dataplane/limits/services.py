@@ -41,6 +41,11 @@ class LimitedService(NamedTuple):
         """Whether the rules need sets of their own to tell a new flow of UDP from an open one."""
         return self.has(Protocol.UDP) and not self.is_tracked
 
+    @property
+    def has_direct_replies(self) -> bool:
+        """Whether a server has DR or TUN, whose connections only the list of IPVS has."""
+        return not _methods(self.vs) <= {Forwarding.NAT, Forwarding.FNAT}
+
     def rule_inputs(self) -> object:
         """Return all that its rules can follow from: every keyword of the virtual server, and of its real
         servers only what their methods decide."""
@@ -72,10 +77,14 @@ def find_limited(config: Config, *, in_ipvs: bool) -> list[LimitedService]:
 
 
 def _is_fullnat(vs: VirtualServer) -> bool:
+    return _methods(vs) == {Forwarding.FNAT} and vs.local_address_group is not None
+
+
+def _methods(vs: VirtualServer) -> set[Forwarding]:
     methods = {server.forwarding for server in vs.real_servers} or {vs.forwarding}
     if vs.sorry_server is not None:
         methods.add(vs.sorry_server.forwarding)
-    return methods == {Forwarding.FNAT} and vs.local_address_group is not None
+    return methods
 
 
 def shadowing(keys: Iterable[ServiceKey], limited: Iterable[ServiceKey]) -> Iterator[ServiceKey]:

@@ -8,6 +8,7 @@ value (always empty), and the milliseconds that it has left.
 
 A flow of UDP that the set `flows` lacks would be dropped as a new one. So its service is in LEARNING until a
 complete reading has filled that set, or else until IPVS has forgotten each flow that was silent all the time.
+At a start, a service whose `flows` were in force inherits them, with what is left of its time in LEARNING.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from itertools import islice
 from typing import Final, TypeVar
 
 from keepalive_py.dataclasses import dataclass, field
-from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits import inheritance, rules
 from keepalive_py.dataplane.limits.connections import Members, OpenConnections, Reading
 from keepalive_py.dataplane.session_rules.timeout_table import TimeoutTable
 from keepalive_py.errors import KernelError
@@ -52,6 +53,7 @@ class LimitTable(TimeoutTable):
         super().__init__(name, namespace)
         self._filled: set[str] = set()  # the sets that have got the kernel's connections
         self._may_be_learning = False
+        self._is_start = True  # a table in the kernel is that of an earlier daemon
         # The sets always have private names. A saved ruleset would fail if it added to a set that is full.
         self._was_flushed = True
 
@@ -62,24 +64,31 @@ class LimitTable(TimeoutTable):
             return False
         if self.is_intact():
             return False
-        present = self.reusable(self.listing(), wanted)
+        connections = wanted.connections
+        found = self.listing()
+        heirs = inheritance.with_noted_flows(self, found, wanted, connections) if self._is_start else []
+        self._is_start = False
+        present = self.reusable(found, wanted)
         if present is None:
             self._filled.clear()
         else:
             self._filled &= present.sets.keys()
         expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
         new_sets = expiring - self._filled
-        connections = wanted.connections
         before = connections.read(new_sets) if new_sets else Reading[Members]({})
+        partly_read = [service for service in heirs if service.number in before.incomplete]
+        inherited = inheritance.read_flows(self, partly_read, connections.idle)
+        learners = _with_flow_sets(connections, new_sets)
+        periods = self._learning_periods(learners, {heir.number for heir in heirs}, connections.idle.udp)
 
         # Create and fill the new sets while no rule uses them.
         if present is None:
             self.transact(self.replacement())
             present = Objects()
         self._create({name: declared for name, declared in wanted.sets.items() if name not in present.sets})
-        learners = _with_flow_sets(connections, new_sets)
-        self._begin_learning(learners, connections.idle.udp)
-        for name, members in before.sets.items():
+        self._begin_learning(periods)
+        for name, listed in before.sets.items():
+            members = inherited.get(name, {}) | listed
             self._add(name, dict(islice(members.items(), wanted.sets[name].size)))
 
         # Write the rules, and then catch up with the connections that began or ended meanwhile.
@@ -94,12 +103,19 @@ class LimitTable(TimeoutTable):
         self._filled = expiring
         return has_changed
 
-    def _begin_learning(self, numbers: Collection[int], seconds: int) -> None:
-        if numbers:
+    def _learning_periods(self, learners: set[int], heirs: set[int], seconds: int) -> Members:
+        """Return the elements for LEARNING. The `heirs` only finish a period that is under way."""
+        periods = {NUMBER.pack(number): (seconds, seconds) for number in learners - heirs}
+        under_way = inheritance.read_members(self, rules.LEARNING, seconds) if heirs else {}
+        for key in under_way.keys() & map(NUMBER.pack, heirs):
+            periods[key] = under_way[key]
+        return periods
+
+    def _begin_learning(self, periods: Members) -> None:
+        if periods:
             self._may_be_learning = True
-            keys = set(map(NUMBER.pack, numbers))
-            self.free(rules.LEARNING, keys)  # an element would keep its earlier timeout
-            self._add(rules.LEARNING, dict.fromkeys(keys, (seconds, seconds)))
+            self.free(rules.LEARNING, periods)  # an element would keep its earlier timeout
+            self._add(rules.LEARNING, periods)
 
     def learning(self) -> set[int]:
         """Return the numbers of the services whose datagrams all pass."""

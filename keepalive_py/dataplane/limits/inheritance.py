@@ -1,0 +1,64 @@
+"""Reads the flows of UDP from the table that an earlier daemon has left. The calls block.
+
+A start replaces that table. But its rules have gone on noting each flow, so its sets know those that a
+partial reading of IPVS's list misses. Their services need not learn them again.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Iterable
+
+from keepalive_py.dataplane.limits import rules
+from keepalive_py.dataplane.limits.connections import Members, OpenConnections
+from keepalive_py.dataplane.limits.services import LimitedService
+from keepalive_py.kernel.codecs.nft_objects import Objects
+from keepalive_py.kernel.nft_table import Listing, NamedTable
+
+
+def with_noted_flows(
+    table: NamedTable, found: Listing, wanted: Objects, connections: OpenConnections
+) -> list[LimitedService]:
+    """Return the services whose flow sets are in force: the table sends the datagrams for all their addresses
+    to rules that use these sets."""
+    services = [service for service in connections.services if service.has_flow_sets]
+    if not services or not found.is_active:
+        return []
+    lookups = table.lookups()
+    maps_in_use = lookups.get(rules.BEFORE_IPVS, [])
+    is_reached: dict[bytes | str, bool] = defaultdict(lambda: True)  # by chain
+    for name, elements in wanted.elements.items():
+        present = found.sets.get(name, {}) if name in maps_in_use else {}
+        if name.startswith(rules.FOLLOW_MAPS):
+            for key, content in elements.items():
+                chain, _ = content
+                is_reached[chain] &= present.get(key) == content
+
+    def is_in_force(service: LimitedService) -> bool:
+        chain = rules.follow_chain(service)
+        names = {rules.flow_set(service, family, connections.idle) for family in service.families}
+        return is_reached[chain] and names.issubset(lookups.get(chain, []))
+
+    return list(filter(is_in_force, services))
+
+
+def read_flows(
+    table: NamedTable, services: Iterable[LimitedService], idle: rules.IdleTimes
+) -> dict[str, Members]:
+    """Return the flows of these services and their places, by the name of the set. Places of TCP are left
+    out: a connection that ends while the table is replaced would keep its own."""
+    sets = {}
+    for service in services:
+        for family in service.families:
+            flow_set = rules.flow_set(service, family, idle)
+            open_set = rules.open_set(service, family, idle)
+            flows = read_members(table, flow_set, idle.udp)
+            sets[flow_set] = flows
+            sets[open_set] = {key: flows[key] for key in table.keys(open_set) if key in flows}
+    return sets
+
+
+def read_members(table: NamedTable, name: str, seconds: int) -> Members:
+    """Return the elements of a set whose timeout is so many `seconds`. A missing set has none."""
+    return {key: (seconds, math.ceil(left / 1000)) for key, left in table.expirations(name) if left}
