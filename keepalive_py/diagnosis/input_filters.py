@@ -59,7 +59,7 @@ class InputFilters:
             denial = denial or candidate
         if denial is None:
             return
-        what = f"clients that the firewall {'bars' if denial.is_certain else 'may bar'} are served"
+        what = f"clients that the firewall {'denies' if denial.is_certain else 'may deny'} are served"
         evidence = f"{denial.evidence}, but {self._checks.forwarder} does not pass `input`"
         # A firewall that closes the port on all addresses to everybody may never have meant the service.
         is_critical = denial.is_certain and not dropped_from_outside(
@@ -147,6 +147,6 @@ def _try(
         return
     drop = inquiry.drop(Hook.INPUT, _at_input(packet))
     if drop:
-        yield Denial(f"{drop.rule} bars {client}", is_certain=True)
+        yield Denial(f"{drop.rule} denies {client}", is_certain=True)
     else:
-        yield Denial(f"{rule} may bar {client}")
+        yield Denial(f"{rule} may deny {client}")

@@ -215,7 +215,7 @@ def test_rules_that_only_ipvs_meets_are_named(chain):
         return
     equal(lambda: kinds & chain.problems().keys(), kinds, within=60, what="the problems")
     assert (
-        f"critical clients that the firewall bars are served TCP {VIP[4]}:80 "
+        f"critical clients that the firewall denies are served TCP {VIP[4]}:80 "
         in chain.problems()["filter_bypassed"]
     )
     firewall.add_rules(chain.node, Hook("filter", PREROUTING, 0))

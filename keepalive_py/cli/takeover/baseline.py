@@ -32,7 +32,7 @@ __all__ = ["Baseline"]
 
 POLL_INTERVAL: Final = 0.3  # s
 RESULT_TIME: Final = 30.0  # s for first results, beside the timeouts of tracked scripts
-FORCE_HINT: Final = "mend the cause, or accept the difference with --force"
+FORCE_HINT: Final = "fix the cause, or accept the difference with --force"
 MAX_SHOWN: Final = 20  # differences in one message
 EVENT_CHECKS: Final = ("FILE_CHECK", "BFD_CHECK")  # They have no result until something happens.
 

@@ -121,7 +121,7 @@ def unknown_services(tokens: Tokens, config: Config) -> Iterator[str]:
     names = {vs.name for vs in config.virtual_servers}
     for token in tokens.tokens:
         for name in sorted(set(token.caller.services or ()) - names):
-            yield f"{token.caller.name} is limited to `{name}`, which is no service"
+            yield f"{token.caller.name} is limited to `{name}`, but no service has that name"
 
 
 def refuse_two_scopes(path: str, by_line: Mapping[int, Token]) -> None:

@@ -350,7 +350,7 @@ def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> P
         return _unverified("only the clients from before the change were seen", key)
     what = "no client was seen to connect"
     if any(server.is_probe_answered for server in service.servers.values()):
-        return _unverified(what, key, "its servers answer probes, but the way back to clients is untested")
+        return _unverified(what, key, "its servers answer probes, but the return path to clients is untested")
     return _unverified(what, key, blind_spot or "no probe could test the path to its servers")
 
 

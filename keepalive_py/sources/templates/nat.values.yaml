@@ -1,4 +1,4 @@
-# NAT: the real servers' way back leads through this node.
+# NAT: the real servers' return path leads through this node.
 method: NAT
 services:
   - name: web

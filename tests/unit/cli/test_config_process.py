@@ -396,7 +396,7 @@ def test_a_refused_reload_revokes_tokens_and_restores_the_socket(daemon, tmp_pat
 
     daemon.config.write_text(f"{THREE}control {{\nlisten 127.0.0.1:{port}\ntokens {tokens}\n}}\n")
     daemon.begin()
-    daemon.says("Control API: old is limited to `Shop`, which is no service")
+    daemon.says("Control API: old is limited to `Shop`, but no service has that name")
     assert status_for(old) == 200
     daemon.config.write_text(THREE.replace("weight", "wieght"))
     tokens.write_text(f"new operator {new}\n")

@@ -120,7 +120,7 @@ def test_tokens_take_comments_and_are_tested(capsys):
     assert read_tokens("tokens").find(f"#{TOKEN}").name == "b"
     write("lb.conf", CONTROL.format(9443, tokens) + GOOD)
     assert daemon.main(["-t", "-f", "lb.conf"]) == 0
-    assert "`Shop`, which is no service" in capsys.readouterr().err
+    assert "`Shop`, but no service has that name" in capsys.readouterr().err
     write("tokens", f"a admin {TOKEN}\n")
     assert daemon.main(["-t", "-f", "lb.conf"]) == 5
     assert "tokens:1:" in capsys.readouterr().err
