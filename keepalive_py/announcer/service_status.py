@@ -94,7 +94,7 @@ class ServiceStatusReader:
 
     def works(self, target: Target) -> bool:
         """Return whether the checks have shown that a service works."""
-        state, _ = self._service(target).standing()
+        state, _ = self._service(target).answer()
         is_up = state is Tristate.YES
         return is_up and _has_final_verdicts(self._services[target.index])
 

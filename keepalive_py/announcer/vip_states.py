@@ -13,7 +13,6 @@ import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final
 
-from keepalive_py.announcer.agenda import WorkQueue
 from keepalive_py.announcer.announcement import Announcement, LocalRoutes, decide, local_routes_of
 from keepalive_py.announcer.drains import ConnectionMonitor
 from keepalive_py.announcer.network_probe import ProbeTargets, targets_of
@@ -23,6 +22,7 @@ from keepalive_py.announcer.reporter import Reporter
 from keepalive_py.announcer.routing.client import Exports
 from keepalive_py.announcer.service_status import ServiceSource, ServiceStatusReader, modules
 from keepalive_py.announcer.vips import Vip, vips_of
+from keepalive_py.announcer.work_queue import WorkQueue
 from keepalive_py.config.blocks.bgp_announcer import BgpAnnouncer
 from keepalive_py.config.model import Config
 from keepalive_py.config.pool_change import PoolChange
@@ -186,11 +186,11 @@ class VipStates:
     def obstacle_of(self, address: Address) -> str:
         """Return why an address may not be announced, or ""."""
         result = self._eligibilities.get(address)
-        return str(result) if result is not None and result.standing is Tristate.NO else ""
+        return str(result) if result is not None and result.answer is Tristate.NO else ""
 
     def is_undecided(self, address: Address) -> bool:
         result = self._eligibilities.get(address)
-        return result is not None and result.standing is Tristate.UNKNOWN
+        return result is not None and result.answer is Tristate.UNKNOWN
 
     def draining_services(self) -> dict[Address, Collection[ServiceKey]]:
         """Return the keys in IPVS of the services of draining addresses."""
@@ -226,7 +226,7 @@ class VipStates:
         """Derive the announcement from the states of the addresses, and return whether it has changed."""
         before = self.announcement
         now = self._source.clock()
-        fitness = {address: result.standing for address, result in self._eligibilities.items()}
+        fitness = {address: result.answer for address, result in self._eligibilities.items()}
         for address, policy in self.policies.items():
             if policy.is_damped(now):
                 fitness[address] = Tristate.NO
@@ -279,18 +279,18 @@ class VipStates:
         result = eligibility(status)
         self._eligibilities[address] = result
         # One working service is enough for the last resort, unless the rule says otherwise.
-        usable = result.standing if has_last_resort else None
+        usable = result.answer if has_last_resort else None
         if usable is Tristate.NO and vip.at_least is None:
-            usable = eligibility(replace(status, at_least=1)).standing
+            usable = eligibility(replace(status, at_least=1)).answer
         drain = self._drain_of(address)
         is_quiet = self._connections.is_quiet(address, self._block.drain_quiet)
         before = policy.state
         observation = VipObservation(
-            result.standing, drain is not None, is_quiet, usable, lacks_servers=result.why in SERVER_REASONS
+            result.answer, drain is not None, is_quiet, usable, lacks_servers=result.why in SERVER_REASONS
         )
         now = self._source.clock()
         has_moved = policy.evaluate(observation, now)
-        outcome = (policy.state, result.standing, policy.is_damped(now))
+        outcome = (policy.state, result.answer, policy.is_damped(now))
         if outcome != self._outcomes.get(address):
             self._outcomes[address] = outcome
             self._is_decided = False
@@ -346,7 +346,7 @@ class VipStates:
                 continue
             if result.why is EligibilityReason.FORWARDING:
                 continue  # the diagnosis reports the cause
-            if result.standing is Tristate.NO or result.why is EligibilityReason.MODULE:
+            if result.answer is Tristate.NO or result.why is EligibilityReason.MODULE:
                 what = f"is not announced ({result.why.value})"
                 remedy = "see keepalive-ctl announcer status"
                 yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)
@@ -355,7 +355,7 @@ class VipStates:
                 yield Problem("address_damped", what, f"VIP {address}", damping, DAMPING_REMEDY)
 
     def _last_resort_problems(self, address: Address, result: Eligibility) -> Iterator[Problem]:
-        if result.standing is Tristate.NO:
+        if result.answer is Tristate.NO:
             what = f"is announced only as the last resort ({result.why.value})"
             remedy = "fix the services that do not work, or set `rule any` in bgp_announcer"
             yield Problem("address_withheld", what, f"VIP {address}", result.detail, remedy)

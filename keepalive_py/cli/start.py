@@ -21,7 +21,7 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
-from keepalive_py.daemon.process_keeper import ProcessKeeper
+from keepalive_py.daemon.process_keeper import ProcessSettings
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
@@ -284,7 +284,7 @@ def run_daemon(
         forked.confirm(options.namespace or ready.settings.net_namespace or "")
     else:
         forked.dismiss()
-    keeper = ProcessKeeper(own, hold_checkers_pid, starter.finish if starter else lambda: None)
+    keeper = ProcessSettings(own, hold_checkers_pid, starter.finish if starter else lambda: None)
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
             status = runner.run(run_until_stopped(options, ready, files, keeper))
@@ -300,7 +300,7 @@ def run_daemon(
 
 
 async def run_until_stopped(
-    options: Options, ready: LoadedConfig, files: Paths, keeper: ProcessKeeper
+    options: Options, ready: LoadedConfig, files: Paths, keeper: ProcessSettings
 ) -> int:
     if options.role == "realserver":
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while

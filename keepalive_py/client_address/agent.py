@@ -18,7 +18,7 @@ import json
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Final
 
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.control.http.caller import NOBODY, Role
 from keepalive_py.control.http.resource import JSON_TYPE, Call, RawResponse, Resource, Response
 from keepalive_py.control.http.unix_socket import load_server
@@ -47,7 +47,7 @@ FAILURE: Final = Problem("control_not_served", "Cannot listen", remedy="correct 
 class Agent:
     """Listens at the configured addresses."""
 
-    def __init__(self, modules: ModuleKeeper) -> None:
+    def __init__(self, modules: ModuleManager) -> None:
         self._resources = agent_resources(modules)
         self._servers: dict[Endpoint, Server] = {}
         self._deferred = Deferred()
@@ -88,7 +88,7 @@ class Agent:
         await self.listen(())
 
 
-def agent_resources(modules: ModuleKeeper) -> tuple[Resource, ...]:
+def agent_resources(modules: ModuleManager) -> tuple[Resource, ...]:
     """Return the resources of the agent."""
 
     def resource(
@@ -117,14 +117,14 @@ def agent_resources(modules: ModuleKeeper) -> tuple[Resource, ...]:
     )
 
 
-def health(modules: ModuleKeeper) -> RawResponse:
+def health(modules: ModuleManager) -> RawResponse:
     status = modules.health()
     lines = [WORDS[status], *(f"{state.name}: {state.word()}" for state in modules.states.values())]
     text = "\n".join(lines) + "\n"
     return RawResponse(encode_text(text), PLAIN_TYPE, status=503 if status is Tristate.NO else 200)
 
 
-def metrics(modules: ModuleKeeper) -> RawResponse:
+def metrics(modules: ModuleManager) -> RawResponse:
     out = Exposition()
     module_metrics(out, modules.status().values())
     return RawResponse(list(out.chunks()), METRICS_TYPE)

@@ -34,7 +34,7 @@ from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.log import LogOnce
 from keepalive_py.system.state_directory import StateDirectory
 
-__all__ = ["ModuleKeeper", "block_of"]
+__all__ = ["ModuleManager", "block_of"]
 
 T = TypeVar("T")
 # A pause is at least so many times as long as the failed attempt, in which DKMS may have compiled.
@@ -71,7 +71,7 @@ def block_of(config: Config) -> Toa | None:
     return None
 
 
-class ModuleKeeper(Component):
+class ModuleManager(Component):
     """The daemon's component that keeps the modules loaded, and their state current.
 
     It is idle without a `toa` block. `on_change` is called when a module starts or stops working.

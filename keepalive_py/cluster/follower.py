@@ -107,7 +107,7 @@ class Follower:
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:
-                with log.attempt(f"the cluster's {prefix}", mends=is_complete):
+                with log.attempt(f"the cluster's {prefix}", ends_failure=is_complete):
                     await part.update(changes, is_complete=is_complete)
 
     async def _save_position(self) -> None:

@@ -182,7 +182,7 @@ class Ledger:
                 if name.startswith(prefix)
             }
             if items or is_complete:
-                with log.attempt(f"the cluster's {prefix}", mends=is_complete):
+                with log.attempt(f"the cluster's {prefix}", ends_failure=is_complete):
                     await reader.update(items, is_complete=is_complete)
 
     # ------------------------------------------------------------ to etcd

@@ -163,9 +163,9 @@ class Publisher:
             writes = self._versions.writes(version, packed)
             if (
                 newest is not None
-                and version.is_way_back
+                and version.is_rollback
                 and _is_under_way(newest)
-                and not newest.is_way_back
+                and not newest.is_rollback
             ):
                 writes += self._versions.writes(newest.with_failure(self._node, f"{draft.by} has stopped it"))
             return Change(encode_version(version), draft.created_at, also=writes)

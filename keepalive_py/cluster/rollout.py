@@ -25,7 +25,7 @@ from keepalive_py.cluster.trials import Stage, Trials
 from keepalive_py.cluster.versions import Versions, digest_of, pack, parse_version
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.control.http.errors import ApiError
-from keepalive_py.control.reloads import Standing
+from keepalive_py.control.reloads import VersionOrigin
 from keepalive_py.dataclasses import replace
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -83,7 +83,7 @@ class Rollout:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
             self.local.newest = self.newest
             self._is_history_checked = False
-            if self.newest is not None and self.newest.is_way_back and self._is_trying_another(self.newest):
+            if self.newest is not None and self.newest.is_rollback and self._is_trying_another(self.newest):
                 self._trials.stop()
             self.changed.set()
 
@@ -211,17 +211,17 @@ class Rollout:
         elif step is Step.GO_BACK and wanted is not None:
             await self._go_back(newest, wanted)
 
-    def _origin_of(self, wanted: Version, newest: Version) -> Standing:
+    def _origin_of(self, wanted: Version, newest: Version) -> VersionOrigin:
         """Return whether a version is new, accepted or a rollback for this node. Only a new one gets a trial.
 
         A node that joins tries even an accepted version, because nothing has shown that its host can serve.
         """
         running = self.local.running
         if running is None:
-            return Standing.NEW
-        if newest.is_way_back or (newest.failure and running.number > wanted.number):
-            return Standing.WAY_BACK
-        return Standing.ACCEPTED if wanted.is_complete else Standing.NEW
+            return VersionOrigin.NEW
+        if newest.is_rollback or (newest.failure and running.number > wanted.number):
+            return VersionOrigin.ROLLBACK
+        return VersionOrigin.ACCEPTED if wanted.is_complete else VersionOrigin.NEW
 
     async def _note_completion(self, newest: Version) -> None:
         """Save that the running version is complete, once the newest version shows that."""

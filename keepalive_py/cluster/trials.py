@@ -24,7 +24,7 @@ from keepalive_py.cluster.local_version import LocalVersion, Trial
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.versions import Version, digest_of
 from keepalive_py.config.blocks.cluster import Cluster
-from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing, TrialResult
+from keepalive_py.control.reloads import ReloadRequest, SharedFile, TrialResult, VersionOrigin
 from keepalive_py.dataclasses import replace
 from keepalive_py.system import log
 
@@ -102,7 +102,7 @@ class Trials:
         """End the trials of this node, so that a rollback need not wait for them."""
         self._switch.configuration.stop_trials(GOING_BACK)
 
-    async def run(self, version: Version, content: bytes, standing: Standing = Standing.NEW) -> None:
+    async def run(self, version: Version, content: bytes, origin: VersionOrigin = VersionOrigin.NEW) -> None:
         """Reload with this version and wait for the result. Only a version that is NEW gets a trial."""
         local = self._local
         interrupted = local.trial
@@ -113,11 +113,11 @@ class Trials:
             trial = replace(trial, before=interrupted.before, attempts=interrupted.attempts + 1)
         install = partial(self._install, trial, content)
         request = ReloadRequest(
-            shared=SharedFile(self._path, content, install, standing, trial.before, self._save_quorum),
-            trial_seconds=self._settle_time if standing is Standing.NEW else None,
+            shared=SharedFile(self._path, content, install, origin, trial.before, self._save_quorum),
+            trial_seconds=self._settle_time if origin is VersionOrigin.NEW else None,
             accepted=decode_effects(version.accepted),
         )
-        if standing is Standing.WAY_BACK:
+        if origin is VersionOrigin.ROLLBACK:
             self.stop()
         local.trial = trial
         self._switch.submit(request)
@@ -210,7 +210,7 @@ class Trials:
         configuration = self._switch.configuration
         if previous is not None:
             shared = SharedFile(
-                self._path, previous, partial(self._put_back, trial, previous), Standing.WAY_BACK
+                self._path, previous, partial(self._put_back, trial, previous), VersionOrigin.ROLLBACK
             )
             await configuration.submit(ReloadRequest(shared=shared)).result()
         elif trial.is_edit and trial.generation and await self._runs(trial.version):

@@ -19,7 +19,7 @@ class ReasonKind(enum.Enum):
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`
     LOSS = enum.auto()  # a setting would be ignored
     HOST_LOSS = enum.auto()  # the same, but only the running daemon can detect it
-    DEVIATION = enum.auto()  # a setting would work differently; this does not stop a rollback
+    BEHAVES_DIFFERENTLY = enum.auto()  # a setting would work differently; this does not stop a rollback
     REMOVALS = enum.auto()  # more than `--max-removals` allows
 
     # A warning that goes with another reason: its text names a running service that would serve no client.

@@ -14,17 +14,17 @@ from typing import NamedTuple, Protocol
 
 from keepalive_py.dataclasses import dataclass
 
-__all__ = ["ChangeTrial", "Effect", "Reload", "ReloadRequest", "SharedFile", "Standing", "TrialResult"]
+__all__ = ["ChangeTrial", "Effect", "Reload", "ReloadRequest", "SharedFile", "TrialResult", "VersionOrigin"]
 
 Effect = tuple[str, str]  # the kind and the location of something that has failed a trial
 
 
-class Standing(enum.Enum):
+class VersionOrigin(enum.Enum):
     """What the cluster knows about a text of its shared file."""
 
     NEW = enum.auto()  # it is validated like any edit
     ACCEPTED = enum.auto()  # the other nodes run it: only a setting that this node would ignore refuses it
-    WAY_BACK = enum.auto()  # a rollback: the settings that this node ignored in it before do not count
+    ROLLBACK = enum.auto()  # a rollback: the settings that this node ignored in it before do not count
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,7 +39,7 @@ class SharedFile:
     path: str
     content: bytes
     install: Callable[[], Awaitable[bool]]
-    standing: Standing
+    origin: VersionOrigin
     had_quorum: Collection[str] = ()
     recall_quorum: Callable[[Sequence[str]], Awaitable[None]] | None = None
 
@@ -58,8 +58,8 @@ class ReloadRequest:
     accepts_shown: bool = False  # also accept the effects for which these files failed a trial on this node
 
     @property
-    def standing(self) -> Standing:
-        return Standing.NEW if self.shared is None else self.shared.standing
+    def origin(self) -> VersionOrigin:
+        return VersionOrigin.NEW if self.shared is None else self.shared.origin
 
 
 class TrialResult(NamedTuple):

@@ -37,7 +37,7 @@ class ControlService(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))
         mistakes = await self.tcp.find_new_mistakes(blocks[0]) if blocks else []
-        return reasons_of(ReasonKind.DEVIATION, *mistakes)
+        return reasons_of(ReasonKind.BEHAVES_DIFFERENTLY, *mistakes)
 
     async def configure(self, config: Config) -> None:
         blocks = cast("tuple[ControlApi, ...]", config.extensions.get("control", ()))

@@ -170,7 +170,7 @@ class Assembly:
         self.pools = LivePools(reloader, balancer, state, host.open_resolver)
 
         # The virtual addresses: whether their services work, and their announcement.
-        modules = host.create_module_keeper(state, self._wake_announcer)
+        modules = host.create_module_manager(state, self._wake_announcer)
         service_source = ServiceSource(
             clock=basic.engine.clock,
             services=lambda: balancer.services,

@@ -11,7 +11,7 @@ from keepalive_py.config.reasons import FINAL_KINDS, Reason
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
-from keepalive_py.daemon.process_keeper import ProcessKeeper
+from keepalive_py.daemon.process_keeper import ProcessSettings
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.stored_data import StoredData
@@ -180,7 +180,7 @@ class BasicParts:
     state: StateDirectory
     event_log: EventLog
     engine: Engine
-    keeper: ProcessKeeper
+    keeper: ProcessSettings
     node: Node
     vrrp: VrrpComponent
     reload_time: ReloadTimeFile

@@ -17,7 +17,7 @@ from typing import Any, Final, cast
 
 from keepalive_py import dataclasses, shapes
 from keepalive_py.announcer.component import Announcer
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.cluster.maintenance import DRAINED
 from keepalive_py.cluster.membership import Membership
@@ -139,7 +139,7 @@ class ControlBackend:
     def status(self) -> shapes.Status:
         balancer = self._balancer
         status = self._components.status()
-        modules = status[ModuleKeeper.name]
+        modules = status[ModuleManager.name]
         problems = self._components.problems()
         return {
             **node_fields(self._context, problems),

@@ -19,7 +19,7 @@ from keepalive_py.announcer.routing.client import RoutingDaemonClient
 from keepalive_py.bfd import SpeakerThread
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.checkers import REGISTRY
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.cluster.gateway import Gateway
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.bgp_announcer import RoutingDaemon
@@ -102,8 +102,8 @@ class Host(BasicHost):
     def open_rtnetlink(self) -> Rtnetlink:
         return Rtnetlink()
 
-    def create_module_keeper(self, state: StateDirectory, on_change: Callable[[], None]) -> ModuleKeeper:
-        return ModuleKeeper(state, on_change)
+    def create_module_manager(self, state: StateDirectory, on_change: Callable[[], None]) -> ModuleManager:
+        return ModuleManager(state, on_change)
 
     def open_bfd(self, report: Report, loop: asyncio.AbstractEventLoop) -> SpeakerThread:
         return SpeakerThread(report, loop)

@@ -46,7 +46,7 @@ from keepalive_py.pools.dns.follower import Follower, Subscription, subscription
 from keepalive_py.pools.dns.followers import Followers
 from keepalive_py.pools.dns.listing import Listing
 from keepalive_py.pools.members import can_have, destinations_of, pools_of
-from keepalive_py.pools.problems import listing_problems, stand_in_problems
+from keepalive_py.pools.problems import listing_problems, retained_server_problems
 from keepalive_py.pools.registered import RegisteredServers
 from keepalive_py.pools.roster import Leaver, Observations, Roster
 from keepalive_py.pools.rosters import Rosters
@@ -349,7 +349,7 @@ class LivePools(Component):
         for roster in self._rosters.by_key.values():
             for listing, follower in self._followed(roster):
                 yield from listing_problems(roster, listing, follower.answer, follower.failure)
-            yield from stand_in_problems(roster, self._now())
+            yield from retained_server_problems(roster, self._now())
 
     # ------------------------------------------------------------ the state directory
 

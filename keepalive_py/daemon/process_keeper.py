@@ -9,10 +9,10 @@ from keepalive_py.component import Component
 from keepalive_py.config.model import Config
 from keepalive_py.system.process import OwnProcess
 
-__all__ = ["ProcessKeeper"]
+__all__ = ["ProcessSettings"]
 
 
-class ProcessKeeper(Component):
+class ProcessSettings(Component):
     """The component that configures the process and its pid files.
 
     `process` is None for a daemon inside another program. `hold_checkers_pid` writes the checkers' pid file,

@@ -11,11 +11,11 @@ import signal
 from typing import Final
 
 from keepalive_py.client_address.agent import Agent
-from keepalive_py.client_address.component import ModuleKeeper, block_of
+from keepalive_py.client_address.component import ModuleManager, block_of
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.file_watch import FileWatch
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.system import log, log_setup
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
@@ -34,7 +34,7 @@ class RealServer:
         self.systemd = systemd
         self.stopping = asyncio.Event()
         self.reload_requested = asyncio.Event()
-        self.modules = ModuleKeeper(state_directory(options), self.report_status)
+        self.modules = ModuleManager(state_directory(options), self.report_status)
         self.agent = Agent(self.modules)
         self.watch: FileWatch | None = None
 
@@ -97,7 +97,7 @@ class RealServer:
             self.watch.mark()
         loaded = await asyncio.to_thread(load, self.options)
         log.log_diagnostics(loaded.diagnostics)
-        if why := judge(self.options, self.ready, loaded).refusal:
+        if why := validate_reload(self.options, self.ready, loaded).refusal:
             log.info(f"Cannot apply the configuration: {why}; correct that, or restart")
             log.event("Reload refused, the running configuration stays", kind="reload_refused", is_error=True)
             return

@@ -11,7 +11,7 @@ from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.reload.holds import State
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.system import log, upgrade
 from keepalive_py.system.conditions import evidence_of
@@ -69,7 +69,7 @@ async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: Lo
     if reloader.history.is_saved and await life_cycle.holds_on(files):
         return ""  # the new program finds the hold, and continues with the running generation
     running = reloader.running.loaded
-    verdict = judge(reloader.options, running, files, life_cycle.hold_reasons(files))
+    verdict = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))
     if not verdict.refusal and files.capture.digest != running.capture.digest:
         if life_cycle.state is State.REFUSED_BY_HOST:
             return "the last reload was refused for a reason of this host; reload successfully first"

@@ -72,7 +72,9 @@ class ChangeLimits(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         if self._dataplane != DPVS:
             return []
-        return reasons_of(ReasonKind.DEVIATION, *self._find_impossible(config), *self._find_resets(config))
+        return reasons_of(
+            ReasonKind.BEHAVES_DIFFERENTLY, *self._find_impossible(config), *self._find_resets(config)
+        )
 
     def _find_impossible(self, config: Config) -> list[str]:
         """Return the changes that DPVS cannot make, except those that the running file asks for already."""

@@ -105,7 +105,7 @@ class DpvsTable:
         written = self.written.get(service.key)
         if written is None:
             return replace(service, options=replace(service.options, proxy_protocol=UNKNOWN))
-        untold = {name: getattr(written.options, name) for name in wire.untold_options(item)}
+        untold = {name: getattr(written.options, name) for name in wire.unreported_options(item)}
         return replace(service, options=replace(service.options, **untold))
 
     async def _with_local(self, entry: ServiceEntry) -> ServiceEntry:

@@ -55,7 +55,7 @@ class KernelSettings(Component):
         self._timeouts_in_force: LvsTimeouts | None = None
         self._has_inherited_daemon = False
         self._is_master: dict[str, bool] = {}  # by VRRP instance
-        self._sysctls = sysctls.SysctlKeeper(save=self._save)
+        self._sysctls = sysctls.SysctlManager(save=self._save)
         self._timeouts = Condition()
         self._syncing = Condition()
 

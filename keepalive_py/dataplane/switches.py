@@ -10,7 +10,7 @@ from collections.abc import Collection
 from typing import Final
 
 from keepalive_py.kernel.address_ownership import boot_id
-from keepalive_py.kernel.sysctls import SysctlKeeper
+from keepalive_py.kernel.sysctls import SysctlManager
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
@@ -31,7 +31,7 @@ class IpvsSwitches:
     def __init__(self, state: StateDirectory) -> None:
         self.namespace: str | None = None
         self._state = state
-        self._keeper: SysctlKeeper | None = None
+        self._keeper: SysctlManager | None = None
 
     @property
     def errors(self) -> dict[str, str]:
@@ -41,7 +41,7 @@ class IpvsSwitches:
     def require(self, wanted: Collection[str]) -> None:
         """Keep these on, and switch the others of ours off."""
         if self._keeper is None:
-            self._keeper = SysctlKeeper(self.namespace, self._save)
+            self._keeper = SysctlManager(self.namespace, self._save)
             self._keeper.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
         if wanted or self._keeper.originals or not self._keeper.is_idle:
             with log.attempt("the switches of IPVS"):

@@ -11,7 +11,7 @@ change of health is then still one step, and the foreign changes stay. Changes o
 reading of IPVS: they are written between two of its services.
 
 A *pass* is one round of the writer's task. A *routine* pass is one that expects to find nothing to repair.
-`rush` is the process's busy period, in which routine work yields to work that clients wait for.
+`busy_period` is the process's busy period, in which routine work yields to work that clients wait for.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
 
 FIRST_RETRY_DELAY: Final = 5.0  # s from a refusal to the next reading; users' tests with the kit count on it
-RUSH_DELAY: Final = 2.0  # s by which a routine reading is put off while clients wait for the daemon
+BUSY_DELAY: Final = 2.0  # s by which a routine reading is put off while clients wait for the daemon
 LARGE_REPAIR: Final = 100  # steps from which a repair goes before other work
 
 # Yields the desired table in parts: those of the given virtual servers, or of all of them (None).
@@ -165,7 +165,7 @@ class ReadTimer:
 
     def postpone(self) -> None:
         self.cancel()
-        self._schedule(RUSH_DELAY)
+        self._schedule(BUSY_DELAY)
 
     def on_success(self) -> None:
         """Begin with the shortest delay again after the next failure."""
@@ -278,7 +278,7 @@ class TableWriter:
 
     def _read_routinely(self) -> None:
         """Read the table at the timer. It stays in sync unless the reading finds work."""
-        if keeper.current().rush.is_on and not (self.error or self.refused):
+        if keeper.current().busy_period.is_on and not (self.error or self.refused):
             self.read_timer.postpone()
             return
         self.read_requested = True
@@ -402,7 +402,7 @@ class TableWriter:
         time_slice = TimeSlice()
         for part in self.desired(None):
             if is_urgent:
-                keeper.current().rush.prolong()
+                keeper.current().busy_period.prolong()
             keys |= part.keys()
             batch |= part
             if is_routine or len(batch) >= getattr(self.dataplane, "min_batch", 1):

@@ -331,7 +331,7 @@ class Doctor:
             if report.is_waiting:
                 advice = advice_for_late_answers(service)
                 report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
-                report.findings.append(untested(Step.WAY_BACK, ONLY_HANDSHAKES))
+                report.findings.append(untested(Step.RETURN_PATH, ONLY_HANDSHAKES))
             report.findings += [failed(Step.FIREWALL, problem) for problem in differences.of(service)]
             if denied and not report.is_seen:  # beside clients that are served, the list does its job
                 client, why = next(iter(denied.items()))

@@ -30,7 +30,7 @@ from keepalive_py.net import Address
 from keepalive_py.problem import Severity
 
 CERTAIN: Final = (Step.FIREWALL, Step.TABLE, Step.FORWARDING)  # their findings are read, not probed
-PROBED: Final = (Step.ROUTE, Step.SERVER, Step.WAY_BACK)
+PROBED: Final = (Step.ROUTE, Step.SERVER, Step.RETURN_PATH)
 PATH: Final = (*CERTAIN, *PROBED)  # the steps that a completed handshake proves
 # These suspicions are the cause if clients fail, and their packets show no other.
 CAUSES: Final = frozenset((
@@ -148,7 +148,7 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
             finding
             for finding in kept
             if not finding.problem
-            or (finding.step is not Step.WAY_BACK and finding.problem.kind not in seen_kinds)
+            or (finding.step is not Step.RETURN_PATH and finding.problem.kind not in seen_kinds)
         ]
     findings = list(_cause_first([weighed(finding) for finding in kept]))
 

@@ -111,7 +111,7 @@ class NodeChecks:
             yield from self.route(service, server)
         for address in islice(service.local, MAX_LOCAL_ADDRESSES):
             if problem := self.unbound_problem(service, address):
-                yield failed(Step.WAY_BACK, problem)
+                yield failed(Step.RETURN_PATH, problem)
 
     def _address(self, service: Service) -> Finding:
         address = service.address

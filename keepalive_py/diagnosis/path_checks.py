@@ -195,7 +195,7 @@ class Path:
                     # The answer to a large probe could be lost in the same way.
                     yield untested(Step.MTU, "it takes local addresses that are all answered")
                     return
-                yield passed(Step.WAY_BACK, "the local addresses are answered")
+                yield passed(Step.RETURN_PATH, "the local addresses are answered")
             yield from self._packet_size(prober)
 
     def _listener(self, prober: Prober, answers: Sequence[Answer]) -> Iterator[Finding]:
@@ -274,12 +274,12 @@ class Path:
 
     def _local_return_path(self, lost: Sequence[Address]) -> Finding:
         if unbound := self._checks.unbound_problem(self.service, lost[0]):
-            return failed(Step.WAY_BACK, replace(unbound, severity=self._severity))
+            return failed(Step.RETURN_PATH, replace(unbound, severity=self._severity))
         vip = self.service.address
         by_bgp = next((link for link in self._host.links.values() if link.name == LOCAL_INTERFACE), None)
         is_elsewhere = vip is not None and vip in self._checks.managed and not self._host.is_local(vip)
         if is_elsewhere or (by_bgp and not by_bgp.is_up):
-            return untested(Step.WAY_BACK, "the local addresses may be routed to the node that serves")
+            return untested(Step.RETURN_PATH, "the local addresses may be routed to the node that serves")
         evidence = f"the server answers other addresses, but not {', '.join(map(str, lost))}"
         remedy = "on the server: admit the local addresses in the firewall"
         if self._is_beside(lost[0]) and not self.route.gateway:  # it needs no route
@@ -290,7 +290,7 @@ class Path:
             remedy += "; and here: load the output of `keepalive-ctl render` into the routing daemon again"
         else:
             remedy += f"; and there or on its router: ip route add {lost[0]} via {self.route.source}"
-        return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
+        return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
 
     def _packet_size(self, prober: Prober) -> Iterator[Finding]:
         small, large = map(prober.answer, self._padded or (None, None))
@@ -333,15 +333,15 @@ class Path:
         if stuck:
             return self._half_open(stuck, is_answering=is_answering, is_probe_lost=is_probe_lost)
         if has_new and self.method not in TRANSLATED:
-            return untested(Step.WAY_BACK, "only handshakes were seen; the answers do not pass this node")
+            return untested(Step.RETURN_PATH, "only handshakes were seen; the answers do not pass this node")
         if has_new or (outside.has_arrived and not is_detour):
-            return passed(Step.WAY_BACK, "the answers of the servers come back")
+            return passed(Step.RETURN_PATH, "the answers of the servers come back")
         if is_probe_lost and not has_served and not is_answering:
             how = "through another router" if is_detour else "not"
             return self._no_return_route(f"the server answers {self.route.source} directly, but {vip} {how}")
         if self.method is Forwarding.FNAT:
             return None
-        return untested(Step.WAY_BACK, "only a client's connection shows it")
+        return untested(Step.RETURN_PATH, "only a client's connection shows it")
 
     def _half_open(self, stuck: Sequence[Session], *, is_answering: bool, is_probe_lost: bool) -> Finding:
         clients = [ip_address(session.client) for session in stuck]
@@ -349,11 +349,11 @@ class Path:
         if self.method in TRANSLATED and self._host.route(clients[0]) is None:
             what = "this node has no route to the clients"
             remedy = "ip route add default via GATEWAY"
-            return self._failed(Step.WAY_BACK, "no_route_to_client", what, evidence, remedy)
+            return self._failed(Step.RETURN_PATH, "no_route_to_client", what, evidence, remedy)
         if self.method is Forwarding.NAT and not is_answering and all(map(self._is_beside, clients)):
             what = "the client is in the subnet of the server, which answers it directly, past this node"
             remedy = f"use FNAT or DR; or on the server: ip route add {clients[0]} via {self.route.source}"
-            return self._failed(Step.WAY_BACK, "client_beside_server", what, evidence, remedy)
+            return self._failed(Step.RETURN_PATH, "client_beside_server", what, evidence, remedy)
         # conntrack has SYN_RECV only after the answer has passed. The state in IPVS does not tell.
         has_passed = is_answering or (not self._checks.has_ipvs and stuck[0].state == "SYN_RECV")
         if self.method is Forwarding.NAT and not has_passed:
@@ -365,14 +365,14 @@ class Path:
             remedy += "; the route must not lead through this node"
         what = "the answers do not reach the clients"
         return replace(
-            self._failed(Step.WAY_BACK, "answers_lost", what, evidence, remedy), may_be_forged=True
+            self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy), may_be_forged=True
         )
 
     def _no_return_route(self, evidence: str) -> Finding:
         what = "the server has no return route through this node, which NAT needs"
         host = "the routers before the server" if self.route.gateway else "the server"
         remedy = f"on {host}: ip route replace default via {self.route.source}"
-        return self._failed(Step.WAY_BACK, "no_return_route", what, evidence, remedy)
+        return self._failed(Step.RETURN_PATH, "no_return_route", what, evidence, remedy)
 
 
 def tunnel_device(server: Server, vip: Address | None) -> str:

@@ -144,7 +144,7 @@ class Prober:
             with contextlib.suppress(OSError):  # the probes on the same link report it
                 sender = self._sender(interface)
                 kind, request = packets.who_has(address, source, sender.getsockname()[4])
-                sender.sendto(request, (interface, kind, 0, 0, packets.everybody(address)))
+                sender.sendto(request, (interface, kind, 0, 0, packets.request_destination_mac(address)))
                 self.claims[address] = set()
         self.listen(CLAIM_TIME if questions else 0)
         for _ in range(ATTEMPTS):

@@ -214,37 +214,37 @@ def _return_path(host: Host, role: Role) -> Finding:
     method = role.server.forwarding
     if method is Forwarding.FNAT:
         if not role.local:
-            return untested(Step.WAY_BACK, "the local addresses are not known; run the doctor on a node")
+            return untested(Step.RETURN_PATH, "the local addresses are not known; run the doctor on a node")
         for address in role.local[:MAX_LOCAL_ADDRESSES]:
             if host.route(address) is None:
                 what = "there is no route to a local address"
                 remedy = f"ip route add {address} via NODE"
-                return _critical(Step.WAY_BACK, role, "no_return_route", what, str(address), remedy)
-        return passed(Step.WAY_BACK, "there are routes to the local addresses")
+                return _critical(Step.RETURN_PATH, role, "no_return_route", what, str(address), remedy)
+        return passed(Step.RETURN_PATH, "there are routes to the local addresses")
     route = host.route(ANY_CLIENT[role.virtual.family])
     if route is None:
         gateway = role.nodes[0] if role.nodes and method is Forwarding.NAT else "GATEWAY"
         remedy = f"ip route add default via {gateway}"
         what = "only clients of some networks get answers"
         return failed(
-            Step.WAY_BACK, Problem("no_return_route", what, str(role), "there is no default route", remedy)
+            Step.RETURN_PATH, Problem("no_return_route", what, str(role), "there is no default route", remedy)
         )
     evidence = f"the default route is {route}"
     if method is not Forwarding.NAT:
         if route.gateway not in (*role.nodes, role.virtual.address):
-            return passed(Step.WAY_BACK, evidence)
+            return passed(Step.RETURN_PATH, evidence)
         what = "the answers go through the node, which drops packets that come from its own address"
         return _critical(
-            Step.WAY_BACK, role, "answers_lost", what, evidence, "ip route replace default via ROUTER"
+            Step.RETURN_PATH, role, "answers_lost", what, evidence, "ip route replace default via ROUTER"
         )
     if route.gateway in (*role.nodes, role.virtual.address):
-        return passed(Step.WAY_BACK, evidence)
+        return passed(Step.RETURN_PATH, evidence)
     beside = [node for node in role.nodes if host.subnet_of(node)]
     if not beside:
-        return untested(Step.WAY_BACK, f"{evidence}, and has to lead through the node: see --node")
+        return untested(Step.RETURN_PATH, f"{evidence}, and has to lead through the node: see --node")
     what = "the answers do not go through the node, which NAT needs"
     remedy = f"ip route replace default via {beside[0]}"
-    return _critical(Step.WAY_BACK, role, "no_return_route", what, evidence, remedy)
+    return _critical(Step.RETURN_PATH, role, "no_return_route", what, evidence, remedy)
 
 
 def _option_kind(role: Role) -> Finding:

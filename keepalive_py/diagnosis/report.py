@@ -11,7 +11,7 @@ from keepalive_py.problem import Problem, Severity, merged
 
 
 class Step(enum.Enum):
-    """A step of a connection's path, in order. WAY_BACK is the return path.
+    """A step of a connection's path, in order. RETURN_PATH is the return path.
 
     TUNNEL, ARP and LISTENER are examined on a real server; TRACKERS, PEERS, ADVERTS and LISTENER for a VRRP
     instance.
@@ -31,7 +31,7 @@ class Step(enum.Enum):
     ROUTE = "route"
     SERVER = "server"
     LISTENER = "listener"
-    WAY_BACK = "way back"
+    RETURN_PATH = "way back"
     MTU = "mtu"
     CLIENT_ADDRESS = "client address"
 

@@ -158,12 +158,12 @@ class TraceChecks:
         if connection.has_answer:
             yield passed(Step.SERVER, "a client gets an answer")
             yield passed(
-                Step.WAY_BACK, "the answers reach a client" if connection.is_tcp else "answers leave"
+                Step.RETURN_PATH, "the answers reach a client" if connection.is_tcp else "answers leave"
             )
         else:
             yield passed(Step.SERVER, "a client's handshake completes")
         if not connection.has_answer and not self._is_routed:
-            yield passed(Step.WAY_BACK, "the answer to a SYN reaches a client")
+            yield passed(Step.RETURN_PATH, "the answer to a SYN reaches a client")
         if connection.is_tcp and transfer.acknowledged_bytes(connection.requests) > FULL_SIZE:
             yield passed(Step.MTU, "large answers reach a client")
 
@@ -228,7 +228,7 @@ class TraceChecks:
             f"; {error.quote.detail}" for error in connection.errors[:1]
         )
         self._may_be_forged = True
-        return self._failed(Step.WAY_BACK, "answers_lost", what, evidence, remedy)
+        return self._failed(Step.RETURN_PATH, "answers_lost", what, evidence, remedy)
 
     def _too_big(self) -> Finding | None:
         """Explain a segment that is sent again and again, although a router asks for smaller packets."""

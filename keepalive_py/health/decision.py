@@ -41,7 +41,7 @@ class State(enum.Enum):
     WAITING = "waiting"  # up, while the sorry server serves or DNS has not replied after a start
 
 
-Standing = tuple[State, int | None]  # the weight is None for a server that is not in the table
+StateAndWeight = tuple[State, int | None]  # the weight is None for a server that is not in the table
 
 
 class Decision(NamedTuple):
@@ -75,7 +75,7 @@ def tier_of(service: ServiceState) -> Tier:
     return Tier.SORRY if wants_sorry else Tier.PRIMARY
 
 
-def standing(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
+def state_and_weight(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight of a server while `tier` serves."""
     state, weight = _after_override(service, server, tier)
     if weight == 0 and service.removes_idle:
@@ -83,7 +83,7 @@ def standing(service: ServiceState, server: ServerState, tier: Tier) -> Standing
     return state, weight
 
 
-def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
+def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight after the access list, a removal and an override are applied."""
     if service.closed:
         return State.CLOSED, None
@@ -104,7 +104,7 @@ def _after_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     return state, weight
 
 
-def before_override(service: ServiceState, server: ServerState, tier: Tier) -> Standing:
+def before_override(service: ServiceState, server: ServerState, tier: Tier) -> StateAndWeight:
     """Return the state and the weight that a server has by its health."""
     rs = server.rs
     if server.failed and not (server.held and tier is Tier.PRIMARY):
@@ -147,7 +147,7 @@ def decide(service: ServiceState) -> Decision:
     ejects = False
     keeps_persistence = False
     for server in service.servers:
-        state, weight = standing(service, server, tier)
+        state, weight = state_and_weight(service, server, tier)
         weights.append(weight)
         if not weight:
             ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
@@ -161,9 +161,9 @@ def decide(service: ServiceState) -> Decision:
     return Decision(weights, sorry_weight(service), diverts, ends_persistence, ejects, keeps_persistence)
 
 
-def shown(service: ServiceState, server: ServerState) -> Standing:
+def shown(service: ServiceState, server: ServerState) -> StateAndWeight:
     """Return the state and the weight to display. A real server can also be the sorry server."""
-    state, weight = standing(service, server, tier_of(service))
+    state, weight = state_and_weight(service, server, tier_of(service))
     if server is service.sorry_twin and not weight and sorry_weight(service) is not None:
         return state, sorry_weight(service)
     return state, weight

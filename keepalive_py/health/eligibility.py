@@ -46,7 +46,7 @@ class ServiceStatus:
     in_table: bool | None = True
     owner: str = ""
 
-    def standing(self) -> tuple[Tristate, EligibilityReason]:
+    def answer(self) -> tuple[Tristate, EligibilityReason]:
         if not self.all_checked:
             return Tristate.UNKNOWN, EligibilityReason.INITIAL_CHECKS
         if not self.quorum:
@@ -79,9 +79,9 @@ class VipStatus:
 
 @dataclass(frozen=True, slots=True)
 class Eligibility:
-    """Whether an address may be announced (`standing`), and the condition that decides this."""
+    """Whether an address may be announced (`answer`), and the condition that decides this."""
 
-    standing: Tristate
+    answer: Tristate
     why: EligibilityReason
     detail: str = ""
 
@@ -101,7 +101,7 @@ def eligibility(status: VipStatus) -> Eligibility:
     ]
     for answer in (Tristate.NO, Tristate.UNKNOWN):
         for result in results:
-            if result.standing is answer:
+            if result.answer is answer:
                 return result
     return results[0]
 
@@ -117,8 +117,8 @@ def _services(status: VipStatus) -> Eligibility:
     for service in services:
         by_owner.setdefault(service.owner, []).append(service)
     results = [_at_least(owned, len(owned)) for owned in by_owner.values()]
-    is_any_served = any(result.standing is Tristate.YES for result in results)
-    unknown = [result for result in results if result.standing is Tristate.UNKNOWN]
+    is_any_served = any(result.answer is Tristate.YES for result in results)
+    unknown = [result for result in results if result.answer is Tristate.UNKNOWN]
     if unknown and not is_any_served:
         return unknown[0]
     return _at_least(services, 1 if is_any_served else len(services))
@@ -131,7 +131,7 @@ def _at_least(services: Sequence[ServiceStatus], needed: int) -> Eligibility:
     unknown: list[str] = []
     down: list[str] = []
     for service in services:
-        answer, why = service.standing()
+        answer, why = service.answer()
         if answer is Tristate.YES:
             up += 1
             continue

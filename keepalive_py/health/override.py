@@ -243,7 +243,7 @@ class Overrides:
             narrower += overrides[:1]
         return applying
 
-    def next_stamp(self, now: float) -> float:
+    def next_timestamp(self, now: float) -> float:
         """Return `created_at` for a new override. Their order decides which prevails, so two of the same
         millisecond get different ones."""
         taken = {override.created_at for override in self}

@@ -278,7 +278,7 @@ class ServiceState:
         sorry = self.vs.sorry_server
         for server in self.servers:
             server.count(1)
-            self.size += server.rs.fills_a_place
+            self.size += server.rs.counts_for_pool_size
             if sorry is not None and server.rs.endpoint == sorry.endpoint:
                 self.sorry_twin = server
 

@@ -23,13 +23,13 @@ ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
 
 # The key of an address on a link: index of the link, packed address and prefix length. These hash ten times
 # faster than an `Address`.
-Place = tuple[int, bytes, int]
+AddressKey = tuple[int, bytes, int]
 KEY_IFINDEX: Final = 0  # the indexes of its fields
 KEY_ADDRESS: Final = 1
 KEY_LENGTH: Final = 2
 
 
-def place_of(entry: AddressEntry) -> Place:
+def address_key_of(entry: AddressEntry) -> AddressKey:
     return entry.ifindex, entry.address.packed, entry.length
 
 
@@ -59,8 +59,8 @@ class InterfaceTable:
         self.on_change = on_change
         self.links: dict[str, LinkEntry] = {}
         self.names: dict[int, str] = {}
-        self.addresses: dict[int, dict[Place, AddressEntry]] = {}  # in the order of the kernel
-        self.places: dict[Place, AddressEntry] = {}  # those of all links
+        self.addresses: dict[int, dict[AddressKey, AddressEntry]] = {}  # in the order of the kernel
+        self.places: dict[AddressKey, AddressEntry] = {}  # those of all links
         self._socket: NetlinkSocket | None = None
         self._messages: Iterator[Message | None] = iter(())
         self._delay: asyncio.TimerHandle | None = None
@@ -92,17 +92,17 @@ class InterfaceTable:
             self._socket.close()
             self._socket = None
 
-    def on_interface(self, name: str) -> dict[Place, AddressEntry]:
+    def on_interface(self, name: str) -> dict[AddressKey, AddressEntry]:
         """Return the addresses of an interface."""
         link = self.links.get(name)
         return {} if link is None else self.addresses.get(link.ifindex, {})
 
     def put_address(self, entry: AddressEntry) -> None:
         """Enter an address. The kernel announces an IPv6 address some time after it has accepted it."""
-        key = place_of(entry)
+        key = address_key_of(entry)
         self.places[key] = self.addresses.setdefault(entry.ifindex, {})[key] = entry
 
-    def drop_address(self, key: Place) -> bool:
+    def drop_address(self, key: AddressKey) -> bool:
         """Forget an address, and tell whether it was known."""
         self.addresses.get(key[KEY_IFINDEX], {}).pop(key, None)
         return self.places.pop(key, None) is not None
@@ -180,6 +180,6 @@ class InterfaceTable:
         name = self.names.get(entry.ifindex, "")
         if message.type == wire.RTM_NEWADDR:
             self.put_address(entry)
-        elif self.drop_address(place_of(entry)):
+        elif self.drop_address(address_key_of(entry)):
             changes.deleted.append(DeletedAddress(name, entry, message.port))
         changes.links.add(name)

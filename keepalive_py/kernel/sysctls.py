@@ -29,7 +29,7 @@ CHECK_INTERVAL: Final = 2.0  # s
 Wanted = Callable[[], Mapping[str, str]]
 
 
-class SysctlKeeper:
+class SysctlManager:
     """The settings of one feature. The calls block, and must not interleave.
 
     `originals` has the host's values of those that we have changed. `save` is called before a setting

@@ -45,7 +45,7 @@ def _is_forked(script: Script, path: str) -> bool:
 class KeptFifo:
     """A FIFO that is opened again, and whose script is started again, whenever that is needed.
 
-    `open_fifo` raises FifoError. `objection` returns why a script must not be started again, or "": its file
+    `open_fifo` raises FifoError. `refusal_reason` returns why a script must not be started again, or "": its file
     may have changed since the configuration was checked.
     """
 
@@ -54,7 +54,7 @@ class KeptFifo:
         settings: NotifyFifo,
         open_fifo: Callable[[], Fifo],
         launch: Launch,
-        objection: Callable[[Script], str],
+        refusal_reason: Callable[[Script], str],
     ) -> None:
         self.fifo: Fifo | None = None
         self.lost = 0  # lines
@@ -62,7 +62,7 @@ class KeptFifo:
         self._script = settings.script
         self._open_fifo = open_fifo
         self._launch = launch
-        self._objection = objection
+        self._refusal_reason = refusal_reason
         self._opening: disk.Job[Fifo] | None = None
         self._reader: Running | None = None
         self._ended: Running | None = None  # the last run, which may have left a child that reads
@@ -161,7 +161,7 @@ class KeptFifo:
         reader = None
         try:
             if not is_vetted:
-                refusal = disk.call(script.argv[0], partial(self._objection, script))
+                refusal = disk.call(script.argv[0], partial(self._refusal_reason, script))
                 if refusal:
                     raise LaunchFailed(refusal)
             reader = self._launch(replace(script, argv=(*script.argv, self._path)), on_exit)

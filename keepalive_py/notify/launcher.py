@@ -13,7 +13,7 @@ from keepalive_py.notify.security import ScriptPolicy, follow_link, vet_unattend
 from keepalive_py.probing import Credentials, Engine
 from keepalive_py.probing.children import Launcher, Outcome
 from keepalive_py.probing.errno_map import LocalProbeError
-from keepalive_py.probing.late_start import HeldUp, LateStart
+from keepalive_py.probing.late_start import LateStart, ScriptDiskStalled
 from keepalive_py.system import log
 
 NO_TIMEOUT = 10 * 365 * 86400.0  # seconds; notify scripts may run for any time
@@ -29,7 +29,7 @@ class ScriptCredentials:
         self.policy = policy
         self.known: dict[tuple[str | None, str | None], Credentials | None] = {}
 
-    def objection(self, script: Script) -> str:
+    def refusal_reason(self, script: Script) -> str:
         """Return why the daemon must not start a script again by itself, or ""."""
         decision = vet_unattended(script, self.policy)
         return "" if decision.script is not None else decision.reason
@@ -87,7 +87,7 @@ class ScriptRun:
     def _on_exit(self, script: Script, outcome: Outcome) -> None:
         if not self._is_killed:
             self.failure = log_failure(script, outcome)
-        if isinstance(outcome, HeldUp):
+        if isinstance(outcome, ScriptDiskStalled):
             self.was_held_up = True
             self._waiting.clear()
         while self._waiting and not self._is_killed:

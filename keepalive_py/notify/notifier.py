@@ -38,7 +38,7 @@ class Notifier(Component):
     """The component that owns the notify scripts, FIFOs and mails.
 
     `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError), and `wall_time` is
-    the time in mails. `objection` returns why a script may no longer run, or "". `unmet_needs` is the
+    the time in mails. `refusal_reason` returns why a script may no longer run, or "". `unmet_needs` is the
     function of `script_needs`.
     """
 
@@ -51,13 +51,13 @@ class Notifier(Component):
         wall_time: Callable[[], float],
         open_fifo: Callable[[str, Account | None], Fifo] = Fifo,
         transmit: SendMail = send_mail,
-        objection: Callable[[Script], str] = lambda script: "",
+        refusal_reason: Callable[[Script], str] = lambda script: "",
         unmet_needs: Callable[[Config], list[Problem]] = lambda config: [],
     ) -> None:
         self.launch = launch
         self.account = account
         self.open_fifo = open_fifo
-        self.objection = objection
+        self.refusal_reason = refusal_reason
         self._unmet_needs = unmet_needs
         self._needs = Condition()
         self.wall_time = wall_time
@@ -85,7 +85,7 @@ class Notifier(Component):
                 self.fifos[settings].repair(is_vetted=True)
             else:
                 open_fifo = partial(self._open_fifo, settings)
-                self.fifos[settings] = KeptFifo(settings, open_fifo, self.launch, self.objection)
+                self.fifos[settings] = KeptFifo(settings, open_fifo, self.launch, self.refusal_reason)
         await self._review_scripts(config)
 
     async def follow_pools(self, change: PoolChange) -> None:

@@ -17,7 +17,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.notify.script_text import (
     addresses_keepalived,
     all_scripts,
-    find_places,
+    find_locations,
     is_privileged,
     is_read_only,
     writes_to_read_only,
@@ -105,17 +105,17 @@ def unmet_needs(config: Config) -> Iterator[Problem]:
 
 def _scripts_that_need_the_name(config: Config) -> Iterator[Problem]:
     what = "the script addresses keepalived, which does not reach a daemon named keepalive-py"
-    for program, locations in find_places(all_scripts(config), addresses_keepalived).items():
+    for program, locations in find_locations(all_scripts(config), addresses_keepalived).items():
         yield Problem("script_addresses_keepalived", what, program, locations, f"{NAME_REMEDY} {program}")
 
 
 def _scripts_that_need_the_init_script(config: Config) -> Iterator[Problem]:
     what = f"the script calls {INIT_SCRIPT}, which cannot be executed"
-    for program, locations in find_places(all_scripts(config), lambda line: INIT_SCRIPT in line).items():
+    for program, locations in find_locations(all_scripts(config), lambda line: INIT_SCRIPT in line).items():
         yield Problem("script_addresses_keepalived", what, program, locations, f"use systemctl in {program}")
 
 
 def _scripts_that_need_rights(config: Config) -> Iterator[Problem]:
     what = "the script uses what the systemd unit restricts"
-    for program, locations in find_places(all_scripts(config), _needs_rights).items():
+    for program, locations in find_locations(all_scripts(config), _needs_rights).items():
         yield Problem("script_restricted", what, program, locations, f"for {program}, {RIGHTS_REMEDY}")

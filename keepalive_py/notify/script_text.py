@@ -1,6 +1,6 @@
 """Search the text of the configured scripts for commands that may not work under this daemon.
 
-`script_needs` passes a test for one line, such as `addresses_keepalived`, to `find_places`. No script runs
+`script_needs` passes a test for one line, such as `addresses_keepalived`, to `find_locations`. No script runs
 here. The search follows plain shell variables and the scripts that a script names, but no computed names.
 Results are locations (`FILE:LINE`), and never quote a line, which may contain a password.
 """
@@ -21,7 +21,7 @@ from keepalive_py.system import disk
 __all__ = [
     "addresses_keepalived",
     "all_scripts",
-    "find_places",
+    "find_locations",
     "is_privileged",
     "is_read_only",
     "uses_its_program",
@@ -103,7 +103,7 @@ def is_read_only(path: str) -> bool:
             path = parent
 
 
-def find_places(scripts: Iterable[Script], matches: Callable[[str], bool]) -> dict[str, str]:
+def find_locations(scripts: Iterable[Script], matches: Callable[[str], bool]) -> dict[str, str]:
     """Return the locations of the lines that match, as one text for each configured program."""
     variants: dict[str, dict[tuple[str, ...], Script]] = {}
     for script in scripts:

@@ -195,7 +195,7 @@ class Observer(Component):
 
     async def _read(self) -> list[Problem]:
         totals = self.totals
-        if keeper.current().rush.is_on:
+        if keeper.current().busy_period.is_on:
             return list(self._lost_syns(totals))
         barred = await self._barred()
 

@@ -24,7 +24,7 @@ from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.tasks import cancel_and_wait
 
 PROBLEM_TIME: Final = 10.0  # s
-RUSH_TARGETS: Final = 10  # failing at once, from which routine work yields
+BUSY_TARGETS: Final = 10  # failing at once, from which routine work yields
 UNEXAMINED: Final = Problem(
     "clients_unobserved",
     "cannot examine a server whose clients may fail",
@@ -143,8 +143,8 @@ class Watch:
                     self._moves[target] = step.now - waited
                     self._mover.wake()
             # A pool that is wholly dead has waiting clients for ever, but no haste helps them.
-            if step.moves and self._detector.count_awaited() >= RUSH_TARGETS:
-                keeper.current().rush.prolong()
+            if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
+                keeper.current().busy_period.prolong()
             if stuck != self._detector.stuck.keys():
                 self._on_stuck()
 

@@ -14,7 +14,7 @@ from keepalive_py.pools.dns.listing import Listing
 from keepalive_py.pools.roster import Roster
 from keepalive_py.problem import Problem
 
-__all__ = ["listing_problems", "stand_in_problems"]
+__all__ = ["listing_problems", "retained_server_problems"]
 
 MAX_NAMED: Final = 5  # servers in a message
 MAX_HANDOVER_TIME: Final = 10.0  # seconds for which unlisted servers may be retained before that is a problem
@@ -62,7 +62,7 @@ def _effect_of(failure: LookupFailed, listing: Listing) -> str:
     return "the pool stays as it is" if listing.members else "the servers of the pool are unknown"
 
 
-def stand_in_problems(roster: Roster, now: float) -> Iterator[Problem]:
+def retained_server_problems(roster: Roster, now: float) -> Iterator[Problem]:
     standing_in = roster.leavers_in(Departure.STANDING_IN)
     names = [str(leaver.server.endpoint) for leaver in standing_in if now - leaver.since >= MAX_HANDOVER_TIME]
     if names:

@@ -20,19 +20,19 @@ from keepalive_py.system.conditions import evidence_of
 if TYPE_CHECKING:
     from keepalive_py.probing.children import Child, OnExit, Outcome, Spawned
 
-__all__ = ["HeldUp", "LateStart"]
+__all__ = ["LateStart", "ScriptDiskStalled"]
 
 MAX_POLL_INTERVAL: Final = 0.2  # s
 
 
-class HeldUp(LocalProbeError):
+class ScriptDiskStalled(LocalProbeError):
     """A script has not run, because its file system hangs."""
 
 
 class LateStart:
     """The placeholder for a child that is still being started. The script's timeout begins after the start.
 
-    If the disk stalls, the run ends with `HeldUp`, which does not count against the server. `adopt` turns the
+    If the disk stalls, the run ends with `ScriptDiskStalled`, which does not count against the server. `adopt` turns the
     job's result into a `Child`, and raises what `Launcher.launch` raises.
     """
 
@@ -80,7 +80,9 @@ class LateStart:
         self._schedule_poll()
         if self._job.is_stalled and not self.is_abandoned:
             self._abandon()
-            self._finish(HeldUp(Reason.LOCAL_ERROR, evidence_of(disk.DiskStalled(self._job.blocker))))
+            self._finish(
+                ScriptDiskStalled(Reason.LOCAL_ERROR, evidence_of(disk.DiskStalled(self._job.blocker)))
+            )
 
     def _take_child(self) -> None:
         try:

@@ -14,7 +14,7 @@ from contextvars import ContextVar
 from typing import Final, NamedTuple
 
 from keepalive_py.problem import Problem
-from keepalive_py.system.pacing import Rush
+from keepalive_py.system.pacing import BusyPeriod
 
 __all__ = ["Keeper", "current"]
 
@@ -39,7 +39,7 @@ class Keeper:
 
     def __init__(self) -> None:
         self.on_change: Callable[[], object] = lambda: None
-        self.rush = Rush()
+        self.busy_period = BusyPeriod()
         self.overload = Overload()
         self._held: dict[object, tuple[Problem, ...]] = {}
         self._errors: dict[str, tuple[str, float]] = {}
@@ -78,7 +78,7 @@ class Keeper:
     def forget_all(self) -> None:
         self._held.clear()
         self._errors.clear()
-        self.rush = Rush()
+        self.busy_period = BusyPeriod()
 
     @contextlib.contextmanager
     def use(self) -> Iterator[None]:

@@ -210,19 +210,19 @@ def end_failure(where: str, owner: object = None) -> None:
 class attempt(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `guard`)
     """Like `guard`, for work whose failure leaves wrong state behind.
 
-    An exception is a problem until the same work of the same `owner` succeeds. Pass `mends=False` if the body
+    An exception is a problem until the same work of the same `owner` succeeds. Pass `ends_failure=False` if the body
     does only a part of that work: its success then does not end the problem.
     """
 
-    def __init__(self, where: str, owner: object = None, *, mends: bool = True) -> None:
+    def __init__(self, where: str, owner: object = None, *, ends_failure: bool = True) -> None:
         self._where = where
         self._owner = owner
-        self._mends = mends
+        self._ends_failure = ends_failure
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
         if isinstance(error, Exception):
             hold_failure(self._where, error, self._owner)
-        elif error is None and self._mends:
+        elif error is None and self._ends_failure:
             self.end()
         return isinstance(error, Exception)
 

@@ -1,7 +1,7 @@
 """Limit the processor time of the work that the daemon does in the background.
 
 A periodic job measures what a run has cost, and asks its `Pace` how long to pause before the next. Several
-jobs share a `Budget`. During a busy period (`Rush`) routine jobs do not run at all.
+jobs share a `Budget`. During a busy period (`BusyPeriod`) routine jobs do not run at all.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ import time
 from collections.abc import Iterator
 from typing import Final
 
-__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "Pace", "ProcessorClock", "Rush"]
+__all__ = ["FOLLOW_UP", "ROUTINE", "Budget", "BusyPeriod", "Pace", "ProcessorClock"]
 
-RUSH_TIME: Final = 2.0  # s for which a busy period outlasts its cause
-RUSH_PERIOD: Final = 60.0  # s
-MAX_RUSH_TIME: Final = 40.0  # s of each RUSH_PERIOD; routine work gets the rest in any case
+BUSY_TIME: Final = 2.0  # s for which a busy period outlasts its cause
+BUSY_WINDOW: Final = 60.0  # s
+MAX_BUSY_TIME: Final = 40.0  # s of each BUSY_WINDOW; routine work gets the rest in any case
 
 
 class Budget:
@@ -80,7 +80,7 @@ class Pace:
         return not self.remaining
 
 
-class Rush:
+class BusyPeriod:
     """A busy period: clients are waiting for the daemon to act, so routine jobs skip their runs.
 
     A small share is not enough then: while a thread computes, the event loop has to wait for the interpreter
@@ -96,14 +96,14 @@ class Rush:
         return time.monotonic() < self._ends
 
     def prolong(self) -> None:
-        """Begin the busy period or extend it to RUSH_TIME from now, unless MAX_RUSH_TIME is used up."""
+        """Begin the busy period or extend it to BUSY_TIME from now, unless MAX_BUSY_TIME is used up."""
         now = time.monotonic()
         if now >= self._period_ends:
-            self._period_ends = now + RUSH_PERIOD
+            self._period_ends = now + BUSY_WINDOW
             self._used = 0.0
-        if self._used < MAX_RUSH_TIME:
-            self._used += now + RUSH_TIME - max(now, self._ends)
-            self._ends = now + RUSH_TIME
+        if self._used < MAX_BUSY_TIME:
+            self._used += now + BUSY_TIME - max(now, self._ends)
+            self._ends = now + BUSY_TIME
 
 
 class ProcessorClock:

@@ -276,7 +276,7 @@ class SimulatedHost(Host):
     def open_rtnetlink(self) -> MemoryNetwork:
         return self.environment.network
 
-    def create_module_keeper(self, state: StateDirectory, on_change: Callable[[], None]) -> SimulatedModules:
+    def create_module_manager(self, state: StateDirectory, on_change: Callable[[], None]) -> SimulatedModules:
         self.modules = SimulatedModules(state, on_change, self.environment.programs.failed_modules)
         return self.modules
 

@@ -1,6 +1,6 @@
 """The VRRP process's `Kernel` interface, implemented on the in-memory `Machine` instead of netlink.
 
-A `Place` is the key of an address: (index of the link, packed address, prefix length).
+A `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
 """
 
 from __future__ import annotations
@@ -11,7 +11,13 @@ from ipaddress import ip_address
 from typing import Any, TypeVar
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressEntry
-from keepalive_py.kernel.interface_table import Changes, DeletedAddress, InterfaceTable, Place, place_of
+from keepalive_py.kernel.interface_table import (
+    AddressKey,
+    Changes,
+    DeletedAddress,
+    InterfaceTable,
+    address_key_of,
+)
 from keepalive_py.net import Address
 from keepalive_py.testing.machine import Machine
 from keepalive_py.vrrp.actions import InterfaceSettings
@@ -78,7 +84,7 @@ class MachineKernel:
             changes.links.add(name)
             if kind == "address":
                 self.table.put_address(entry)
-            elif self.table.drop_address(place_of(entry)):
+            elif self.table.drop_address(address_key_of(entry)):
                 changes.deleted.append(DeletedAddress(name, entry, 0))
         self.table.on_change(changes)
 
@@ -124,29 +130,29 @@ class MachineKernel:
         if filters != Filters():
             self.machine.filters[table] = filters
 
-    def _add(self, place: Place) -> int:
+    def _add(self, place: AddressKey) -> int:
         ifindex, packed, length = place
         return self.machine.add_address(AddressEntry(ip_address(packed), length, ifindex, VRRP_MARK.proto))
 
     async def prepare(self, addresses: Addresses) -> None:
         await self.pause()
 
-    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
+    async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         return await self._change_each(self._add, addresses)
 
-    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+    async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         return await self._change_each(
             lambda place: self._add(place) or self.machine.delete_address(place), addresses
         )
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
-    ) -> dict[Place, int]:
-        def delete(place: Place) -> int:
+    ) -> dict[AddressKey, int]:
+        def delete(place: AddressKey) -> int:
             ifindex, _, _ = place
             return self.machine.delete_address(place, promotes=ifindex in promoting)
 
-        return await self._change_each(delete, map(place_of, entries))
+        return await self._change_each(delete, map(address_key_of, entries))
 
     async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
         return await self._change_each(self.machine.add_route, routes)

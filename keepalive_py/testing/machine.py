@@ -1,7 +1,7 @@
 """An in-memory model of the links, addresses and routes of Linux.
 
 `kernel.MachineKernel` (for VRRP) and `network.MemoryNetwork` (for the announcer) both work on one `Machine`.
-A `Place` is the key of an address: (index of the link, packed address, prefix length).
+A `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
 
 tests/namespaces/test_vrrp_model.py compares the model with the real kernel.
 """
@@ -17,7 +17,7 @@ from ipaddress import ip_address
 from typing import Any, Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry, LinkEntry
-from keepalive_py.kernel.interface_table import Place, place_of
+from keepalive_py.kernel.interface_table import AddressKey, address_key_of
 from keepalive_py.vrrp.interface.routing import Route
 from keepalive_py.vrrp.interface.wanted import Claims, Filters
 
@@ -30,7 +30,7 @@ IPV4_LENGTH: Final = 4  # bytes
 Observer = Callable[[str, Any], None]
 
 
-def covers(place: Place, packed: bytes) -> bool:
+def covers(place: AddressKey, packed: bytes) -> bool:
     """Tell whether a packed address is in the subnet of the address with this key."""
     _, own, prefix_length = place
     if len(packed) != len(own):
@@ -57,12 +57,12 @@ class Machine:
 
     def __init__(self, *, knows_subnets: bool = True) -> None:
         self.links: dict[int, LinkEntry] = {}
-        self.addresses: dict[Place, AddressEntry] = {}
+        self.addresses: dict[AddressKey, AddressEntry] = {}
         self.routes: set[Route] = set()
         self.filters: dict[str, Filters] = {}
         self.sysctls: dict[str, int] = {}
         self.claims = Claims()  # on the disk
-        self.announced: dict[Place, bytes] = {}  # the MAC address in the last gratuitous ARP
+        self.announced: dict[AddressKey, bytes] = {}  # the MAC address in the last gratuitous ARP
         self.refused: set[bytes] = set()  # packed addresses that cannot be added
         self.unplugged: set[int] = set()
         self.notify: Observer = lambda kind, entry: None
@@ -112,7 +112,7 @@ class Machine:
         return 0
 
     def add_address(self, entry: AddressEntry) -> int:
-        key = place_of(entry)
+        key = address_key_of(entry)
         if entry.ifindex not in self.links:
             return errno.ENODEV
         if key in self.addresses:
@@ -125,7 +125,7 @@ class Machine:
         self._send("address", entry)
         return 0
 
-    def delete_address(self, place: Place, *, promotes: bool = False) -> int:
+    def delete_address(self, place: AddressKey, *, promotes: bool = False) -> int:
         """Delete an address as Linux does.
 
         Deleting the primary (first) IPv4 address of a subnet also deletes its secondary addresses, unless the
@@ -164,10 +164,10 @@ class Machine:
         self._send("no route", None)
         return 0
 
-    def _addresses_on(self, index: int) -> list[Place]:
+    def _addresses_on(self, index: int) -> list[AddressKey]:
         return [key for key, entry in self.addresses.items() if entry.ifindex == index]
 
-    def _same_subnet(self, place: Place) -> list[Place]:
+    def _same_subnet(self, place: AddressKey) -> list[AddressKey]:
         """Return the IPv4 addresses of the same link and subnet, oldest first. Others are alone."""
         index, packed, length = place
         if len(packed) != IPV4_LENGTH or length >= 8 * IPV4_LENGTH:

@@ -9,7 +9,7 @@ from ipaddress import ip_address
 from typing import Final, ParamSpec, TypeVar
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressChange, AddressEntry, Place
-from keepalive_py.kernel.interface_table import place_of
+from keepalive_py.kernel.interface_table import address_key_of
 from keepalive_py.kernel.links import NUD_FAILED, InterfaceAddress, Link, Listener, Neighbour, Rtnetlink
 from keepalive_py.net import Address
 from keepalive_py.testing.machine import Machine
@@ -208,7 +208,7 @@ class _Marks(MutableMapping[Place, int]):
         self._machine.add_address(AddressEntry(address, address.max_prefixlen, index, mark))
 
     def __delitem__(self, place: Place) -> None:
-        self._machine.delete_address(place_of(self._find(place)))
+        self._machine.delete_address(address_key_of(self._find(place)))
 
     def __iter__(self) -> Iterator[Place]:
         return iter([(entry.address, entry.ifindex) for entry in self._machine.addresses.values()])

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Collection, Mapping
 from keepalive_py.bfd.speaker import Report
 from keepalive_py.bfd.thread import SpeakerThread
 from keepalive_py.checkers.bfd import bfd_verdict
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.cluster.gateway import EtcdError, Gateway, Json
 from keepalive_py.config.blocks.bfd_instance import BfdInstance
 from keepalive_py.config.blocks.cluster import Cluster
@@ -70,7 +70,7 @@ class SimulatedBfd(SpeakerThread):
         self._verdicts = {}
 
 
-class SimulatedModules(ModuleKeeper):
+class SimulatedModules(ModuleManager):
     """A stub that loads no kernel module. Every module works, unless it is in `failed`."""
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None], failed: Collection[str]) -> None:

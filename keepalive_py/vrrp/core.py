@@ -41,7 +41,7 @@ class VrrpCore:
             with log.attempt("the configuration of VRRP"):
                 self._configure(message)
         elif isinstance(message, messages.TrackerValues):
-            with log.attempt(STATES, mends=False):
+            with log.attempt(STATES, ends_failure=False):
                 self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):
             with log.attempt(STATES):

@@ -281,7 +281,7 @@ def _options(data: Json) -> ServiceOptions:
     )
 
 
-def untold_options(data: Json) -> list[str]:
+def unreported_options(data: Json) -> list[str]:
     """Return the names of the ServiceOptions about which a service's JSON says nothing."""
     return [option for option, name in UNTOLD.items() if name not in data]
 

@@ -152,7 +152,7 @@ def who_has(address: Address, source: Address, own_mac: bytes) -> tuple[int, byt
     return ETHERTYPE[6], _checksummed_packet(source, group, ICMP6, body, at=2, hops=255)
 
 
-def everybody(address: Address) -> bytes:
+def request_destination_mac(address: Address) -> bytes:
     """Return the broadcast or multicast MAC address to which the request of `who_has` is sent."""
     return b"\xff" * 6 if address.version == 4 else b"\x33\x33\xff" + address.packed[-3:]
 

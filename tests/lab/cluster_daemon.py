@@ -15,7 +15,7 @@ from keepalive_py.component import Component
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.config.model import Config
 from keepalive_py.config.reasons import Reason, ReasonKind
-from keepalive_py.control.reloads import Standing, TrialResult
+from keepalive_py.control.reloads import TrialResult, VersionOrigin
 from keepalive_py.daemon.components import Components
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload import config_requests, reload_checks, reloader
@@ -117,7 +117,7 @@ class ModelDaemon(Component):
         return [Reason(ReasonKind.HOST_LOSS, "a check cannot run")] if is_lost else []
 
     async def configure(self, _config):
-        if self.request.standing is not Standing.NEW:
+        if self.request.origin is not VersionOrigin.NEW:
             self._host.untried.add(self._host.running)
         self._world.on_running(self._host)
         await asyncio.sleep(0.1)

@@ -19,7 +19,7 @@ from collections import defaultdict
 
 from keepalive_py.cluster.decisions.turns import digest_of, must_go_back, target
 from keepalive_py.control.http.errors import ApiError
-from keepalive_py.control.reloads import Standing
+from keepalive_py.control.reloads import VersionOrigin
 from lab.cluster_simulation import main
 from lab.cluster_world import Host, World
 from lab.etcd_model import URLS
@@ -245,7 +245,7 @@ class History:
             has_cause = not self.may_be_held[host].isdisjoint(files.capture.texts.items())
             self.world.check(has_cause, f"start: {host.name} does not run {files.capture.texts}")
             self.world.counts["starts under a hold"] += 1
-        if request is not None and files is None and request.standing is Standing.NEW:
+        if request is not None and files is None and request.origin is VersionOrigin.NEW:
             is_refused = any(text.startswith((b"invalid", b"damaged")) for _, text in new)
             self.world.check(request.is_confirmed or not is_refused, f"refused: {host.name} runs {new}")
         if request is None or request.trial_seconds is None:
@@ -260,7 +260,7 @@ class History:
             return False
         if request.is_confirmed or request.generation:
             return True
-        if request.standing is not Standing.NEW:
+        if request.origin is not VersionOrigin.NEW:
             return path == host.path
         if request.trial_seconds is not None and not text.startswith(b"damaged"):
             return True

@@ -23,7 +23,7 @@ from keepalive_py.config.blocks.vrrp.tracking import TrackedName
 from keepalive_py.config.model import Config
 from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry
-from keepalive_py.kernel.interface_table import place_of
+from keepalive_py.kernel.interface_table import address_key_of
 from keepalive_py.system import log
 from keepalive_py.testing.machine import Machine, parts_of
 from keepalive_py.vrrp.actions import InterfaceSettings
@@ -327,7 +327,7 @@ class Node:
             self.speaker is not None
             and not self.is_drained
             and all((link := self.machine.link(name)) and link.flags & IFF_RUNNING for name in names)
-            and place_of(self.own(int(each.interface[-1]))) in self.machine.addresses
+            and address_key_of(self.own(int(each.interface[-1]))) in self.machine.addresses
             and (TrackedName("hard") not in each.track_script or self.values["script", "hard"])
         )
 
@@ -344,7 +344,9 @@ class Node:
         machine.refused = set(self.machine.refused)
         machine.links = {index: link for index, link in self.machine.links.items() if not link.base}
         machine.addresses = {
-            place_of(own): own for own in map(self.own, NETS) if place_of(own) in self.machine.addresses
+            address_key_of(own): own
+            for own in map(self.own, NETS)
+            if address_key_of(own) in self.machine.addresses
         }
         if self.speaker:
             interfaces = loop.enter(HostInterfaces, lambda event: None, ModelKernel(machine, loop, Random(0)))

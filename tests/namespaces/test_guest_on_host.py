@@ -70,7 +70,7 @@ def test_a_sysctl_that_the_host_changes_during_a_repair_gets_that_value_back(cha
         return {first: "1", second: "1"}
 
     with Keeper().use():
-        keeper = sysctls.SysctlKeeper(str(chain.node.path))
+        keeper = sysctls.SysctlManager(str(chain.node.path))
     keeper.require(wanted)
     chain.node.call(sysctls.write, first, "2")
     meanwhile.append((second, "2"))
@@ -83,7 +83,7 @@ def test_a_sysctl_that_the_host_changes_during_a_repair_gets_that_value_back(cha
 
 def test_a_refused_sysctl_is_a_problem_until_it_is_no_longer_needed(chain):
     with (problems := Keeper()).use():
-        keeper = sysctls.SysctlKeeper(str(chain.node.path))
+        keeper = sysctls.SysctlManager(str(chain.node.path))
     keeper.require(lambda: {"ipv4/ip_default_ttl": "999"})
     assert [(each.kind, each.where) for each in problems.held()] == [
         ("sysctl_not_set", "net.ipv4.ip_default_ttl")

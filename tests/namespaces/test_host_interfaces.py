@@ -19,7 +19,7 @@ from keepalive_py.config.blocks.vrrp.routes import RouteLine
 from keepalive_py.config.blocks.vrrp.rules import RuleLine
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.net import Family
@@ -510,12 +510,12 @@ def test_a_reload_refuses_a_new_address_that_the_kernel_would(host, text, tmp_pa
         (tmp_path / "lb.conf").write_text(f"{content}\n")
         return host.space.call(load, Options(config_file=str(tmp_path / "lb.conf")))
 
-    assert judge(Options(), loaded("# nothing"), loaded(text)).refusal == ""
+    assert validate_reload(Options(), loaded("# nothing"), loaded(text)).refusal == ""
     host.space.sysctl("net.ipv6.conf.eth0.disable_ipv6", 1)
-    refusal = judge(Options(), loaded("# nothing"), loaded(text)).refusal
+    refusal = validate_reload(Options(), loaded("# nothing"), loaded(text)).refusal
     assert "2001:db8::100 on eth0" in refusal
     assert "net.ipv6.conf.eth0.disable_ipv6=0" in refusal
-    assert judge(Options(), loaded(text), loaded(text)).refusal == ""
+    assert validate_reload(Options(), loaded(text), loaded(text)).refusal == ""
 
 
 def test_an_address_that_an_earlier_version_took_over_from_keepalived_is_ours(host):

@@ -33,7 +33,7 @@ def nft(chain, text):
 def state(chain):
     with contextlib.closing(ServiceTable(str(chain.node.path))) as table:
         contents = table.read()
-    return len(contents.services), contents.debris
+    return len(contents.services), contents.orphans
 
 
 def test_a_saved_rule_set_loads_and_balances_without_the_daemon(chain):

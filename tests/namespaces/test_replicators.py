@@ -605,7 +605,7 @@ def test_the_copy_of_a_connection_with_a_slow_handshake_is_no_later_use_of_its_p
     node.namespace.output(f"conntrack -U {ends} -t 120 --state TIME_WAIT".split())
     node.start()
     for stamp, state in ((established_at, "TIME_WAIT"), (time.monotonic() + 2, "ESTABLISHED")):
-        node.namespace.call(node.replicator._keeper.add, 4, {records(1): stamp})
+        node.namespace.call(node.replicator._reconciler.add, 4, {records(1): stamp})
         assert held(node) == [records(1, state)]
 
 
@@ -617,7 +617,7 @@ def test_the_copy_of_a_flow_takes_a_later_stamp_and_is_never_missing(pair, metho
     node.add(flow)
     node.start()
     node.table.delete = Mock(wraps=node.table.delete)
-    node.namespace.call(getattr(node.replicator._keeper, method), 4, {flow: node.stamp + 2})
+    node.namespace.call(getattr(node.replicator._reconciler, method), 4, {flow: node.stamp + 2})
     assert not any(call.args[1] for call in node.table.delete.call_args_list)
     entry = node.namespace.call(node.table.find, 4, *extract_ends([flow]))[flow]
     assert (entry.stamp, entry.is_copy) == (node.stamp + 2, True)
@@ -653,7 +653,7 @@ def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pau
     with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
         kernel.send(changes.prolong(records(1), 4, node.table.timeouts.tcp[TCP_STATES.index("CLOSE")], 1))
     node.namespace.call(
-        node.replicator._keeper.add, 4, {records(1): node.stamp}
+        node.replicator._reconciler.add, 4, {records(1): node.stamp}
     )  # a member copies all that it has
     time.sleep(pause)
     node.namespace.run(node.replicator.close())
@@ -852,7 +852,7 @@ def test_an_unanswered_syn_yields_only_to_a_later_connection(pair, method, trans
     node.namespace.output(f"{syn} {translation}".split())
     node.start()
     for stamp, stays in ((node.stamp, True), (time.monotonic() + 1, False)):
-        node.namespace.call(getattr(node.replicator._keeper, method), 4, {records(1): stamp})
+        node.namespace.call(getattr(node.replicator._reconciler, method), 4, {records(1): stamp})
         assert ("SYN_SENT" in node.namespace.output(["conntrack", "-L", "-d", "192.0.2.10"])) == stays
     assert held(node) == ([records(1)] if method == "add" else [])
 

@@ -7,7 +7,7 @@ import pytest
 from lab.vrrp_host import Host, instance
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_UP, AddressEntry, AddressOptions
-from keepalive_py.kernel.interface_table import place_of
+from keepalive_py.kernel.interface_table import address_key_of
 from keepalive_py.testing.machine import Machine
 from keepalive_py.vrrp.interface.routing import route_of
 from keepalive_py.vrrp.interface.wanted import WantedAddress
@@ -30,7 +30,7 @@ def test_addresses_and_routes_follow_the_rules_of_the_kernel(tmp_path):
     machine.add_link("eth0", b"")
     for _ in range(300):
         value = random.choice(ITEMS.virtual_addresses)
-        place = place_of(entry := AddressEntry(value.address, 24, index))
+        place = address_key_of(entry := AddressEntry(value.address, 24, index))
         route = route_of(random.choice(ITEMS.virtual_routes), {"eth0": index})
         wanted = {place: WantedAddress("A", "eth0", value, AddressOptions(24))}
         if random.random() < 0.2:

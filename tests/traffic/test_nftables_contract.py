@@ -24,7 +24,7 @@ class ReadsTheKernel(NftablesDataplane):
         table, fresh = await super().read(), ServiceTable(self._namespace)
         contents = fresh.read()
         fresh.close()
-        assert contents.debris == NOTHING
+        assert contents.orphans == NOTHING
         assert (found := {key: placed.entry for key, placed in contents.services.items()}) == table
         return found
 

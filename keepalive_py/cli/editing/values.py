@@ -129,5 +129,5 @@ def _validate(keyword: Keyword, line: LogicalLine) -> None:
             raise BadValue(f"it is a block: name a keyword in it, as in `{keyword.name}/KEYWORD`")
         return
     keyword.kind.parse(line)
-    if keyword.kind.surplus(line):
+    if keyword.kind.extra_words(line):
         raise BadValue(f"too many words for `{keyword.kind.name}`")

@@ -32,7 +32,7 @@ from keepalive_py.notify.omega import ignored_omega
 from keepalive_py.notify.script_text import (
     addresses_keepalived,
     all_scripts,
-    find_places,
+    find_locations,
     is_read_only,
     uses_its_program,
 )
@@ -129,7 +129,9 @@ class Preparation:
         has_scripts = any(all_scripts(self.config)) or any(map(old.hooks, HOOKS))
         # A script that kills keepalived wants the node to stay out, unless the old unit restarted it.
         is_restarted = old.last_value("Restart") not in ("", "no")
-        stays_killed = not is_restarted and bool(find_places(all_scripts(self.config), addresses_keepalived))
+        stays_killed = not is_restarted and bool(
+            find_locations(all_scripts(self.config), addresses_keepalived)
+        )
         notes = _describe_carrying(old, variables, has_scripts=has_scripts, stays_killed=stays_killed)
         self._unit_notes = list(notes)
         return carried_files(
@@ -171,7 +173,7 @@ class Preparation:
                 yield f"Warning: {problem}"
         elif RELEASE_IPVS in self._arguments:
             yield f"stop: the services are removed and `omega` runs its scripts, because of {RELEASE_IPVS}"
-        for places in find_places(all_scripts(self.config), self._needs_real_keepalived).values():
+        for places in find_locations(all_scripts(self.config), self._needs_real_keepalived).values():
             yield f"Warning: {places} needs keepalived's program, init script, journal or number of processes"
         if baseline.facts is None:
             yield "Warning: keepalived writes no dump, so each tracked script has to succeed"

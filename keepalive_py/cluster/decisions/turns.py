@@ -80,7 +80,7 @@ class Version:
     replaces: int = 0  # of a rollback by `config put`: the version to which an undo returns
 
     @property
-    def is_way_back(self) -> bool:
+    def is_rollback(self) -> bool:
         return self.good == self.number
 
     @property
@@ -243,7 +243,7 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
     waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
     if node in waiting:
         # Without the publishing node it is unknown whether a new version works: it may have killed that node.
-        may_proceed = wanted.is_complete or wanted.is_way_back or order[0] == wanted.node
+        may_proceed = wanted.is_complete or wanted.is_rollback or order[0] == wanted.node
         is_turn = waiting[0] == node and may_proceed
         return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
 

@@ -98,7 +98,7 @@ class QuorumRule:
 class RuleKind(Kind):
     name: str = "auto | all | any | at_least N"
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         return line.texts[3 if line.text(1) == "at_least" else 2 :]
 
     def parse(self, line: LogicalLine) -> QuorumRule:

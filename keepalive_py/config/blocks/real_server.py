@@ -233,7 +233,7 @@ class RealServer:
         return self.departure in (Departure.DRAINING, Departure.ENDED)
 
     @property
-    def fills_a_place(self) -> bool:
+    def counts_for_pool_size(self) -> bool:
         """Whether it counts for the size of the pool, of which the guards take percentages."""
         return self.weight > 0 and not self.is_backup and self.departure is Departure.NONE
 

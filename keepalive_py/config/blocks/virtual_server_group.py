@@ -136,7 +136,7 @@ class MemberLine(Kind):
 
     name: str = "address [port] | fwmark N"
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         return line.texts[3 if line.keyword == "fwmark" else 2 :]
 
     def parse(self, line: LogicalLine) -> GroupMember:

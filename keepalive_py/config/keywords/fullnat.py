@@ -47,7 +47,7 @@ class ProxyProtocolKind(Kind):
 
     name: str = "v1 | v2 [insecure]"
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         return line.texts[3 if line.text(1) in ("v1", "v2") else 2 :]
 
     def parse(self, line: LogicalLine) -> str:

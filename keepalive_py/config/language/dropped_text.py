@@ -22,7 +22,7 @@ __all__ = ["dropped_text", "has_wrong_unit", "is_foreign_comment", "is_text"]
 def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) -> Iterator[Diagnostic]:
     """Yield the warning for a line. `kind` is the type that has parsed it: the type of the keyword's value,
     of its head, or of its entries."""
-    extra_words = kind.surplus(line)
+    extra_words = kind.extra_words(line)
     has_effect = not keyword.no_effect_reason
     cuts_text = is_text(kind) and not _is_full(line, kind)
     warning = partial(

@@ -248,7 +248,7 @@ class Parser:
             value = bad.used
             if value is UNSET or bad.code == "extra-words":
                 return value
-        if line.cut_text or kind.surplus(line):
+        if line.cut_text or kind.extra_words(line):
             self.diagnostics.extend(dropped_text(line, keyword, kind, draft))
         return value
 

@@ -185,7 +185,7 @@ class Kind:
     IS_TEXT: ClassVar[bool] = False  # blanks, `!` and `#` can be a part of the value
     name: str
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         """Return the extra arguments of a valid line: the words that `parse` does not read."""
         return [] if self.WORDS is None else line.texts[self.WORDS + 1 :]
 
@@ -224,8 +224,8 @@ class SecretKind(Kind):
     def name(self) -> str:  # type: ignore[override]
         return self.kind.name
 
-    def surplus(self, line: LogicalLine) -> list[str]:
-        return self.kind.surplus(line)
+    def extra_words(self, line: LogicalLine) -> list[str]:
+        return self.kind.extra_words(line)
 
     def parse(self, line: LogicalLine) -> Any:
         if any(word.text == HIDDEN for word in line.words):

@@ -233,7 +233,7 @@ class Flag(Kind):
     name: str = "flag"
     options: tuple[str, ...] = ()  # arguments of keepalived that are accepted, because they always apply here
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         has_argument = line.text(1) in TRUE_WORDS + FALSE_WORDS + self.options
         return line.texts[2:] if has_argument else line.texts[1:]
 
@@ -263,8 +263,8 @@ class LogOnly(Kind):
     def name(self) -> str:  # type: ignore[override]
         return self.kind.name
 
-    def surplus(self, line: LogicalLine) -> list[str]:
-        return self.kind.surplus(line)
+    def extra_words(self, line: LogicalLine) -> list[str]:
+        return self.kind.extra_words(line)
 
     def parse(self, line: LogicalLine) -> Any:
         try:
@@ -582,7 +582,7 @@ class ScriptLine(Kind):
     def name(self) -> str:  # type: ignore[override]
         return "command [user [group]]" if self.account else "command"
 
-    def surplus(self, line: LogicalLine) -> list[str]:
+    def extra_words(self, line: LogicalLine) -> list[str]:
         return shell_words(line.raw)[4 if self.account else 2 :]
 
     def parse(self, line: LogicalLine) -> Script:

@@ -91,7 +91,7 @@ class OverrideRequests:
             raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
         now = time.time()
         seconds = request["seconds"]
-        created_at = self._store.overrides.next_stamp(now)
+        created_at = self._store.overrides.next_timestamp(now)
         overrides = [
             Override(
                 action=action,

@@ -16,7 +16,7 @@ from keepalive_py.daemon.reload.generations import Generation, Generations
 from keepalive_py.daemon.reload.holds import Hold, Holds, State
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, load
 from keepalive_py.daemon.reload.pool_update import with_pools
-from keepalive_py.daemon.reload.reload_checks import is_damaged, judge
+from keepalive_py.daemon.reload.reload_checks import is_damaged, validate_reload
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.system import disk, log
@@ -77,7 +77,7 @@ def _refusal(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
     is_elsewhere = options.namespace or files.settings.net_namespace
     if is_elsewhere:
         files = replace(files, references=())
-    verdict = judge(options, good, files, is_start=True)
+    verdict = validate_reload(options, good, files, is_start=True)
     return str(verdict.pending or verdict.refusal)
 
 

@@ -25,7 +25,7 @@ from functools import partial
 from typing import Final
 
 from keepalive_py.config.reasons import Reason, ReasonKind
-from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, Standing, TrialResult
+from keepalive_py.control.reloads import ChangeTrial, Reload, ReloadRequest, TrialResult, VersionOrigin
 from keepalive_py.daemon.reload.edits import Edit
 from keepalive_py.daemon.reload.history import holds_in_force
 from keepalive_py.daemon.reload.holds import BLOCKING, UNDONE, Hold, State
@@ -36,8 +36,8 @@ from keepalive_py.daemon.reload.reload_checks import (
     END_HOLD,
     Verdict,
     is_damaged,
-    judge,
     new_warnings,
+    validate_reload,
 )
 from keepalive_py.daemon.reload.reloader import MAX_LOGGED, Reloader
 from keepalive_py.dataclasses import replace
@@ -51,7 +51,7 @@ __all__ = ["LifeCycle"]
 INTERRUPTED: Final = "the daemon has ended during the trial"
 INTERNAL_ERROR: Final = "internal error, see the log"
 LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
-HOST_KINDS: Final = {ReasonKind.OBSTACLE, ReasonKind.HOST_LOSS, ReasonKind.DEVIATION}
+HOST_KINDS: Final = {ReasonKind.OBSTACLE, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
 NOTHING_READ: Final = LoadedConfig(None, ())
 
 
@@ -101,7 +101,9 @@ class LifeCycle:
         await self._set_state(files, State.REFUSED)
         self.has_started_on_hold = bool(self.holds) and not upgrade.IS_SUCCESSOR
         if self.state is not State.ROLLED_BACK:
-            verdict = judge(self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True)
+            verdict = validate_reload(
+                self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True
+            )
             remedy = verdict.remedy if verdict.is_final or self.state is State.FAILED else CONFIRM
             self.rejected = RejectedReload.create(files, Verdict(loaded.why, remedy, reasons=verdict.reasons))
 
@@ -155,7 +157,7 @@ class LifeCycle:
     async def _allowed_holds(self, request: ReloadRequest, files: LoadedConfig) -> list[Hold]:
         """Return the holds that do not block this request, because it asks for their edit on purpose."""
         holds = self._holds.on(files.capture)
-        if request.generation or request.standing is not Standing.NEW:
+        if request.generation or request.origin is not VersionOrigin.NEW:
             return holds  # such a request takes from the disk only the texts that it names
         failed = [hold for hold in holds if hold.state is State.FAILED]
         if request.shared is not None:
@@ -286,10 +288,10 @@ class LifeCycle:
             return NOTHING_READ, Verdict(str(error))
         except disk.DiskStalled as error:
             return NOTHING_READ, Verdict(evidence_of(error), "fix the disk, and reload")
-        is_new = request.standing is Standing.NEW
+        is_new = request.origin is VersionOrigin.NEW
         evaluate = partial(self._reloader.verdict, loaded, holds=holds, limits_removals=is_new)
         verdict = await evaluate(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
-        if verdict.refusal and request.shared is not None and request.standing is Standing.WAY_BACK:
+        if verdict.refusal and request.shared is not None and request.origin is VersionOrigin.ROLLBACK:
             # The cluster rolls back. A text that this node has run before needs no confirmation.
             shared = self._reloader.shared_text(request.shared)
             if await asyncio.to_thread(shared.has_run, loaded):
@@ -339,7 +341,7 @@ class LifeCycle:
         confirmed the files that were undone last time, or if the cluster rolls back."""
         last = self.rejected
         was_undone = last is not None and last.verdict.is_undone and last.digest == loaded.capture.digest
-        is_insisting = (request.is_confirmed and was_undone) or request.standing is Standing.WAY_BACK
+        is_insisting = (request.is_confirmed and was_undone) or request.origin is VersionOrigin.ROLLBACK
         return self._reloader.options.rollback and not is_insisting
 
     async def _accept(self, request: ReloadRequest, loaded: LoadedConfig) -> None:

@@ -14,7 +14,7 @@ from typing import Final
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -100,7 +100,7 @@ class PoolUpdate:
         if capture.texts == running.capture.texts:
             return None, ""
         loaded = self._load(self._options, capture, running.known or KnownBlocks())
-        if why := judge(replace(self._options, max_removals=None), running, loaded).refusal:
+        if why := validate_reload(replace(self._options, max_removals=None), running, loaded).refusal:
             return None, why
         included = (path for path in loaded.files if is_pool_file(path, self._state))
         return replace(

@@ -1,6 +1,6 @@
 """Decide whether a configuration may replace the running one.
 
-`judge` makes the decision, without I/O. Reloads, previews, `config validate`, upgrades, pools and
+`validate_reload` makes the decision, without I/O. Reloads, previews, `config validate`, upgrades, pools and
 `--last-good` all call it. Its rules:
 
 - What is written must take effect as written. A setting that would not is called a loss.
@@ -91,7 +91,7 @@ class Verdict:
         return {reason.kind for reason in self.reasons}
 
 
-def judge(
+def validate_reload(
     options: Options,
     running: LoadedConfig | None,
     new: LoadedConfig,
@@ -122,7 +122,7 @@ def judge(
         collected.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
     if not has_run:
         collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
-    ignored = (ReasonKind.OUTAGE, ReasonKind.DEVIATION) if has_run else (ReasonKind.OUTAGE,)
+    ignored = (ReasonKind.OUTAGE, ReasonKind.BEHAVES_DIFFERENTLY) if has_run else (ReasonKind.OUTAGE,)
     in_order: list[Reason] = []
     for kind in ReasonKind:
         if kind not in ignored:

@@ -25,7 +25,7 @@ from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
-from keepalive_py.daemon.reload.reload_checks import Verdict, judge
+from keepalive_py.daemon.reload.reload_checks import Verdict, validate_reload
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.reload.shared_text import SharedText
 from keepalive_py.daemon.status import dump
@@ -114,7 +114,7 @@ class Reloader:
             if self.running.loaded is not before or after.config is None:
                 return
             reasons = await self._review(after.config)
-            warnings = (ReasonKind.DEVIATION, ReasonKind.OUTAGE)
+            warnings = (ReasonKind.BEHAVES_DIFFERENTLY, ReasonKind.OUTAGE)
             why = "; ".join(reason.text for reason in reasons if reason.kind not in warnings)
             if why:
                 raise KeepaliveError(why)
@@ -239,7 +239,7 @@ class Reloader:
         """
         options = self.options if limits_removals else replace(self.options, max_removals=None)
         evaluate = partial(
-            judge, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
+            validate_reload, options, self.running.loaded, loaded, is_confirmed=is_confirmed, shown=shown
         )
         verdict = await asyncio.to_thread(evaluate, holds)
         if loaded.config is None or verdict.is_final:

@@ -18,13 +18,13 @@ from typing import Final
 from keepalive_py.config.known_blocks import KnownBlocks
 from keepalive_py.config.language.characters import clean_text
 from keepalive_py.config.reasons import Reason
-from keepalive_py.control.reloads import SharedFile, Standing
+from keepalive_py.control.reloads import SharedFile, VersionOrigin
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.holds import BLOCKING
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig, node_of
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.daemon.reload.rendering import render_limited
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.capture import ConfigSnapshot
@@ -44,7 +44,7 @@ class SharedText:
     ) -> None:
         self._path = shared.path
         self._content = shared.content
-        self._gets_trial = shared.standing is Standing.NEW
+        self._gets_trial = shared.origin is VersionOrigin.NEW
         self._options = replace(options, max_removals=None)
         self._running = running
         self._generations = history.generations
@@ -89,11 +89,11 @@ class SharedText:
 
     def _fits(self, loaded: LoadedConfig) -> bool:
         """Return whether a reload to `loaded` would be accepted."""
-        verdict = judge(self._options, self._running, loaded)
+        verdict = validate_reload(self._options, self._running, loaded)
         return not verdict.refusal or (not verdict.is_final and self.has_run(loaded))
 
     def _losses(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
-        return set(judge(self._options, before, after, is_start=True).reasons)
+        return set(validate_reload(self._options, before, after, is_start=True).reasons)
 
     def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
         """Return the newest generation that had the same shared file, and did not fail a trial."""

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from keepalive_py import __version__, dataclasses, shapes
 from keepalive_py.announcer.component import Announcer
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.ebpf.inserter import OptionInserter
 from keepalive_py.cluster.component import ClusterComponent
 from keepalive_py.config.blocks.real_server import Departure
@@ -77,7 +77,7 @@ def sections(context: SnapshotContext) -> Json:
         "config": {"files": list(config.files)},
         "announcer": status[Announcer.name] or None,
         "vrrp": status[VrrpComponent.name],
-        "modules": status[ModuleKeeper.name],
+        "modules": status[ModuleManager.name],
         "sampled_handshakes": status[Diagnosis.name],
         "local_addresses": {
             "groups": {name: [str(span) for span in group.addresses] for name, group in groups},

@@ -248,7 +248,7 @@ class Capacity(Component):
             return True
         may_lack_ports = self._schedule.may_run_out_of_ports(usage.entries)
         is_under_pressure = table_ratio >= PRESSURE_RATIO or may_lack_ports
-        if self._keeper.rush.is_on and not is_under_pressure:
+        if self._keeper.busy_period.is_on and not is_under_pressure:
             return False
         return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from keepalive_py.kernel.namespaces import run_in
-from keepalive_py.kernel.sysctls import SysctlKeeper
+from keepalive_py.kernel.sysctls import SysctlManager
 from keepalive_py.net import Family
 
 CONNTRACK: Final = "net/ipv4/vs/conntrack"
@@ -62,7 +62,7 @@ class FullnatSysctls:
     def __init__(self, namespace: str | None, *, with_ipvs: bool = True) -> None:
         self._with_ipvs = with_ipvs
         self._namespace = namespace
-        self.keeper = SysctlKeeper(namespace)
+        self.keeper = SysctlManager(namespace)
 
     def prepare(self, families: Collection[Family]) -> dict[Family, Refusal]:
         """Set what is ours to set, and return what these families still lack."""

@@ -219,7 +219,7 @@ class DestinationNat:
         return bool(self._removed or self._added) or self._is_prune_due()
 
     def _is_prune_due(self) -> bool:
-        return self._has_stale_counters and self._prune_pace.is_due and not keeper.current().rush.is_on
+        return self._has_stale_counters and self._prune_pace.is_due and not keeper.current().busy_period.is_on
 
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again

@@ -35,7 +35,7 @@ class Contents:
     has_shortcuts: bool = True  # False for the frame of release 0.5.0
     services: dict[ServiceKey, PlacedService] = field(default_factory=dict)
     group_sets: set[str] = field(default_factory=set)  # names of the sets that groups of services share
-    debris: Objects = field(default_factory=Objects)  # the objects that belong to no service
+    orphans: Objects = field(default_factory=Objects)  # the objects that belong to no service
 
 
 def contents_of(listing: Listing) -> Contents:
@@ -59,7 +59,7 @@ def contents_of(listing: Listing) -> Contents:
                 contents.services[placed.entry.service.key] = placed
 
     # Whatever is left, apart from the frame and the groups' sets, belongs to no service.
-    orphans = contents.debris
+    orphans = contents.orphans
     orphans.chains = {name: Chain(()) for name in listing.chains if name not in shared.chains}
     for name, elements in listing.sets.items():
         if name not in shared.sets and name not in groups:
@@ -111,7 +111,7 @@ def _drop_services_with_foreign_slots(contents: Contents) -> None:
     """Treat a service as changed if another program has filled one of its empty slots, because that element
     gets a share of the connections."""
     foreign = set()  # pairs of a slot map's name and a service's index in its group
-    for name, elements in contents.debris.elements.items():
+    for name, elements in contents.orphans.elements.items():
         if not name.startswith("slots"):
             continue
         for slot_key in elements:
@@ -124,4 +124,4 @@ def _drop_services_with_foreign_slots(contents: Contents) -> None:
         index_in_group = placed.number % GROUP_SIZE
         if any((name, index_in_group) in foreign for name in services.group_sets(placed)):
             del contents.services[key]
-            contents.debris.add(services.objects_of(placed))
+            contents.orphans.add(services.objects_of(placed))

@@ -98,11 +98,11 @@ class ServiceTable(NamedTable):
         # A dump can skip elements while the kernel resizes their set, and an intact service then looks like
         # orphans. So orphans count only when two listings in a row show the same ones.
         for _ in range(MAX_ATTEMPTS):
-            orphans = contents.debris
+            orphans = contents.orphans
             if orphans == NOTHING:
                 break
             contents = contents_of(self.listing())
-            if contents.debris == orphans:
+            if contents.orphans == orphans:
                 break
         used = {placed.number for placed in contents.services.values()}
         self._free_numbers = (number for number in count() if number not in used)
@@ -193,7 +193,7 @@ class ServiceTable(NamedTable):
         contents.kinds |= {kind_of(key) for key, _ in batch}
         contents.renews = self._has_persistence(batch)
         contents.has_shortcuts = True
-        contents.debris = Objects()
+        contents.orphans = Objects()
         replaced = []
         for key, new in batch:
             old = contents.services.pop(key, None)
@@ -211,7 +211,7 @@ class ServiceTable(NamedTable):
         before = Objects()
         after = Objects()
         if contents.kinds:
-            messages = list(self.codec.changes(contents.debris, NOTHING))  # delete the orphans
+            messages = list(self.codec.changes(contents.orphans, NOTHING))  # delete the orphans
             before.add(frame(contents.kinds, contents.renews, has_shortcuts=contents.has_shortcuts))
         else:  # the frame is missing or was changed
             messages = self.replacement()

@@ -19,7 +19,7 @@ def needed(vs: VirtualServer) -> int:
     """Return how many servers have to stay in the pool; 0 without a threshold."""
     if not vs.depool_threshold:
         return 0
-    size = sum(rs.fills_a_place for rs in vs.real_servers)
+    size = sum(rs.counts_for_pool_size for rs in vs.real_servers)
     return -(-size * vs.depool_threshold // 100)  # division that rounds up
 
 

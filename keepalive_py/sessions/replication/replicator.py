@@ -96,7 +96,7 @@ class Replicator:
         self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
         self._journal = journal or Journal()
         local = frozenset(settings.local_addresses)
-        self._keeper = Reconciler(table, self._journal, self._pending, self.counters, local)
+        self._reconciler = Reconciler(table, self._journal, self._pending, self.counters, local)
         self._read_at = table.now()  # when the events were read last
         self._journal.note_gap(self._read_at)
         self._recover_noted_packets()
@@ -104,7 +104,7 @@ class Replicator:
         self._resets: deque[tuple[float, dict[Ends, int]]] = deque()
         self._compare = asyncio.Event()  # set to request a comparison at once
         self._server = ReplicationServer(
-            settings, listening, self._keeper, self.counters, self._on_compare, self._on_compared
+            settings, listening, self._reconciler, self.counters, self._on_compare, self._on_compared
         )
         self._virtual = {address for address, _, _ in settings.services}
         self._copied_at = math.inf  # when the last of all connections was sent to the buddy
@@ -126,7 +126,7 @@ class Replicator:
     def _recover_noted_packets(self) -> None:
         """Process the SYNs and ends that our nftables rules have noted before this replicator started."""
         for ends, at in self._table.read_noted(REOPENED):
-            self._keeper.reopen([ends], at)
+            self._reconciler.reopen([ends], at)
         # These ends were reported to the previous replicator, but the last ones have not reached it.
         reported = list(self._table.read_noted(ENDED))
         since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
@@ -175,7 +175,7 @@ class Replicator:
         has_new_address = not virtual <= self._virtual
         self.settings = settings
         self._virtual = virtual
-        self._keeper.set_local_addresses(frozenset(settings.local_addresses))
+        self._reconciler.set_local_addresses(frozenset(settings.local_addresses))
         self._server.set_services(settings)
         self._sender.set_services(settings)
         for peer in self._peers:
@@ -259,7 +259,7 @@ class Replicator:
         reopened = self._table.read_reopened()
         if reopened:
             self._pending.share(reopened)  # members may have the earlier connections of these entries
-            self._keeper.reopen(reopened, now)
+            self._reconciler.reopen(reopened, now)
 
         opened = self._pending.update(events.opened, now)
         if opened:
@@ -268,7 +268,7 @@ class Replicator:
             # earlier use. Such an entry gets an explicit stamp.
             ended = self._journal.look_up(opened)
             just_ended = (ends for ends, end in ended.items() if end.latest > previous_read - LINGER_TIME)
-            self._keeper.stamp(just_ended, now)
+            self._reconciler.stamp(just_ended, now)
 
         if any(events):
             end = End(earliest=previous_read + BATCH_TIME / 2, latest=now + BATCH_TIME / 2)
@@ -286,8 +286,8 @@ class Replicator:
         begun = opened.union(reopened) if reopened else opened
         begun_and_ended = begun.intersection(chain(closed, abandoned))
         if begun_and_ended:
-            alive = extract_server_ends(self._keeper.find_open(begun_and_ended))
-            self._keeper.missing += alive
+            alive = extract_server_ends(self._reconciler.find_open(begun_and_ended))
+            self._reconciler.missing += alive
             brief = (begun_and_ended & opened).difference(alive)
             reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
 
@@ -306,7 +306,7 @@ class Replicator:
 
     async def _send_changes(self) -> None:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
-        reconciler = self._keeper
+        reconciler = self._reconciler
         now = self._table.now()
         self._copy(self._pending.take(now), are_new=True)
 
@@ -344,11 +344,11 @@ class Replicator:
     def _copy_again(self, ends: Iterable[Ends]) -> None:
         """Copy those of the connections that are still open. For a member whose release has no stamps, a
         connection with a packet in the last second counts as new."""
-        held = self._keeper.find_open(ends)
+        held = self._reconciler.find_open(ends)
         recently = self._table.now() - TIMEOUT_RESOLUTION - CLOCK_ERROR
         busy = {}
         idle = {}
-        for record, stamp in self._keeper.select_current(held).items():
+        for record, stamp in self._reconciler.select_current(held).items():
             if held[record].last_packet >= recently:
                 busy[record] = stamp
             else:
@@ -448,9 +448,9 @@ class Replicator:
             if newest > lasted:
                 # Read young entries again: one may have ended since the dump, and nobody would be told.
                 young = [record for record in ours if lasted < held[record].stamp <= newest]
-                due |= self._keeper.find_open(extract_ends(young))
-            self._keeper.expiries.watch(due)
-            to_copy = dict(self._keeper.select_current(due))
+                due |= self._reconciler.find_open(extract_ends(young))
+            self._reconciler.expiries.watch(due)
+            to_copy = dict(self._reconciler.select_current(due))
             if not copies_too:
                 to_compare = {}
                 for record in list(to_copy):
@@ -505,7 +505,7 @@ class Replicator:
         if kind is Kind.OFFSETS:
             self._table.expect_offsets(size, body)
         elif kind is Kind.OURS:
-            self._keeper.add(size, decode_stamped(size, body, stamps, peer.offset))
+            self._reconciler.add(size, decode_stamped(size, body, stamps, peer.offset))
         elif kind is Kind.REFUSED:
             if body and keeps_copies(body[PROTOCOL_BYTE], is_buddy=peer is self._sender.buddy):
                 self._refused.update(decode_ends(size, body))
@@ -514,7 +514,7 @@ class Replicator:
 
     def _on_found(self, peer: Peer, size: int, fetched: Stamped) -> None:
         """Insert the connections that a member has found for our unknown packets."""
-        created, _ = self._keeper.add(size, fetched, is_needed=True)
+        created, _ = self._reconciler.add(size, fetched, is_needed=True)
         if created:
             self.counters["found"] += created
             self._journal.note_fetch(extract_server_ends(fetched), self._table.now())
@@ -525,7 +525,7 @@ class Replicator:
             last_reset_at, _ = self._resets[-1]
             if last_reset_at >= self._table.now() - RESET_TIME:
                 # A copy may have come first. An entry in use has refused the reset, and would again.
-                held = self._keeper.find_open(extract_ends(fetched))
+                held = self._reconciler.find_open(extract_ends(fetched))
                 self._repeat_resets([record for record in held if held[record].is_copy])
 
     def _repeat_resets(self, records: Collection[Record]) -> None:

@@ -85,7 +85,7 @@ async def replicate(
         with contextlib.ExitStack() as stack:
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
             kernel.keep(rules.table(settings))  # which loads conntrack, too
-            switches = stack.enter_context(contextlib.closing(sysctls.SysctlKeeper()))
+            switches = stack.enter_context(contextlib.closing(sysctls.SysctlManager()))
             available = filter(sysctls.read, (TIMESTAMPS, TRACKING))
             switches.switch_on(BE_LIBERAL, *available)
             for error in switches.errors.values():

@@ -1,6 +1,6 @@
 """Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
 
-An address is identified by a `Place`: the index of its link, its packed form and its prefix length.
+An address is identified by a `AddressKey`: the index of its link, its packed form and its prefix length.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ipaddress import ip_address
 from typing import Final
 
 from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressOptions, LinkEntry
-from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, Place, place_of
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, AddressKey, address_key_of
 from keepalive_py.net import Address
 from keepalive_py.system import log
 from keepalive_py.vrrp.interface.kernel import Addresses, Kernel
@@ -26,7 +26,7 @@ def is_up(link: LinkEntry | None) -> bool:
     return link is not None and link.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
 
 
-def _subnets(places: Collection[Place]) -> set[tuple[int, int, int]]:
+def _subnets(places: Collection[AddressKey]) -> set[tuple[int, int, int]]:
     """Return link, network and length of each IPv4 subnet."""
     subnets = set()
     for index, packed, length in places:
@@ -45,27 +45,27 @@ class AddressWriter:
     """
 
     def __init__(self, kernel: Kernel) -> None:
-        self.held: dict[Place, AddressOptions | None] = {}
-        self.refused: dict[Place, int] = {}
-        self.stuck: set[Place] = set()
+        self.held: dict[AddressKey, AddressOptions | None] = {}
+        self.refused: dict[AddressKey, int] = {}
+        self.stuck: set[AddressKey] = set()
         self.requests: dict[str, int] = {}
         self._kernel = kernel
-        self._announced: dict[Place, bytes] = {}  # with the MAC address that the neighbours were told
+        self._announced: dict[AddressKey, bytes] = {}  # with the MAC address that the neighbours were told
 
-    def take_missing(self) -> list[Place]:
+    def take_missing(self) -> list[AddressKey]:
         """Forget the addresses that the kernel does not have any more, and return them."""
         missing = sorted(self.held.keys() - self._kernel.table.places.keys())
         for key in missing:
             del self.held[key]
         return missing
 
-    def is_ours(self, key: Place, layout: Layout, claimed: Collection[Place]) -> bool:
+    def is_ours(self, key: AddressKey, layout: Layout, claimed: Collection[AddressKey]) -> bool:
         """Tell whether we may remove an address that the host has."""
         entry = self._kernel.table.places[key]
         is_marked = entry.proto == VRRP_MARK.proto or not self._kernel.has_marks
         return key in self.held or (is_marked and key in claimed) or layout.is_virtual(key, entry)
 
-    async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[Place]) -> bool:
+    async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[AddressKey]) -> bool:
         """Remove what is ours and not wanted, or not in this form. Return whether there was something."""
         table = self._kernel.table
         held = self.held
@@ -92,7 +92,7 @@ class AddressWriter:
             self.stuck = set()
             return False
         # The kernel deletes the secondary addresses of a subnet with its first one.
-        leaving = set(map(place_of, entries))
+        leaving = set(map(address_key_of, entries))
         staying = wanted.keys() & (table.places.keys() - leaving)
         shared = _subnets(leaving) & _subnets(staying)
         errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
@@ -158,7 +158,7 @@ class AddressWriter:
                     return f"cannot add {desired}: {os.strerror(self.refused[key])}"
         return ""
 
-    def _is_refused(self, key: Place) -> bool:
+    def _is_refused(self, key: AddressKey) -> bool:
         return key in self.refused and self.refused[key] not in (*TRANSIENT, errno.EEXIST)
 
     def announce(self, layout: Layout, owners: Collection[str], repeats: Mapping[str, int]) -> None:
@@ -166,7 +166,7 @@ class AddressWriter:
         another MAC address."""
         table = self._kernel.table
         macs = {link.ifindex: link.hardware_address for link in table.links.values() if is_up(link)}
-        announced: dict[Place, bytes] = {}
+        announced: dict[AddressKey, bytes] = {}
         for owner in (STATIC, *owners):
             requested = self.requests.pop(owner, 0)
             due: dict[str, list[Address]] = {}

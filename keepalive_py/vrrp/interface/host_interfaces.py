@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any, Final
 
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.interface_table import KEY_ADDRESS, Changes, Place
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, AddressKey, Changes
 from keepalive_py.net import Address, Family
 from keepalive_py.system import log
 from keepalive_py.vrrp.actions import (
@@ -286,7 +286,7 @@ class HostInterfaces:
             "refused": export_address_keys(refused),
         }
 
-    def adopt(self, places: Collection[Place]) -> None:
+    def adopt(self, places: Collection[AddressKey]) -> None:
         """Treat these addresses as ours, even without our protocol mark."""
         self.writer.addresses.held.update(dict.fromkeys(places))
 

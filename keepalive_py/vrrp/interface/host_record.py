@@ -14,7 +14,7 @@ from typing import Final
 
 from keepalive_py.kernel import sysctls
 from keepalive_py.kernel.address_ownership import Ownership, boot_id
-from keepalive_py.kernel.interface_table import InterfaceTable, Place
+from keepalive_py.kernel.interface_table import AddressKey, InterfaceTable
 from keepalive_py.problem import Problem
 from keepalive_py.system import disk, log, stored_files
 from keepalive_py.system.conditions import Condition
@@ -34,7 +34,7 @@ class HostRecord:
     """
 
     def __init__(self, directory: str) -> None:
-        self.sysctls = sysctls.SysctlKeeper(save=self.save)
+        self.sysctls = sysctls.SysctlManager(save=self.save)
         self.unsaved = Condition()
         self.claims = Claims()
         self._directory = directory
@@ -59,7 +59,7 @@ class HostRecord:
         self.claims = self.claims.join(Claims(addresses=_present(self._earlier, table)))
         return self.claims
 
-    def inherited(self, table: InterfaceTable) -> frozenset[Place]:
+    def inherited(self, table: InterfaceTable) -> frozenset[AddressKey]:
         return _present(self._inherited, table)
 
     def save(self) -> None:
@@ -100,7 +100,7 @@ class HostRecord:
             self.save()
 
 
-def _present(record: Ownership, table: InterfaceTable) -> frozenset[Place]:
+def _present(record: Ownership, table: InterfaceTable) -> frozenset[AddressKey]:
     """Return the addresses in a file of an earlier release that the host still has."""
     return frozenset(
         key
@@ -116,7 +116,7 @@ def _parse(record: Json) -> tuple[dict[str, str], Claims]:
 
 
 def _reverse_path_filters(
-    excepted: Collection[str], settings: sysctls.SysctlKeeper
+    excepted: Collection[str], settings: sysctls.SysctlManager
 ) -> Iterator[tuple[str, int]]:
     """Move the value of `all` to each interface: the kernel uses the maximum of both, so `all` would apply to
     the macvlans, too."""
@@ -134,7 +134,7 @@ def _reverse_path_filters(
 @contextlib.contextmanager
 def promoting_secondaries(interfaces: Collection[str]) -> Iterator[None]:
     """Keep the kernel from deleting all IPv4 addresses of a subnet with its first one."""
-    with contextlib.closing(sysctls.SysctlKeeper()) as settings:
+    with contextlib.closing(sysctls.SysctlManager()) as settings:
         settings.switch_on(*(f"ipv4/conf/{interface}/promote_secondaries" for interface in interfaces))
         try:
             yield

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Protocol
 
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
-from keepalive_py.kernel.interface_table import Changes, InterfaceTable, Place
+from keepalive_py.kernel.interface_table import AddressKey, Changes, InterfaceTable
 from keepalive_py.net import Address
 from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.interface.announcements import Announcement
@@ -14,7 +14,7 @@ from keepalive_py.vrrp.interface.routing import Route
 from keepalive_py.vrrp.interface.virtual_links import LinkChanges
 from keepalive_py.vrrp.interface.wanted import Claims, Filters, WantedAddress
 
-Addresses = Mapping[Place, WantedAddress]
+Addresses = Mapping[AddressKey, WantedAddress]
 
 
 class Kernel(Protocol):
@@ -45,14 +45,14 @@ class Kernel(Protocol):
     async def prepare(self, addresses: Addresses) -> None:
         """Get ready to add these addresses fast."""
 
-    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]: ...
+    async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]: ...
 
-    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+    async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         """Add each address, and remove it in the same request."""
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
-    ) -> dict[Place, int]:
+    ) -> dict[AddressKey, int]:
         """Remove addresses, and return the errors.
 
         The kernel removes all IPv4 addresses of a subnet together with the first one. That is prevented on

@@ -29,10 +29,10 @@ from keepalive_py.kernel.interface_table import (
     KEY_ADDRESS,
     KEY_IFINDEX,
     KEY_LENGTH,
+    AddressKey,
     Changes,
     InterfaceTable,
-    Place,
-    place_of,
+    address_key_of,
 )
 from keepalive_py.kernel.links import Rtnetlink, execute_messages, iproute
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
@@ -81,7 +81,7 @@ class LinuxKernel:
         self._announcements: AnnouncementReader | None = None
         self._protocols: set[object] = set()  # of our routes
         self._on_route_deleted: Callable[[], None] = lambda: None
-        self._additions: dict[Place, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
+        self._additions: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
         self.has_marks = self._thread.marks
         is_refused = self._execute([NO_CHANGE]).get(0) == errno.EPERM
         self.obstacle = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
@@ -178,8 +178,8 @@ class LinuxKernel:
             if number % BATCH == 0:
                 await asyncio.sleep(0)
 
-    async def add_addresses(self, addresses: Addresses) -> dict[Place, int]:
-        def on_result(key: Place, error_number: int) -> None:
+    async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
+        def on_result(key: AddressKey, error_number: int) -> None:
             if (
                 error_number == 0 and len(key[KEY_ADDRESS]) > 4
             ):  # the notification of an IPv6 address comes later
@@ -190,7 +190,7 @@ class LinuxKernel:
         steps = ((key, self._addition(key, wanted)) for key, wanted in addresses.items())
         return await self._send(steps, on_result)
 
-    async def try_addresses(self, addresses: Addresses) -> dict[Place, int]:
+    async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         errors = {}
         for key, wanted in addresses.items():
             failed = self._execute([self._addition(key, wanted), _removal(_entry(key, wanted))])
@@ -201,15 +201,17 @@ class LinuxKernel:
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
-    ) -> dict[Place, int]:
-        def on_result(key: Place, error_number: int) -> None:
+    ) -> dict[AddressKey, int]:
+        def on_result(key: AddressKey, error_number: int) -> None:
             if error_number in (0, errno.EADDRNOTAVAIL, errno.ENODEV):
                 self.table.drop_address(key)
 
         with promoting_secondaries([self.table.names.get(index, "") for index in promoting]):
-            return await self._send(((place_of(entry), _removal(entry)) for entry in entries), on_result)
+            return await self._send(
+                ((address_key_of(entry), _removal(entry)) for entry in entries), on_result
+            )
 
-    def _addition(self, key: Place, wanted: WantedAddress) -> bytes:
+    def _addition(self, key: AddressKey, wanted: WantedAddress) -> bytes:
         """Return the netlink request that adds an address."""
         if key in self._additions:
             options, request = self._additions[key]
@@ -221,9 +223,9 @@ class LinuxKernel:
         return request
 
     async def _send(
-        self, steps: Iterator[tuple[Place, bytes]], on_result: Callable[[Place, int], None]
-    ) -> dict[Place, int]:
-        errors: dict[Place, int] = {}
+        self, steps: Iterator[tuple[AddressKey, bytes]], on_result: Callable[[AddressKey, int], None]
+    ) -> dict[AddressKey, int]:
+        errors: dict[AddressKey, int] = {}
         while batch := list(islice(steps, BATCH)):
             failed = self._execute([message for _, message in batch])
             errors.update((batch[position][0], error_number) for position, error_number in failed.items())
@@ -286,7 +288,7 @@ def has_routes(settings: InterfaceSettings) -> bool:
     return bool(virtual or settings.static_routes or settings.static_rules)
 
 
-def _entry(key: Place, wanted: WantedAddress) -> AddressEntry:
+def _entry(key: AddressKey, wanted: WantedAddress) -> AddressEntry:
     return AddressEntry(
         wanted.value.address, key[KEY_LENGTH], key[KEY_IFINDEX], VRRP_MARK.proto, wanted.value.peer
     )

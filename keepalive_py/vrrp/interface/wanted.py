@@ -1,7 +1,7 @@
 """Compute which addresses, routes, rules and packet filters the host should have. Pure.
 
 That is a function of the configuration, the present links and the set of masters. Every item has an *owner*:
-the name of an instance, or STATIC or LINKS. An address is identified by a `Place`: the index of its link, its
+the name of an instance, or STATIC or LINKS. An address is identified by a `AddressKey`: the index of its link, its
 packed form and its prefix length.
 """
 
@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.kernel.codecs.rtnetlink import LOCAL, VIRTUAL, AddressEntry, AddressOptions, Mark
-from keepalive_py.kernel.interface_table import KEY_IFINDEX, Place
+from keepalive_py.kernel.interface_table import KEY_IFINDEX, AddressKey
 from keepalive_py.net import Address, Family
 from keepalive_py.vrrp.interface.routing import Item, Route, route_of
 from keepalive_py.vrrp.interface.virtual_links import LinkPlan
@@ -36,7 +36,7 @@ class WantedAddress(NamedTuple):
 class Resources(NamedTuple):
     """The addresses, routes and rules of one owner, in the order in which they are added."""
 
-    addresses: dict[Place, WantedAddress]
+    addresses: dict[AddressKey, WantedAddress]
     routes: dict[Route, Item]
 
 
@@ -51,17 +51,17 @@ class Filters(NamedTuple):
     - `copies`: the addresses of bases that their VMACs have too, and for which only the base answers.
     """
 
-    dropped: frozenset[Place] = frozenset()
+    dropped: frozenset[AddressKey] = frozenset()
     vmacs: frozenset[tuple[int, int]] = frozenset()
     vmacs6: frozenset[tuple[int, int]] = frozenset()
-    copies: frozenset[Place] = frozenset()
+    copies: frozenset[AddressKey] = frozenset()
 
 
 class Claims(NamedTuple):
     """The objects that we may have created on the host, and may therefore remove. They need not exist."""
 
     links: frozenset[str] = frozenset()
-    addresses: frozenset[Place] = frozenset()
+    addresses: frozenset[AddressKey] = frozenset()
     routes: frozenset[Route] = frozenset()
     tables: frozenset[str] = frozenset()  # of nftables
 
@@ -80,11 +80,11 @@ class Claims(NamedTuple):
         }
 
 
-def export_address_keys(places: Iterable[Place]) -> list[tuple[int, str, int]]:
+def export_address_keys(places: Iterable[AddressKey]) -> list[tuple[int, str, int]]:
     return sorted((index, packed.hex(), length) for index, packed, length in places)
 
 
-def parse_address_keys(saved: Iterable[Any]) -> frozenset[Place]:
+def parse_address_keys(saved: Iterable[Any]) -> frozenset[AddressKey]:
     return frozenset((int(index), bytes.fromhex(text), int(length)) for index, text, length in saved)
 
 
@@ -173,7 +173,7 @@ class Layout:
         refusing = (self.resources[name] for name in self._refusing if name in masters)
         return self._silence._replace(dropped=frozenset(key for part in refusing for key in part.addresses))
 
-    def is_virtual(self, key: Place, entry: AddressEntry) -> bool:
+    def is_virtual(self, key: AddressKey, entry: AddressEntry) -> bool:
         """Tell whether only a master may have this address, whichever program has set it.
 
         That is not so if it is the source of adverts, if another feature of this daemon has set it, or if it

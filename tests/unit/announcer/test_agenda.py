@@ -6,7 +6,7 @@ import random
 
 import pytest
 
-from keepalive_py.announcer import agenda
+from keepalive_py.announcer import work_queue
 from keepalive_py.announcer.vip_states import VipStates
 
 HISTORIES = range(int(os.environ.get("KEEPALIVE_HISTORIES", "3")))
@@ -67,17 +67,17 @@ async def play(mock_daemon, seed):
 
 @pytest.mark.parametrize("seed", HISTORIES)
 async def test_no_change_needs_the_safety_net(mock_daemon, monkeypatch, seed):
-    monkeypatch.setattr(agenda, "ROUTINE_COUNT", len(NUMBERS))
+    monkeypatch.setattr(work_queue, "ROUTINE_COUNT", len(NUMBERS))
     with monkeypatch.context() as patch:
         patch.setattr(VipStates, "pool_change_to", lambda *_: None)
         expected = await play(mock_daemon, seed)
     assert len({state for states, _ in expected for state in states.values()}) >= 3
-    monkeypatch.setattr(agenda, "ROUTINE_COUNT", 0)
+    monkeypatch.setattr(work_queue, "ROUTINE_COUNT", 0)
     assert await play(mock_daemon, seed) == expected
 
 
 async def test_a_reload_and_a_failure_have_only_their_own_address_evaluated(mock_daemon, monkeypatch):
-    monkeypatch.setattr(agenda, "ROUTINE_COUNT", 0)
+    monkeypatch.setattr(work_queue, "ROUTINE_COUNT", 0)
     lb = await mock_daemon(CONFIG)
     await lb.advance(20)
     evaluated = set()

@@ -14,7 +14,7 @@ import pytest
 from strategies import loaded
 
 from keepalive_py.client_address.agent import Agent
-from keepalive_py.client_address.component import ModuleKeeper, block_of
+from keepalive_py.client_address.component import ModuleManager, block_of
 from keepalive_py.client_address.flavours import wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.state import ModuleState
@@ -32,7 +32,7 @@ def free_port() -> int:
 
 
 class Asking:
-    def __init__(self, modules: ModuleKeeper, place: Endpoint) -> None:
+    def __init__(self, modules: ModuleManager, place: Endpoint) -> None:
         self.modules = modules
         self.place = place
 
@@ -60,7 +60,7 @@ class Asking:
 
 @pytest.fixture
 async def asking() -> AsyncIterator[Asking]:
-    modules = ModuleKeeper(StateDirectory(""), lambda: None)
+    modules = ModuleManager(StateDirectory(""), lambda: None)
     agent = Agent(modules)
     place = Endpoint(ip_address("127.0.0.1"), free_port())
     await agent.listen([place])
@@ -129,7 +129,7 @@ async def test_silent_connections_do_not_add_up(asking: Asking) -> None:
 
 
 async def test_it_listens_where_it_is_told_and_nowhere_else() -> None:
-    agent = Agent(ModuleKeeper(StateDirectory(""), lambda: None))
+    agent = Agent(ModuleManager(StateDirectory(""), lambda: None))
     one, other = (Endpoint(ip_address("127.0.0.1"), free_port()) for _ in range(2))
     try:
         await agent.listen([one])

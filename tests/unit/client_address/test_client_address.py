@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from until import until
 
 from keepalive_py.client_address import component as under_test
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.flavours import Wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.load_errors import ModuleRefused
@@ -65,7 +65,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
 
 @pytest.fixture
 async def modules(kernel: Kernel) -> Any:
-    made = ModuleKeeper(StateDirectory(""), kernel.changed, loader=kernel)  # type: ignore[arg-type]
+    made = ModuleManager(StateDirectory(""), kernel.changed, loader=kernel)  # type: ignore[arg-type]
     yield made
     await made.close()
 
@@ -76,7 +76,7 @@ def logged() -> Iterator[list[Any]]:
         yield lines
 
 
-async def test_what_is_missing_is_loaded_and_proven(modules: ModuleKeeper, kernel: Kernel) -> None:
+async def test_what_is_missing_is_loaded_and_proven(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     assert modules.standing("toa") is Tristate.UNKNOWN
     await modules.wait_checked()
@@ -89,7 +89,7 @@ async def test_what_is_missing_is_loaded_and_proven(modules: ModuleKeeper, kerne
 
 
 async def test_a_module_that_does_not_work_is_told_and_counts(
-    modules: ModuleKeeper, kernel: Kernel, logged: list[Any]
+    modules: ModuleManager, kernel: Kernel, logged: list[Any]
 ) -> None:
     kernel.verdict = Verdict.BROKEN
     await modules.configure(loaded(WANTED).config)
@@ -102,7 +102,7 @@ async def test_a_module_that_does_not_work_is_told_and_counts(
 
 
 async def test_a_refusal_is_said_once_and_tried_rarely(
-    modules: ModuleKeeper, kernel: Kernel, logged: list[Any]
+    modules: ModuleManager, kernel: Kernel, logged: list[Any]
 ) -> None:
     kernel.refusal = ModuleRefused("toa", "no", "do this")
     await modules.configure(loaded(WANTED).config)
@@ -115,7 +115,7 @@ async def test_a_refusal_is_said_once_and_tried_rarely(
     assert modules.status()["toa"]["trouble"] == "module toa: no; do this"
 
 
-async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleKeeper, kernel: Kernel) -> None:
+async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
     kernel.verdict = Verdict.BROKEN
@@ -129,7 +129,7 @@ async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleKeeper, k
 
 
 async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
-    modules: ModuleKeeper, kernel: Kernel, monkeypatch: pytest.MonkeyPatch
+    modules: ModuleManager, kernel: Kernel, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def taken_out(layouts: Any, in_namespace: Any, *, loaded: bool) -> list[Result]:
         if loaded:
@@ -148,7 +148,7 @@ async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
     await until(lambda: modules.standing("toa") is Tristate.YES)
 
 
-async def test_what_somebody_takes_out_is_loaded_again(modules: ModuleKeeper, kernel: Kernel) -> None:
+async def test_what_somebody_takes_out_is_loaded_again(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
     kernel.there.clear()
@@ -156,7 +156,7 @@ async def test_what_somebody_takes_out_is_loaded_again(modules: ModuleKeeper, ke
     await until(lambda: kernel.attempts == 2)
 
 
-async def test_watch_only_loads_nothing(modules: ModuleKeeper, kernel: Kernel) -> None:
+async def test_watch_only_loads_nothing(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED.replace("check", "watch_only\ncheck")).config)
     await modules.wait_checked()
 
@@ -165,7 +165,7 @@ async def test_watch_only_loads_nothing(modules: ModuleKeeper, kernel: Kernel) -
 
 
 async def test_an_optional_module_does_not_make_the_host_unwell(
-    modules: ModuleKeeper, kernel: Kernel
+    modules: ModuleManager, kernel: Kernel
 ) -> None:
     kernel.verdict = Verdict.BROKEN
     await modules.configure(loaded(WANTED.replace("module toa {", "module toa {\noptional")).config)
@@ -176,7 +176,7 @@ async def test_an_optional_module_does_not_make_the_host_unwell(
 
 
 async def test_our_own_trouble_changes_nothing(
-    modules: ModuleKeeper, kernel: Kernel, monkeypatch: pytest.MonkeyPatch, logged: list[Any]
+    modules: ModuleManager, kernel: Kernel, monkeypatch: pytest.MonkeyPatch, logged: list[Any]
 ) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
@@ -189,7 +189,7 @@ async def test_our_own_trouble_changes_nothing(
     assert modules.standing("toa") is Tristate.YES
 
 
-async def test_without_a_block_nothing_is_known(modules: ModuleKeeper) -> None:
+async def test_without_a_block_nothing_is_known(modules: ModuleManager) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
     await modules.configure(loaded("global_defs {\n}\n").config)

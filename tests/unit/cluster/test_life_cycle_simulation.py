@@ -7,7 +7,7 @@ from lab.life_cycle_simulation import simulate
 
 from keepalive_py.cluster.rollout import Rollout
 from keepalive_py.cluster.trials import Trials
-from keepalive_py.control.reloads import Standing
+from keepalive_py.control.reloads import VersionOrigin
 from keepalive_py.daemon.reload import life_cycle
 from keepalive_py.daemon.reload.holds import Holds
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
@@ -27,7 +27,7 @@ def test_no_history_has_a_violation():
         (life_cycle, "is_damaged", lambda *_: False, "held:"),
         (SharedText, "load", lambda _, files: files, "held:"),
         (Trials, "_keep_edit", AsyncMock(), "lost:"),
-        (Rollout, "_origin_of", lambda *_: Standing.NEW, "undo:"),
+        (Rollout, "_origin_of", lambda *_: VersionOrigin.NEW, "undo:"),
     ],
 )
 def test_a_missing_safeguard_is_found(owner, safeguard, without, invariant, monkeypatch):

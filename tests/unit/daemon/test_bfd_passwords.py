@@ -15,7 +15,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.config_requests import ConfigRequests
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.system.state_directory import state_directory
 
 TEXT = """
@@ -74,7 +74,7 @@ def test_a_file_that_cannot_be_used_stops_a_reload(
     ready = node.load()
     assert ready.config is not None
     assert ready.config.bfd_instances == {}
-    why = judge(node.options, before, ready).refusal
+    why = validate_reload(node.options, before, ready).refusal
     assert reason in why
     assert "bfd_instance tor1" in why
 

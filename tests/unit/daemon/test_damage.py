@@ -4,7 +4,7 @@ import pytest
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import is_damaged, judge
+from keepalive_py.daemon.reload.reload_checks import is_damaged, validate_reload
 
 MAIN = """include conf.d/*.conf
 include lists.conf
@@ -116,7 +116,7 @@ def edited(tmp_path):
 @pytest.mark.parametrize("name", [*DAMAGED, *NOT_DAMAGED])
 def test_a_refused_text(edited, name):
     arguments = edited({**DAMAGED, **NOT_DAMAGED}[name])
-    assert judge(*arguments).refusal
+    assert validate_reload(*arguments).refusal
     assert is_damaged(*arguments) == (name in DAMAGED)
 
 
@@ -138,7 +138,7 @@ def test_an_include_that_is_not_read_is_damaged_only_if_it_has_a_text(edited, tm
     else:
         blog.write_text(BLOG)
         blog.chmod(0o755)
-    assert judge(options, running, load(options)).refusal
+    assert validate_reload(options, running, load(options)).refusal
     assert is_damaged(options, running, load(options)) == expected
 
 
@@ -148,12 +148,12 @@ def test_a_blank_file_that_removes_too_much_is_damaged(edited):
 
 def test_a_notify_script_may_arrive_after_the_file(edited):
     options, running, files = edited(shop("weight 3", "notify_down /nonexistent"))
-    assert not judge(options, running, files).refusal
+    assert not validate_reload(options, running, files).refusal
     assert [problem.kind for problem in files.left_out] == ["script_disabled"]
     twice = shop(
         "weight 3", "notify_down /nonexistent\n }\n quorum_up /nonexistent\n real_server 10.0.0.7 80 {"
     )
-    assert judge(*edited(twice)).refusal
+    assert validate_reload(*edited(twice)).refusal
 
 
 @pytest.mark.parametrize(("values", "expected"), [("{", True), (None, False)])

@@ -9,7 +9,7 @@ from until import until
 
 from keepalive_py.config.reasons import Reason, ReasonKind
 from keepalive_py.control.http.errors import ApiError
-from keepalive_py.control.reloads import ReloadRequest, SharedFile, Standing, TrialResult
+from keepalive_py.control.reloads import ReloadRequest, SharedFile, TrialResult, VersionOrigin
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.trial.trial import NodeTrial
@@ -34,7 +34,9 @@ def weights(loaded):
 
 
 async def go_back(requests, path):
-    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), Standing.WAY_BACK)
+    shared = SharedFile(
+        str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.ROLLBACK
+    )
     return (await requests.submit(ReloadRequest(shared=shared)).result()).failure
 
 
@@ -224,7 +226,7 @@ async def test_a_failed_correction_does_not_end_a_rollback(rolled_back):
 async def test_a_rollout_of_another_file_does_not_end_a_rollback(rolled_back):
     rolled_back.edit("shop", 3)
     path = rolled_back.directory / "team-shop.conf"
-    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), Standing.NEW)
+    shared = SharedFile(str(path), path.read_bytes(), mock.AsyncMock(return_value=True), VersionOrigin.NEW)
     result = await rolled_back.requests.submit(ReloadRequest(shared=shared, trial_seconds=1)).result()
     assert "held by a rollback" in result.failure
     assert (await go_back(rolled_back.requests, path), rolled_back.at_start()) == ("", [1, 3])
@@ -329,7 +331,7 @@ async def test_a_refused_reload_is_not_watched(node):
 async def test_a_shared_file_that_cannot_be_written_fails_its_request(node):
     install = mock.AsyncMock(side_effect=OSError(30, "Read-only file system"))
     reload = node.requests.submit(
-        ReloadRequest(shared=SharedFile("/shared.conf", b"", install, Standing.NEW))
+        ReloadRequest(shared=SharedFile("/shared.conf", b"", install, VersionOrigin.NEW))
     )
     assert (await reload.result()).failure == "/shared.conf: Read-only file system"
 
@@ -407,10 +409,10 @@ async def test_a_trial_says_that_the_watch_has_loaded_the_edit_before_it(node):
     assert "--watch" in (await node.try_files(TrialResult()))["trial"]["unverified"][0]
 
 
-@pytest.mark.parametrize("standing", Standing)
-async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, standing):
+@pytest.mark.parametrize("origin", VersionOrigin)
+async def test_an_edit_that_overwrites_an_arriving_version_does_not_run_in_its_place(node, origin):
     node.edit("shop", 3)
     path, version = str(node.directory / "team-shop.conf"), service("shop", 2).encode()
-    shared = SharedFile(path, version, mock.AsyncMock(return_value=True), standing)
+    shared = SharedFile(path, version, mock.AsyncMock(return_value=True), origin)
     await node.requests.submit(ReloadRequest(shared=shared)).result()
     assert node.running() == [1, 2]

@@ -17,7 +17,7 @@ from lab.needs import ISOLATION
 
 from keepalive_py import __version__
 from keepalive_py.cli.ctl import main
-from keepalive_py.client_address.component import ModuleKeeper
+from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.flavours import wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.state import ModuleState
@@ -110,7 +110,7 @@ async def test_a_step_that_the_kernel_refuses(rig: Rig, ask: Ask) -> None:
 async def test_a_module_that_does_not_work(rig: Rig, ask: Ask) -> None:
     module = wanted(ToaModule(name="toa"))
     broken = Result("toa4", Listener.V4, Verdict.BROKEN, "why")
-    rig.components.get(ModuleKeeper).states = {
+    rig.components.get(ModuleManager).states = {
         "toa": ModuleState(module, LoadedModule("toa"), results=(broken,))
     }
     _, text = await ask("status")

@@ -6,7 +6,7 @@ from keepalive_py.cli.config_test import config_test
 from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 
 SERVER = "real_server 10.0.0.1 80 {\nweight 3\nTCP_CHECK {\nretry 2\n}\n}\n"
 TEXT = (
@@ -24,7 +24,7 @@ def refusal(tmp_path):
         for text in (before, after):
             (tmp_path / "lb.conf").write_text(text)
             loaded.append(load(options))
-        return judge(options, *loaded).refusal
+        return validate_reload(options, *loaded).refusal
 
     return ask
 

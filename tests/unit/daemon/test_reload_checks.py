@@ -13,7 +13,7 @@ from keepalive_py.config.build import SIDE_FILE
 from keepalive_py.config.reasons import ReasonKind, reasons_of
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import judge, removal_limit_exceeded
+from keepalive_py.daemon.reload.reload_checks import removal_limit_exceeded, validate_reload
 from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataplane.service_ownership import keys_of, owned_before, remember_owned
 from keepalive_py.system.state_directory import StateDirectory
@@ -125,11 +125,11 @@ def test_a_mishap_with_a_file_takes_nothing_away(
 ) -> None:
     """Where keepalived goes on without what such a file held."""
     before = read()
-    assert judge(Options(), before, before).refusal == ""
+    assert validate_reload(Options(), before, before).refusal == ""
     mishap(tmp_path / name)
     after = read()
-    assert why.format(tmp_path) in judge(Options(), before, after).refusal
-    assert judge(Options(), after, after).refusal in ("", "there is no configuration to run")
+    assert why.format(tmp_path) in validate_reload(Options(), before, after).refusal
+    assert validate_reload(Options(), after, after).refusal in ("", "there is no configuration to run")
 
 
 def test_a_file_that_says_nothing_on_purpose_may_follow(
@@ -139,7 +139,7 @@ def test_a_file_that_says_nothing_on_purpose_may_follow(
     (tmp_path / "web.conf").write_text("# nothing here\n")
     (tmp_path / "conf.d/mail.conf").unlink()  # no longer matched: it was taken away
     after = read()
-    assert judge(Options(), before, after).refusal == ""
+    assert validate_reload(Options(), before, after).refusal == ""
     assert after.config is not None
     assert len(after.config.virtual_servers) == 1
 
@@ -147,7 +147,7 @@ def test_a_file_that_says_nothing_on_purpose_may_follow(
 def test_a_group_that_is_not_there_is_a_new_mistake(read: Callable[[], LoadedConfig], tmp_path: Path) -> None:
     before = read()
     (tmp_path / "conf.d/mail.conf").write_text(GROUP.replace("server group web", "server group wbe"))
-    assert "there is no virtual_server_group wbe" in judge(Options(), before, read()).refusal
+    assert "there is no virtual_server_group wbe" in validate_reload(Options(), before, read()).refusal
 
 
 def test_a_check_is_not_lost_with_its_script(tmp_path: Path) -> None:
@@ -161,10 +161,10 @@ def test_a_check_is_not_lost_with_its_script(tmp_path: Path) -> None:
     script.unlink()
     after = load(options)
     assert (
-        judge(options, before, after).refusal
+        validate_reload(options, before, after).refusal
         == f"a check would be lost: Disabling misc script '{script}' since not found/accessible"
     )
-    assert judge(options, after, after).refusal == ""
+    assert validate_reload(options, after, after).refusal == ""
 
 
 def test_emptied_pools_count_although_their_services_stay():
@@ -181,7 +181,7 @@ def refusal(tmp_path, before, after):
         (tmp_path / "lb.conf").write_text(text)
         loaded.append(load(options))
     assert loaded[0].errors
-    return judge(options, *loaded).refusal
+    return validate_reload(options, *loaded).refusal
 
 
 def pool(count, old="retry 0", new="nb_get_retry 3", address="10.0.0.1"):
@@ -222,7 +222,7 @@ def test_a_link_to_dev_null_switches_a_file_off(read, tmp_path, name):
     (tmp_path / name).unlink()
     (tmp_path / name).symlink_to("/dev/null")
     after = read()
-    assert (judge(Options(), before, after).refusal, after.losses) == ("", [])
+    assert (validate_reload(Options(), before, after).refusal, after.losses) == ("", [])
     assert after.config != before.config
 
 
@@ -233,15 +233,20 @@ def test_the_side_file_may_go_unless_that_opens_a_service(read, tmp_path):
     )
     guarded = read()
     (tmp_path / SIDE_FILE).unlink()
-    assert judge(Options(), plain, read()).refusal == ""
-    assert "would admit all clients" in judge(Options(), guarded, read()).refusal
+    assert validate_reload(Options(), plain, read()).refusal == ""
+    assert "would admit all clients" in validate_reload(Options(), guarded, read()).refusal
 
 
 def test_a_confirmation_overrules_a_loss_on_this_host_but_no_obstacle(read):
     arguments = Options(), read(), read()
-    assert judge(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost")).refusal == "lost"
-    assert judge(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost"), is_confirmed=True).refusal == ""
-    assert judge(*arguments, reasons_of(ReasonKind.OBSTACLE, "taken"), is_confirmed=True).refusal == "taken"
+    assert validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost")).refusal == "lost"
+    assert (
+        validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost"), is_confirmed=True).refusal == ""
+    )
+    assert (
+        validate_reload(*arguments, reasons_of(ReasonKind.OBSTACLE, "taken"), is_confirmed=True).refusal
+        == "taken"
+    )
 
 
 def test_a_refusal_has_the_reasons_of_every_sort(read, tmp_path):
@@ -254,10 +259,10 @@ def test_a_refusal_has_the_reasons_of_every_sort(read, tmp_path):
         read(),
         reasons_of(ReasonKind.HOST_LOSS, "first lack", "second lack"),
     )
-    verdict = judge(*arguments)
+    verdict = validate_reload(*arguments)
     for words in ("owner_team", "eht0", "first lack", "second lack", "would be removed"):
         assert words in verdict.refusal
     for hidden in verdict.reasons:
         shown = set(verdict.reasons) - {hidden}
-        assert judge(*arguments, is_confirmed=True, shown=shown).refusal
-    assert not judge(*arguments, is_confirmed=True, shown=verdict.reasons).refusal
+        assert validate_reload(*arguments, is_confirmed=True, shown=shown).refusal
+    assert not validate_reload(*arguments, is_confirmed=True, shown=verdict.reasons).refusal

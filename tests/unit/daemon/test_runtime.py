@@ -12,7 +12,7 @@ from keepalive_py.control.reloads import ReloadRequest
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
 from keepalive_py.daemon.reload.output_files import OutputFiles
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.daemon.reload.running_config import RunningConfig
 
 GOOD = virtual_server("192.0.2.1")
@@ -30,7 +30,7 @@ def read(tmp_path: Path) -> Callable[[str], LoadedConfig]:
 
 
 def why(before: LoadedConfig, loaded: LoadedConfig, *, strict: bool = False) -> str:
-    return judge(Options(strict=strict), before, loaded).refusal
+    return validate_reload(Options(strict=strict), before, loaded).refusal
 
 
 def test_the_same_may_follow(read: Callable[[str], LoadedConfig]) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import judge, start_obstacle
+from keepalive_py.daemon.reload.reload_checks import start_obstacle, validate_reload
 from keepalive_py.plan.desired import slots
 from keepalive_py.sources.capture import ConfigSnapshot
 
@@ -29,7 +29,7 @@ def loaded(*blocks):
 
 
 def refusal(before, after):
-    return judge(Options(), loaded(*map(block, before)), loaded(*map(block, after))).refusal
+    return validate_reload(Options(), loaded(*map(block, before)), loaded(*map(block, after))).refusal
 
 
 def test_a_reload_refuses_a_second_name_and_gives_both():
@@ -52,13 +52,13 @@ def test_a_group_with_the_old_mistake_may_grow():
     blocks = block("a", "group g"), block("b", "group g")
     before = loaded(group("g", "192.0.2.9 80"), *blocks)
     after = loaded(group("g", "192.0.2.1 80", "192.0.2.9 80"), *blocks)
-    assert judge(Options(), before, after).refusal == ""
+    assert validate_reload(Options(), before, after).refusal == ""
 
 
 def test_such_a_file_starts_but_is_not_valid():
     both = loaded(block("shop"), block("wiki"))
     assert (start_obstacle(Options(strict=True), both), both.exit_status_of_test) == ("", 0)
-    assert "different names" in judge(Options(), None, both).refusal
+    assert "different names" in validate_reload(Options(), None, both).refusal
 
 
 def test_the_warning_agrees_with_the_services_of_the_table():

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.dataplane.writer import RUSH_DELAY, TableWriter
-from keepalive_py.system.pacing import Rush
+from keepalive_py.dataplane.writer import BUSY_DELAY, TableWriter
+from keepalive_py.system.pacing import BusyPeriod
 from keepalive_py.system.tasks import cancel_and_wait
 
 PARTS = 100
@@ -47,12 +47,12 @@ async def test_the_routine_comparison_waits_for_the_end_of_a_rush(virtual_clock,
 
     writer = TableWriter(MemoryDataplane(), desired, lambda events: None, print, interval=60)
     task = asyncio.create_task(writer.run())
-    monkeypatch.setattr(Rush, "is_on", True)
+    monkeypatch.setattr(BusyPeriod, "is_on", True)
     writer.mark_dirty(7)
     await virtual_clock.advance(71)
     assert computed == [{7}]
-    monkeypatch.setattr(Rush, "is_on", False)
-    await virtual_clock.advance(RUSH_DELAY)
+    monkeypatch.setattr(BusyPeriod, "is_on", False)
+    await virtual_clock.advance(BUSY_DELAY)
     assert computed == [{7}, None]
     writer.close()
     await cancel_and_wait([task])

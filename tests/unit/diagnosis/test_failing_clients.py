@@ -36,7 +36,7 @@ def test_a_dropped_connection_beside_one_that_works(client, server, fails):
 
 
 def forged(client):
-    failure = failed(Step.WAY_BACK, Problem("answers_lost", "the client does not go on"))
+    failure = failed(Step.RETURN_PATH, Problem("answers_lost", "the client does not go on"))
     return Sighting(client, WORKING, False, [], failure, is_located=True, may_be_forged=True)
 
 
@@ -53,7 +53,7 @@ def test_answered_syns_that_stay_half_open_while_their_address_is_served_elsewhe
         key="service", servers=(WORKING, LOST), name_of=lambda server: str(server.endpoint)
     )
     problem = Problem("answers_lost", "half open", str(LOST.endpoint), severity=Severity.CRITICAL)
-    inferred = replace(failed(Step.WAY_BACK, problem), may_be_forged=True)
+    inferred = replace(failed(Step.RETURN_PATH, problem), may_be_forged=True)
     evidence = Evidence(served={SERVED}, stuck=[(SERVED, LOST)] * 2, new=new)
     assert [finding.outcome for finding in weigh(service, [inferred], evidence)] == [outcome]
 

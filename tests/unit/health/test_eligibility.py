@@ -16,7 +16,7 @@ ALL, ANY = 0, 1
 
 
 @pytest.mark.parametrize(
-    ("services", "at_least", "standing", "why"),
+    ("services", "at_least", "answer", "why"),
     [
         ([], ALL, NO, EligibilityReason.NO_SERVICE),
         ([UP, UP], ALL, YES, EligibilityReason.FIT),
@@ -35,14 +35,14 @@ ALL, ANY = 0, 1
     ],
 )
 def test_how_many_services_must_be_up(
-    services: list[ServiceStatus], at_least: int, standing: Tristate, why: EligibilityReason
+    services: list[ServiceStatus], at_least: int, answer: Tristate, why: EligibilityReason
 ) -> None:
     found = eligibility(VipStatus(services, at_least))
-    assert (found.standing, found.why) == (standing, why)
+    assert (found.answer, found.why) == (answer, why)
 
 
 @pytest.mark.parametrize(
-    ("uplinks", "standing"),
+    ("uplinks", "answer"),
     [
         ({}, YES),
         ({"a": YES, "b": NO}, YES),
@@ -50,18 +50,16 @@ def test_how_many_services_must_be_up(
         ({"a": NO, "b": NO}, NO),
     ],
 )
-def test_one_uplink_that_is_not_surely_down_is_enough(
-    uplinks: dict[str, Tristate], standing: Tristate
-) -> None:
-    assert eligibility(VipStatus([UP], uplinks=uplinks)).standing is standing
+def test_one_uplink_that_is_not_surely_down_is_enough(uplinks: dict[str, Tristate], answer: Tristate) -> None:
+    assert eligibility(VipStatus([UP], uplinks=uplinks)).answer is answer
 
 
 @pytest.mark.parametrize(
-    ("modules", "standing"),
+    ("modules", "answer"),
     [({"toa": YES}, YES), ({"toa": NO}, NO), ({"toa": UNKNOWN}, UNKNOWN), ({"a": UNKNOWN, "b": NO}, NO)],
 )
-def test_required_modules(modules: dict[str, Tristate], standing: Tristate) -> None:
-    assert eligibility(VipStatus([UP], modules=modules)).standing is standing
+def test_required_modules(modules: dict[str, Tristate], answer: Tristate) -> None:
+    assert eligibility(VipStatus([UP], modules=modules)).answer is answer
 
 
 def test_what_is_surely_wrong_is_said_before_what_is_not_known() -> None:
@@ -77,10 +75,10 @@ def test_learning_what_was_unknown_never_contradicts_a_decision(
     services: list[ServiceStatus], at_least: int
 ) -> None:
     """A yes or no stays what it is whichever way the unknown ones turn out."""
-    before = eligibility(VipStatus(services, at_least)).standing
+    before = eligibility(VipStatus(services, at_least)).answer
     for outcome in (UP, DOWN):
-        known = [outcome if each.standing()[0] is UNKNOWN else each for each in services]
-        after = eligibility(VipStatus(known, at_least)).standing
+        known = [outcome if each.answer()[0] is UNKNOWN else each for each in services]
+        after = eligibility(VipStatus(known, at_least)).answer
         assert after is not UNKNOWN
         assert before in (UNKNOWN, after)
 
@@ -88,6 +86,6 @@ def test_learning_what_was_unknown_never_contradicts_a_decision(
 @given(SERVICES, st.integers(1, 6))
 def test_one_more_service_never_hurts_a_count(services: list[ServiceStatus], at_least: int) -> None:
     order = [NO, UNKNOWN, YES]
-    before = eligibility(VipStatus(services, at_least)).standing
-    after = eligibility(VipStatus([*services, UP], at_least)).standing
+    before = eligibility(VipStatus(services, at_least)).answer
+    after = eligibility(VipStatus([*services, UP], at_least)).answer
     assert order.index(after) >= order.index(before)

@@ -77,7 +77,7 @@ async def test_a_failed_reader_starts_again_only_if_it_is_still_safe(
     notifier, started, tmp_path, short_back_off
 ):
     objections = ["Unsafe permissions"]
-    notifier.objection = lambda script: "".join(objections)
+    notifier.refusal_reason = lambda script: "".join(objections)
     await notifier.prepare(config(notify_fifo=NotifyFifo(path=str(tmp_path / "fifo"), script=READER)))
     started[0].failure = "exit status 1"
     started[0].ended()

@@ -11,7 +11,7 @@ from keepalive_py.daemon.reload.loading import load
 from keepalive_py.notify import script_text
 from keepalive_py.notify.script_text import (
     addresses_keepalived,
-    find_places,
+    find_locations,
     is_privileged,
     uses_its_program,
     writes_to_read_only,
@@ -74,7 +74,7 @@ def test_lines_are_told_apart(lines, expected, tmp_path, monkeypatch):
     for text in lines:
         (tmp_path / "run").write_text(text)
         kinds = (addresses_keepalived, uses_its_program, is_privileged, writes_to_read_only)
-        assert {each for each in kinds if find_places([script], each)} == expected, text
+        assert {each for each in kinds if find_locations([script], each)} == expected, text
 
 
 def test_the_test_of_a_file_names_commands_and_nested_scripts_but_not_as_keepalived(tmp_path, monkeypatch):

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from keepalive_py.system.pacing import Rush
+from keepalive_py.system.pacing import BusyPeriod
 
 A, B, C, D = (f"10.0.0.{number}:80" for number in range(1, 5))
 WEB = "TCP 192.0.2.1:80"
@@ -48,21 +48,21 @@ async def test_a_server_is_out_while_its_clients_fail(mock_daemon, method, reaso
     assert kinds == ["quorum_gained", "server_ejected", "server_readmitted"]
 
 
-@pytest.mark.parametrize(("silent", "is_rushing"), [(2, False), (14, True), (20, False)])
+@pytest.mark.parametrize(("silent", "is_busy"), [(2, False), (14, True), (20, False)])
 async def test_routine_work_yields_only_while_many_servers_are_ejected(
-    mock_daemon, monkeypatch, silent, is_rushing
+    mock_daemon, monkeypatch, silent, is_busy
 ):
-    rushes = []
-    monkeypatch.setattr(Rush, "prolong", lambda rush: rushes.append(rush))
+    prolonged = []
+    monkeypatch.setattr(BusyPeriod, "prolong", lambda busy_period: prolonged.append(busy_period))
     servers = [f"10.0.0.{number}:80" for number in range(1, 21)]
     lb = await mock_daemon(pool(servers))
     for server in servers[:silent]:
         lb.fail_clients(server, "timeout")
     await lb.advance(3)
-    assert bool(rushes) == is_rushing
-    rushes.clear()
+    assert bool(prolonged) == is_busy
+    prolonged.clear()
     await lb.advance(5)
-    assert not rushes
+    assert not prolonged
 
 
 async def test_a_server_returns_at_once_however_often_it_has_failed(mock_daemon):

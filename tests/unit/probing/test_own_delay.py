@@ -11,7 +11,7 @@ from keepalive_py.config.schema.value_types import Script
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown
 from keepalive_py.probing import Engine, children
 from keepalive_py.probing.errno_map import LocalProbeError
-from keepalive_py.probing.late_start import HeldUp
+from keepalive_py.probing.late_start import ScriptDiskStalled
 from keepalive_py.system import disk
 
 TRUE = Script(("/bin/true",), "/bin/true")
@@ -145,5 +145,5 @@ async def test_a_script_on_a_slow_disk_starts_late_or_has_no_result(engine, stal
     outcome = await asyncio.wait_for(outcomes.get(), 30)
     answers.set()
     await disk.start("/bin/touch", lambda: None).result_whenever()
-    assert isinstance(outcome, HeldUp) if stalls else outcome == Exit(status=0)
+    assert isinstance(outcome, ScriptDiskStalled) if stalls else outcome == Exit(status=0)
     assert (tmp_path / "ran").exists() != stalls

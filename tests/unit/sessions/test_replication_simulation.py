@@ -370,7 +370,7 @@ def test_a_member_that_has_just_missed_an_end_keeps_no_copy_that_was_on_its_way(
         await asyncio.sleep(0.5)
         await buddy.start()
         await asyncio.sleep(1.2)
-        buddy.replicator._keeper.add(4, {copy.record: copy.stamp})
+        buddy.replicator._reconciler.add(4, {copy.record: copy.stamp})
         await asyncio.sleep(LINGER_TIME + 1)
         assert buddy.kernel.all() == []
 
@@ -388,7 +388,7 @@ def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reope
         if is_reopened:
             owner.kernel.open(record[:-1])
         await asyncio.sleep(0.001)
-        owner.replicator._keeper.compare(4, {closed: owner.kernel.now() - 3})
+        owner.replicator._reconciler.compare(4, {closed: owner.kernel.now() - 3})
         assert [each.record[:-1] for each in owner.kernel.all()] == [record[:-1]] * is_reopened
 
     simulate(0, history)

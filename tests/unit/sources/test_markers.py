@@ -5,7 +5,7 @@ import pytest
 from keepalive_py.cli.input_files import BUNDLED_TEMPLATES
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load, read_recorded
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.sources.capture import ConfigSnapshot
 from keepalive_py.sources.template import rendered
 
@@ -39,7 +39,7 @@ def test_a_reload_tells_the_default_protocol_of_the_template_from_a_chosen_one(t
     assert ("    protocol TCP  # by default\n" in text) == is_default
     running = load_text(tmp_path, render(tmp_path, "protocol: UDP").text)
 
-    refusal = judge(Options(), running, load_text(tmp_path, text)).refusal
+    refusal = validate_reload(Options(), running, load_text(tmp_path, text)).refusal
 
     assert ("the running UDP service would be lost" in refusal) == is_default
 

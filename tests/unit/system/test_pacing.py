@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from keepalive_py.system.pacing import Budget, Pace, ProcessorClock, Rush
+from keepalive_py.system.pacing import Budget, BusyPeriod, Pace, ProcessorClock
 
 
 def test_a_job_alone_keeps_to_its_interval_and_its_share():
@@ -53,11 +53,11 @@ def test_a_stopped_clock_leaves_out_that_processor_time(monkeypatch):
 
 @pytest.mark.parametrize(("cause", "seconds"), [(0, 0), (10, 11), (120, 80)])
 def test_a_rush_ends_after_its_cause_and_leaves_a_third_of_each_minute(monkeypatch, cause, seconds):
-    rush = Rush()
+    busy_period = BusyPeriod()
     history = []
     monkeypatch.setattr(time, "monotonic", lambda: len(history))
     for second in range(120):
         if second < cause:
-            rush.prolong()
-        history.append(rush.is_on)
+            busy_period.prolong()
+        history.append(busy_period.is_on)
     assert sum(history) == seconds

@@ -16,7 +16,7 @@ from keepalive_py.daemon.options import DEFAULT_CONFIG
 from keepalive_py.daemon.reload.candidate import Candidate
 from keepalive_py.daemon.reload.loading import load, usual_target
 from keepalive_py.daemon.reload.preview import describe
-from keepalive_py.daemon.reload.reload_checks import judge
+from keepalive_py.daemon.reload.reload_checks import validate_reload
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.text import encode_text
@@ -88,7 +88,7 @@ def preview_without_daemon(candidate: Candidate, args: argparse.Namespace) -> Js
     basis = "comparing with the installed files" if running and running.config else "each loss counts as new"
     print(f"without a daemon: {basis}", file=sys.stderr)
     new = load(options, candidate=candidate)
-    return describe(running, new, judge(options, running, new))
+    return describe(running, new, validate_reload(options, running, new))
 
 
 COMMAND = Command("config validate", "tell whether a reload would apply a new file", arguments, run)

@@ -187,7 +187,7 @@ def has_text(path: str, version: Json) -> bool:
 
 
 def is_rollback(version: Json) -> bool:
-    return Version(version["number"], good=version.get("good", 0)).is_way_back
+    return Version(version["number"], good=version.get("good", 0)).is_rollback
 
 
 def is_going_back(version: Json) -> bool:
