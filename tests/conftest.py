@@ -15,7 +15,7 @@ from hypothesis import HealthCheck, settings
 from isolation import guard, isolate
 from lab import needs, stalls
 
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 HERE = Path(__file__).parent
 MAY_SKIP = ("unit", "traffic")
@@ -109,4 +109,4 @@ def pytest_terminal_summary(terminalreporter, config):
 
 @pytest.fixture(autouse=True)
 def no_problems_of_other_tests():
-    keeper.current().forget_all()
+    registry.current().forget_all()

@@ -21,7 +21,7 @@ from keepalive_py.config.model import GlobalDefs
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths, paths
-from keepalive_py.daemon.process_keeper import ProcessSettings
+from keepalive_py.daemon.process_settings import ProcessSettings
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.reload_checks import start_obstacle
@@ -284,10 +284,10 @@ def run_daemon(
         forked.confirm(options.namespace or ready.settings.net_namespace or "")
     else:
         forked.dismiss()
-    keeper = ProcessSettings(own, hold_checkers_pid, starter.finish if starter else lambda: None)
+    process_settings = ProcessSettings(own, hold_checkers_pid, starter.finish if starter else lambda: None)
     try:
         with asyncio.Runner(loop_factory=LookupLoop) as runner:
-            status = runner.run(run_until_stopped(options, ready, files, keeper))
+            status = runner.run(run_until_stopped(options, ready, files, process_settings))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
             own.apply(GlobalDefs())  # the new program takes what it inherits for the host's settings
@@ -300,7 +300,7 @@ def run_daemon(
 
 
 async def run_until_stopped(
-    options: Options, ready: LoadedConfig, files: Paths, keeper: ProcessSettings
+    options: Options, ready: LoadedConfig, files: Paths, process_settings: ProcessSettings
 ) -> int:
     if options.role == "realserver":
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
@@ -311,4 +311,6 @@ async def run_until_stopped(
 
     gc.collect()
     gc.freeze()
-    return await DaemonRuntime(options, ready, files, ServiceNotifier.take_over(), keeper=keeper).run()
+    return await DaemonRuntime(
+        options, ready, files, ServiceNotifier.take_over(), process_settings=process_settings
+    ).run()

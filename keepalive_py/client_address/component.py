@@ -134,16 +134,16 @@ class ModuleManager(Component):
         return [
             Problem("toa_module", state.word(), f"kernel module {name}", state.error, remedy)
             for name, state in self.states.items()
-            if state.error or state.standing is Tristate.NO
+            if state.error or state.status is Tristate.NO
         ]
 
-    def standing(self, name: str) -> Tristate | None:
+    def status_of(self, name: str) -> Tristate | None:
         """Return whether a module works, None if it is not in the block."""
         block = self.block
         if block is None or all(module.name != name for module in block.modules):
             return None
         state = self.states.get(name)
-        return Tristate.UNKNOWN if state is None else state.standing
+        return Tristate.UNKNOWN if state is None else state.status
 
     def health(self) -> Tristate:
         """Return whether all required modules work."""
@@ -183,10 +183,10 @@ class ModuleManager(Component):
             self._on_change()
 
     def _log_state(self, state: ModuleState) -> None:
-        is_error = state.standing is Tristate.NO and not state.wanted.config.optional
+        is_error = state.status is Tristate.NO and not state.wanted.config.optional
         details = "; ".join(str(result) for result in state.results or () if result.detail and result.decides)
         text = f"Module {state.name}: {state.word()}" + (f" ({details})" if details else "")
-        fields = {"kind": "module", "module": state.name, "standing": state.standing.value}
+        fields = {"kind": "module", "module": state.name, "standing": state.status.value}
         if is_error:
             log.condition("toa_module", text, is_error=True, **fields)
         else:
@@ -209,7 +209,7 @@ class ModuleManager(Component):
         if old is not None:
             state = dataclasses.replace(state, warnings=tuple(warnings(old.counters, state.counters)))
         verified = self._verify(state, old, block.verify_interval, now)
-        if verified.loaded is not None and verified.standing is Tristate.NO:
+        if verified.loaded is not None and verified.status is Tristate.NO:
             state = inspect(module, self._loader.ours)
             if state.loaded is None:  # unloaded during the test, which says nothing about the module then
                 return self._verify(state, None, block.verify_interval, now)
@@ -251,4 +251,4 @@ class ModuleManager(Component):
 
 
 def _statuses(states: Mapping[str, ModuleState]) -> dict[str, Tristate]:
-    return {name: state.standing for name, state in states.items()}
+    return {name: state.status for name, state in states.items()}

@@ -40,7 +40,7 @@ class ModuleState:
         return self.wanted.name
 
     @property
-    def standing(self) -> Tristate:
+    def status(self) -> Tristate:
         """Whether the module works. That is unknown before its test; a module without a test works if it is
         loaded.
 
@@ -48,7 +48,7 @@ class ModuleState:
         """
         if self.results is None and self.wanted.layouts:
             return Tristate.UNKNOWN
-        return verdict.standing(self.results or (), loaded=self.loaded is not None)
+        return verdict.overall_status(self.results or (), loaded=self.loaded is not None)
 
     @property
     def read_by(self) -> tuple[str, ...]:
@@ -81,7 +81,7 @@ class ModuleState:
             "flavour": self.wanted.flavour.name,
             "required": not self.wanted.config.optional,
             "source": str(self.wanted.config.module_source),
-            "standing": self.standing.value,
+            "standing": self.status.value,
             "state": self.word(),
             "loaded": _loaded_row(self.loaded),
             "loaded_by_us": self.loaded_by_us,
@@ -169,7 +169,7 @@ def _counters(path: str) -> dict[str, Counter]:
 
 def health_of(states: Iterable[ModuleState]) -> Tristate:
     """Return whether all required modules work."""
-    statuses: Sequence[Tristate] = [state.standing for state in states if not state.wanted.config.optional]
+    statuses: Sequence[Tristate] = [state.status for state in states if not state.wanted.config.optional]
     for worst in (Tristate.NO, Tristate.UNKNOWN):
         if worst in statuses:
             return worst

@@ -26,7 +26,7 @@ __all__ = [
     "Trial",
     "Verdict",
     "evaluate",
-    "standing",
+    "overall_status",
     "summary",
 ]
 
@@ -140,7 +140,7 @@ def _difference(trial: Trial, seen: Seen) -> str:
     return f"sent {trial.sent}; accept() gave {seen.accepted} and getpeername() {seen.peer}"
 
 
-def standing(results: Iterable[Result], *, loaded: bool) -> Tristate:
+def overall_status(results: Iterable[Result], *, loaded: bool) -> Tristate:
     """Return whether a module works. Without results it works if it is loaded."""
     verdicts = [result.verdict for result in results if result.decides]
     if any(verdict in (Verdict.BROKEN, Verdict.NOT_LOADED) for verdict in verdicts):

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from keepalive_py.cluster.decisions.pacing import next_pause
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, Item, Snapshot
-from keepalive_py.cluster.ledger import RECORDS, Ledger, Part
+from keepalive_py.cluster.order_log import RECORDS, OrderLog, Part
 from keepalive_py.cluster.position import REPAIR_KEY, Position
 from keepalive_py.system import log
 from keepalive_py.system.gc_control import gc_frozen_after
@@ -23,15 +23,15 @@ SAVE_INTERVAL: Final = 5.0  # seconds
 class Follower:
     """The task that reads all keys, watches their changes, and reconnects after a failure.
 
-    It hands each key to the one of `parts` that has its prefix, or to the `ledger` if that manages the key.
-    `on_read` gets each full snapshot before it is applied. `writers` are tasks that run only while the
+    It hands each key to the one of `parts` that has its prefix, or to the `order_log` if that manages the
+    key. `on_read` gets each full snapshot before it is applied. `writers` are tasks that run only while the
     connection lasts. `synced` is set after etcd was read for the first time.
     """
 
     def __init__(
         self,
         client: EtcdClient,
-        ledger: Ledger,
+        order_log: OrderLog,
         parts: Mapping[str, Part],
         position: Position,
         on_read: Callable[[Snapshot], Awaitable[None]],
@@ -42,7 +42,7 @@ class Follower:
         self._is_loss_logged = False
         self.position = position
         self._client = client
-        self._ledger = ledger
+        self._order_log = order_log
         self._parts = parts
         self._on_read = on_read
         self._writers = writers
@@ -98,12 +98,12 @@ class Follower:
                 self.position.advance(reached)
 
     async def _apply(self, groups: Mapping[str, Mapping[str, Item]], *, is_complete: bool) -> None:
-        ledger_items = {}
-        for prefix in (RECORDS, *self._ledger.readers):
+        order_log_items = {}
+        for prefix in (RECORDS, *self._order_log.readers):
             for name, item in groups.get(prefix, {}).items():
-                ledger_items[prefix + name] = item
-        if ledger_items or is_complete:
-            await self._ledger.update(ledger_items, is_complete=is_complete)
+                order_log_items[prefix + name] = item
+        if order_log_items or is_complete:
+            await self._order_log.update(order_log_items, is_complete=is_complete)
         for prefix, part in self._parts.items():
             changes = groups.get(prefix, {})
             if changes or is_complete:

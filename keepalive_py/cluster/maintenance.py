@@ -13,7 +13,7 @@ from typing import Final
 from keepalive_py.cluster.decisions.lock import may_acquire, must_release, must_take
 from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, parse_record
-from keepalive_py.cluster.ledger import Change, Ledger
+from keepalive_py.cluster.order_log import Change, OrderLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.errors import NODE_OUT, ApiError, unavailable
 from keepalive_py.dataclasses import asdict, dataclass
@@ -97,7 +97,7 @@ class MaintenanceLock:
         if not may_acquire(self._node, outage.node if outage else None):
             raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
 
-    async def acquire(self, ledger: Ledger, outage: Outage, *, force: bool) -> None:
+    async def acquire(self, order_log: OrderLog, outage: Outage, *, force: bool) -> None:
         """Raises ApiError if another node is out of service, or that cannot be known."""
 
         def choose(value: str | None) -> Change:
@@ -107,7 +107,7 @@ class MaintenanceLock:
 
         async with self._writing:
             try:
-                await ledger.change(MAINTENANCE, choose)
+                await order_log.change(MAINTENANCE, choose)
             except EtcdError as error:
                 if not force:
                     raise unavailable(
@@ -117,16 +117,16 @@ class MaintenanceLock:
             self._claim = outage
         self.changed.set()
 
-    async def release(self, ledger: Ledger) -> None:
+    async def release(self, order_log: OrderLog) -> None:
         """End the outage of this node, now or when etcd answers again."""
         self._claim = None
         try:
-            await self._reconcile(ledger)
+            await self._reconcile(order_log)
         except EtcdError as error:
             log.event(f"Cluster: cannot tell the other nodes that this one is back: {error}; retrying")
             self.changed.set()
 
-    async def release_for(self, node: str, ledger: Ledger) -> None:
+    async def release_for(self, node: str, order_log: OrderLog) -> None:
         """End the outage of a node that will not return. Raises EtcdError."""
 
         def choose(value: str | None) -> Change | None:
@@ -134,25 +134,25 @@ class MaintenanceLock:
             return Change(None) if outage is not None and outage.node == node else None
 
         async with self._writing:
-            await ledger.change(MAINTENANCE, choose)
+            await order_log.change(MAINTENANCE, choose)
 
-    async def run(self, ledger: Ledger) -> None:
+    async def run(self, order_log: OrderLog) -> None:
         """Correct the key whenever it disagrees with this node's state, for as long as etcd is followed."""
         with WriteFailures() as failures:
             while True:
                 self.changed.clear()
                 try:
                     if self._correction(self.outage) is not None:
-                        await self._reconcile(ledger)
+                        await self._reconcile(order_log)
                 except EtcdError as error:
                     await failures.wait_after("the maintenance lock", error)
                 else:
                     failures.clear()
                     await self.changed.wait()
 
-    async def _reconcile(self, ledger: Ledger) -> None:
+    async def _reconcile(self, order_log: OrderLog) -> None:
         async with self._writing:
-            await ledger.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
+            await order_log.change(MAINTENANCE, lambda value: self._correction(self.read(Item(value, 0))))
 
     def _correction(self, present: Outage | None) -> Change | None:
         """Return the change that takes or releases the lock as this node's state requires, if any."""

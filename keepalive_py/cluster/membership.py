@@ -17,9 +17,9 @@ from typing import Any, Final, TypeVar
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
-from keepalive_py.cluster.ledger import Ledger
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
+from keepalive_py.cluster.order_log import OrderLog
 from keepalive_py.cluster.overrides import OVERRIDES, ClusterOverrides, OverrideTable
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.presence import NODES, Presence
@@ -81,9 +81,9 @@ class Membership:
         self._configuration = parts.configuration
         self._gateway = gateway or Gateway(block)
         client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
-        ledger = Ledger(client, parts.state, block.name, self.node)
+        order_log = OrderLog(client, parts.state, block.name, self.node)
         self._client = client
-        self._ledger = ledger
+        self._order_log = order_log
         self._versions = Versions(EtcdClient(self._gateway, f"{VERSIONS_PREFIX}{block.name}/"))
         self._overrides = ClusterOverrides(parts.overrides)
         self._lock = MaintenanceLock(self.node, parts.drain)
@@ -93,7 +93,7 @@ class Membership:
         self._nodes = Nodes()
         self._roster = Roster(client, self._nodes.by_name.keys)
         self._rollout = Rollout(
-            block, self.node, ledger, self._versions, self._nodes, parts.switch, parts.state
+            block, self.node, order_log, self._versions, self._nodes, parts.switch, parts.state
         )
         self._nodes.on_change = self._on_nodes_change
         self._on_nodes = parts.on_nodes
@@ -102,27 +102,31 @@ class Membership:
             client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
         )
         self._rollout.on_running = self._presence.on_change
-        ledger.readers = {OVERRIDES: self._overrides, MAINTENANCE: self._lock, CONFIGURATION: self._rollout}
+        order_log.readers = {
+            OVERRIDES: self._overrides,
+            MAINTENANCE: self._lock,
+            CONFIGURATION: self._rollout,
+        }
         followed: dict[str, Part] = {NODES: self._nodes, ROSTER: self._roster, SERVERS: self._registrations}
         writers = (
             self._presence.run,
             self._roster.run,
-            ledger.run,
-            partial(self._lock.run, ledger),
-            partial(self._overrides.run, ledger),
+            order_log.run,
+            partial(self._lock.run, order_log),
+            partial(self._overrides.run, order_log),
             partial(self._registrations.follow, client),
         )
-        self._follower = Follower(client, ledger, followed, self._position, self._on_read, writers)
+        self._follower = Follower(client, order_log, followed, self._position, self._on_read, writers)
         self._tasks: list[asyncio.Task[None]] = []
         self._is_configured = False
 
     async def start(self, timeout: float) -> None:
         """Return when the state of the cluster is applied, or after the timeout."""
-        for part in (self._position, self._ledger, self._registrations, self._rollout.local):
+        for part in (self._position, self._order_log, self._registrations, self._rollout.local):
             await part.load()
         # Apply the saved values first, in case etcd does not answer.
         for name in (MAINTENANCE, CONFIGURATION):
-            await self._ledger.readers[name].update({"": self._ledger.item(name)}, is_complete=False)
+            await self._order_log.readers[name].update({"": self._order_log.item(name)}, is_complete=False)
         self._tasks = [start_loop(self._follower.run, "cluster")]
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(timeout):
@@ -166,7 +170,7 @@ class Membership:
                 f"Cluster: etcd is older than the state of this node (revision {snapshot.revision}, "
                 f"not {self._position.revision}), restoring what it has lost"
             )
-            self._overrides.remember(self._ledger, snapshot.items, self._position.seen_at)
+            self._overrides.remember(self._order_log, snapshot.items, self._position.seen_at)
         self._registrations.on_read(0 if is_older else self._position.revision)
 
     def _on_nodes_change(self) -> None:
@@ -200,7 +204,14 @@ class Membership:
         yield from self._registrations.problems()
 
     def unreadable_keys(self) -> Iterator[Problem]:
-        parts = (self._overrides, self._nodes, self._lock, self._rollout, self._registrations, self._ledger)
+        parts = (
+            self._overrides,
+            self._nodes,
+            self._lock,
+            self._rollout,
+            self._registrations,
+            self._order_log,
+        )
         for part in parts:
             yield from part.keys.problems(self._client.prefix)
 
@@ -232,10 +243,10 @@ class Membership:
 
     async def put_overrides(self, overrides: Iterable[Override]) -> None:
         """Apply overrides on all nodes. Returns when this one has applied them."""
-        await _answered(self._overrides.put(self._ledger, overrides), LOCAL_HINT)
+        await _answered(self._overrides.put(self._order_log, overrides), LOCAL_HINT)
 
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
-        await _answered(self._overrides.delete(self._ledger, keys, by, reason), LOCAL_HINT)
+        await _answered(self._overrides.delete(self._order_log, keys, by, reason), LOCAL_HINT)
 
     def drain_obstacle(self, drain: str) -> str:
         """Return why the other nodes may still have connections to the server of a drain, or ""."""
@@ -272,7 +283,7 @@ class Membership:
         now = time.time()
         expires_at = round(now + seconds, 3) if seconds else 0.0
         outage = Outage(self.node, action, by, reason, round(now, 3), expires_at)
-        await self._lock.acquire(self._ledger, outage, force=force)
+        await self._lock.acquire(self._order_log, outage, force=force)
 
     async def wait_turn(self) -> None:
         """Take the maintenance lock for an upgrade as soon as no other node has it.
@@ -300,7 +311,7 @@ class Membership:
 
     async def end_outage(self) -> None:
         """Release the maintenance lock, if this node has it."""
-        await self._lock.release(self._ledger)
+        await self._lock.release(self._order_log)
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Mapping[str, Any]:
         """Publish the `config_file` of this node for all nodes."""
@@ -316,7 +327,7 @@ class Membership:
     async def forget_node(self, name: str) -> None:
         """Forget a node that has left the cluster for good, and release its maintenance lock."""
         if name not in self._nodes.by_name:  # first, so that the command can be repeated after an error
-            await _answered(self._lock.release_for(name, self._ledger))
+            await _answered(self._lock.release_for(name, self._order_log))
         await _answered(self._roster.forget(name))
 
     async def versions(self) -> list[Mapping[str, Any]]:

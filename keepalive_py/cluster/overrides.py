@@ -21,7 +21,7 @@ from typing import Final, NamedTuple, Protocol
 
 from keepalive_py.cluster.etcd import EtcdError, Item
 from keepalive_py.cluster.keys import Keys, find_mistakes
-from keepalive_py.cluster.ledger import COVERED, DELETED_BY, Change, Ledger
+from keepalive_py.cluster.order_log import COVERED, DELETED_BY, Change, OrderLog
 from keepalive_py.cluster.write_failures import WriteFailures
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import ACTION, KEEP_OTHERS, REASON, WEIGHT
@@ -112,7 +112,7 @@ class ClusterOverrides:
             self._rewrite_at[name] = value.overrides[0].expires_at
             self._changed.set()
 
-    async def run(self, ledger: Ledger) -> None:
+    async def run(self, order_log: OrderLog) -> None:
         """Write the next override into a key whose prevailing one has expired, for earlier releases."""
         with WriteFailures() as failures:
             while True:
@@ -120,7 +120,7 @@ class ClusterOverrides:
                 due = [name for name, at in self._rewrite_at.items() if at <= time.time()]
                 try:
                     for name in due:
-                        await ledger.change(OVERRIDES + name, partial(_without_expired, name))
+                        await order_log.change(OVERRIDES + name, partial(_without_expired, name))
                 except EtcdError as error:
                     await failures.wait_after("an override", error)
                     continue
@@ -130,28 +130,28 @@ class ClusterOverrides:
                 else:
                     await self._changed.wait()
 
-    def remember(self, ledger: Ledger, restored: Mapping[str, Item], seen_at: float) -> None:
-        """After a restore of etcd, tell the ledger of the overrides and deletions that have no record.
+    def remember(self, order_log: OrderLog, restored: Mapping[str, Item], seen_at: float) -> None:
+        """After a restore of etcd, tell `order_log` of the overrides and deletions that have no record.
 
         `restored` are all keys of etcd, and `seen_at` is when this node last followed it.
         """
         for key in self._table.overrides.by_key:
             shared = [override for override in self._table.overrides.all_of(key) if override.cluster]
             if shared:
-                ledger.remember(OVERRIDES + name_of(key), format_value(shared))
+                order_log.remember(OVERRIDES + name_of(key), format_value(shared))
         for name in restored:
             if name.startswith(OVERRIDES):
-                ledger.remember_end(name, restored, seen_at)
+                order_log.remember_end(name, restored, seen_at)
 
-    async def put(self, ledger: Ledger, overrides: Iterable[Override]) -> None:
+    async def put(self, order_log: OrderLog, overrides: Iterable[Override]) -> None:
         """Raises EtcdError."""
         for override in overrides:
-            await ledger.change(OVERRIDES + name_of(override.key), partial(_with, override))
+            await order_log.change(OVERRIDES + name_of(override.key), partial(_with, override))
 
-    async def delete(self, ledger: Ledger, keys: Iterable[Key], by: str, reason: str) -> None:
+    async def delete(self, order_log: OrderLog, keys: Iterable[Key], by: str, reason: str) -> None:
         """End the overrides with this reason. Raises EtcdError."""
         for name in map(name_of, keys):
-            await ledger.change(OVERRIDES + name, partial(_without_reason, name, reason, by))
+            await order_log.change(OVERRIDES + name, partial(_without_reason, name, reason, by))
 
 
 def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Override]:

@@ -15,8 +15,8 @@ from typing import Any, Final
 from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Version
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.ledger import Change, Ledger
 from keepalive_py.cluster.local_version import LocalVersion
+from keepalive_py.cluster.order_log import Change, OrderLog
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import Trials
 from keepalive_py.cluster.versions import Versions, digest_of, pack
@@ -41,7 +41,7 @@ class Publisher:
         self,
         path: str,
         node: str,
-        ledger: Ledger,
+        order_log: OrderLog,
         keys: Keys[Version],
         versions: Versions,
         trials: Trials,
@@ -51,7 +51,7 @@ class Publisher:
     ) -> None:
         self._path = path
         self._node = node
-        self._ledger = ledger
+        self._order_log = order_log
         self._keys = keys
         self._versions = versions
         self._trials = trials
@@ -172,7 +172,7 @@ class Publisher:
 
         self._local.offered = draft.digest  # this node may have the only copy after a restore of etcd
         await self._local.save(content)
-        await self._ledger.change(CONFIGURATION, choose)
+        await self._order_log.change(CONFIGURATION, choose)
         return version
 
     async def _requested_content(self, number: int | None) -> bytes:

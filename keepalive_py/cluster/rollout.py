@@ -16,9 +16,9 @@ from keepalive_py.cluster.decisions import turns
 from keepalive_py.cluster.decisions.turns import Identity, Progress, Step, Version
 from keepalive_py.cluster.etcd import ABSENT, EtcdError, Item
 from keepalive_py.cluster.keys import Keys
-from keepalive_py.cluster.ledger import Change, Ledger
 from keepalive_py.cluster.local_version import FILE, LocalVersion
 from keepalive_py.cluster.nodes import Nodes
+from keepalive_py.cluster.order_log import Change, OrderLog
 from keepalive_py.cluster.publisher import CONFIGURATION, VALUE, Publisher, encode_version
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.trials import Stage, Trials
@@ -42,7 +42,7 @@ class Rollout:
         self,
         block: Cluster,
         node: str,
-        ledger: Ledger,
+        order_log: OrderLog,
         versions: Versions,
         nodes: Nodes,
         switch: FileSwitch,
@@ -55,7 +55,7 @@ class Rollout:
         self.on_running: Callable[[], None] = lambda: None  # this node runs another version
         self._block = block
         self._node = node
-        self._ledger = ledger
+        self._order_log = order_log
         self._versions = versions
         self._nodes = nodes
         self._switch = switch
@@ -63,7 +63,7 @@ class Rollout:
         self.publisher = Publisher(
             block.config_file,
             node,
-            ledger,
+            order_log,
             self.keys,
             versions,
             self._trials,
@@ -249,7 +249,7 @@ class Rollout:
                 continue
             content = await self.local.text(version.digest)
             if content is not None and await self._versions.content(version.number) != content:
-                condition = await self._ledger.condition(
+                condition = await self._order_log.condition(
                     CONFIGURATION, lambda text: self.keys.read("", text) == newest
                 )
                 await self._versions.restore(version, content, condition)
@@ -269,7 +269,7 @@ class Rollout:
 
     async def _replace(self, version: Version, change: Change) -> None:
         """Write a change unless the newest version has changed meanwhile."""
-        await self._ledger.change(
+        await self._order_log.change(
             CONFIGURATION, lambda value: change if self.keys.read("", value) == version else None
         )
 

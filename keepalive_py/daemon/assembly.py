@@ -177,7 +177,7 @@ class Assembly:
             table=lambda: writer.mirror.present,
             is_table_synced=lambda: writer.is_synced,
             fwmarks=lambda: balancer.desired.fwmarks,
-            module_status=modules.standing,
+            module_status=modules.status_of,
             take_changed=writer.take_changed,
             has_booted=lambda: balancer.health_store.has_booted,
         )
@@ -278,7 +278,7 @@ class Assembly:
         # The order matters. `prepare`, `configure` and `close` go through the list from the top, and
         # `release` from the bottom.
         components: list[Component] = [
-            basic.keeper,  # first: new files get the new umask
+            basic.process_settings,  # first: new files get the new umask
             node,
             capabilities,  # before all components that query it
             ChangeLimits(writer),

@@ -36,7 +36,7 @@ from keepalive_py.kernel_resources import GROUPS_CHAINS, VRRP_CHAINS
 from keepalive_py.net import IPVS, NFTABLES
 from keepalive_py.node import bound_addresses
 from keepalive_py.plan.steps import DeleteService
-from keepalive_py.system import identity, keeper
+from keepalive_py.system import identity, registry
 from keepalive_py.system.listeners import is_trusted
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.actions import InterfaceSettings
@@ -72,7 +72,7 @@ async def clean_up(state: StateDirectory, tell: Callable[[str], None]) -> list[s
                 tell(line)
         except (KeepaliveError, OSError) as error:
             failures.append(str(error))
-    return failures + [str(problem) for problem in keeper.current().problems()]
+    return failures + [str(problem) for problem in registry.current().problems()]
 
 
 def _other_daemons() -> Iterator[Manager]:

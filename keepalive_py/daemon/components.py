@@ -11,7 +11,7 @@ from keepalive_py.config.reasons import FINAL_KINDS, Reason
 from keepalive_py.control.event_log import EventLog
 from keepalive_py.control.http.unix_socket import ControlSocketService
 from keepalive_py.daemon.auto_priority import AutoPriority
-from keepalive_py.daemon.process_keeper import ProcessSettings
+from keepalive_py.daemon.process_settings import ProcessSettings
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.reload_time import ReloadTimeFile
 from keepalive_py.daemon.stored_data import StoredData
@@ -20,7 +20,7 @@ from keepalive_py.node.component import Node
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.probing import Engine
 from keepalive_py.problem import Problem, Severity, merged
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import evidence_of
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.vrrp.component import VrrpComponent
@@ -38,13 +38,12 @@ class Components:
     """A list of components, whose methods call each component in turn.
 
     An exception of one component is logged or reported as a problem, and does not affect the others.
-    `_keeper` is the process's registry of problems.
     """
 
     def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:
         self._config = config
         self._components = list(components)
-        self._keeper = keeper.current()
+        self._registry = registry.current()
 
     def add(self, *components: Component) -> None:
         self._components += components
@@ -90,7 +89,7 @@ class Components:
         except Exception as error:
             self._hold_failure(name, step, error)
         else:
-            self._keeper.hold((name, step), [])
+            self._registry.hold((name, step), [])
 
     async def reread_files(self) -> None:
         for component in self:
@@ -117,7 +116,7 @@ class Components:
         evidence = f"{step}: {evidence_of(error)}"
         remedy = "see the log, and reload"
         problem = Problem("component_failed", what, name, evidence, remedy, Severity.CRITICAL)
-        self._keeper.hold((name, step), [problem])
+        self._registry.hold((name, step), [problem])
 
     def on_events(self, events: Sequence[Event]) -> None:
         """Pass on the events as one batch, because a component may look at all services in each call.
@@ -149,7 +148,7 @@ class Components:
                 what = "its state is unknown"
                 problems.append(Problem("internal_error", what, component.name, remedy="see the log"))
         listed = set(problems)
-        problems += merged(problem for problem in self._keeper.problems() if problem not in listed)
+        problems += merged(problem for problem in self._registry.problems() if problem not in listed)
         expected = self._config().global_defs.expected_problems
         problems = [problem.unless_expected(expected) for problem in problems]
         return sorted(problems, key=lambda problem: problem.severity.rank)
@@ -180,7 +179,7 @@ class BasicParts:
     state: StateDirectory
     event_log: EventLog
     engine: Engine
-    keeper: ProcessSettings
+    process_settings: ProcessSettings
     node: Node
     vrrp: VrrpComponent
     reload_time: ReloadTimeFile

@@ -31,7 +31,7 @@ from keepalive_py.daemon.components import BasicParts, Components
 from keepalive_py.daemon.needs import is_vrrp_only, starts_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import Paths
-from keepalive_py.daemon.process_keeper import ProcessSettings
+from keepalive_py.daemon.process_settings import ProcessSettings
 from keepalive_py.daemon.reload.config_watch import ConfigWatch
 from keepalive_py.daemon.reload.history import ConfigHistory
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
@@ -91,10 +91,10 @@ class DaemonRuntime:
         paths: Paths,
         systemd: ServiceNotifier,
         host: BasicHost | None = None,
-        keeper: ProcessSettings | None = None,
+        process_settings: ProcessSettings | None = None,
     ) -> None:
         self.host = host or BasicHost()
-        self.keeper = keeper or ProcessSettings()
+        self.process_settings = process_settings or ProcessSettings()
         self.options = options
         self.running = RunningConfig(loaded)
         self.paths = paths
@@ -172,7 +172,8 @@ class DaemonRuntime:
         node = Node(self.state)
         launch = host.create_launcher(engine, self.credentials)
         notifier = Notifier(
-            launch, host.find_account, time.time, host.open_fifo, host.send_mail, self.credentials.refusal_reason,
+            launch, host.find_account, time.time, host.open_fifo, host.send_mail,
+            self.credentials.refusal_reason,
             lambda config: [*host.examine_scripts(config), *ignored_omega(config, self.options)],
         )  # fmt: skip
         vrrp_options = VrrpOptions(
@@ -182,7 +183,7 @@ class DaemonRuntime:
             lambda: self.upgrades.is_accepted,
             self.options.log_detail > 0,
             host,
-            self.keeper.process,
+            self.process_settings.process,
         )
         vrrp = VrrpComponent(self.event_log, notifier, engine, vrrp_options, node)
         node.holders.append(vrrp)
@@ -192,7 +193,7 @@ class DaemonRuntime:
             state=self.state,
             event_log=self.event_log,
             engine=engine,
-            keeper=self.keeper,
+            process_settings=self.process_settings,
             node=node,
             vrrp=vrrp,
             reload_time=ReloadTimeFile(self.reload_requested.set),

@@ -47,7 +47,7 @@ from keepalive_py.kernel_resources import SERVICES_TABLE
 from keepalive_py.net import AUTO, DPVS, IPVS, MEMORY, NFTABLES, DataplaneName
 from keepalive_py.plan.fwmarks import FwmarkSettings
 from keepalive_py.problem import Problem
-from keepalive_py.system import entropy, keeper
+from keepalive_py.system import entropy, registry
 from keepalive_py.system.log import NO_RESOURCES
 from keepalive_py.system.state_directory import StateDirectory
 
@@ -169,6 +169,6 @@ async def _with_fwmarks(
         what = "a group has one service for each address"
         remedy = "load nf_tables, and restart the daemon"
         problem = Problem("setting_substituted", what, "nftables_ipvs", str(error), remedy)
-        keeper.current().hold(problem.where, [problem])
+        registry.current().hold(problem.where, [problem])
         return dataplane
     return with_marks

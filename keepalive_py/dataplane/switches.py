@@ -31,26 +31,26 @@ class IpvsSwitches:
     def __init__(self, state: StateDirectory) -> None:
         self.namespace: str | None = None
         self._state = state
-        self._keeper: SysctlManager | None = None
+        self._sysctls: SysctlManager | None = None
 
     @property
     def errors(self) -> dict[str, str]:
-        errors = self._keeper.errors.items() if self._keeper else ()
+        errors = self._sysctls.errors.items() if self._sysctls else ()
         return {name.removeprefix(DIRECTORY): error.strerror or str(error) for name, error in errors}
 
     def require(self, wanted: Collection[str]) -> None:
         """Keep these on, and switch the others of ours off."""
-        if self._keeper is None:
-            self._keeper = SysctlManager(self.namespace, self._save)
-            self._keeper.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
-        if wanted or self._keeper.originals or not self._keeper.is_idle:
+        if self._sysctls is None:
+            self._sysctls = SysctlManager(self.namespace, self._save)
+            self._sysctls.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
+        if wanted or self._sysctls.originals or not self._sysctls.is_idle:
             with log.attempt("the switches of IPVS"):
-                self._keeper.switch_on(*(DIRECTORY + name for name in wanted))
-            self._keeper.watch()
+                self._sysctls.switch_on(*(DIRECTORY + name for name in wanted))
+            self._sysctls.watch()
 
     def _save(self) -> None:
-        assert self._keeper is not None
-        ours = [name for name in NAMES if self._keeper.originals.get(DIRECTORY + name) == "0"]
+        assert self._sysctls is not None
+        ours = [name for name in NAMES if self._sysctls.originals.get(DIRECTORY + name) == "0"]
         self._state.save(FILE, {"boot_id": boot_id(), "switched_on": ours})
 
 

@@ -33,7 +33,7 @@ from keepalive_py.plan.apply import apply
 from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import DeleteService, Step
 from keepalive_py.plan.table import ServiceEntry, ServiceKey, Table
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import next_pause
 from keepalive_py.system.switch_interval import TimeSlice
 
@@ -278,7 +278,7 @@ class TableWriter:
 
     def _read_routinely(self) -> None:
         """Read the table at the timer. It stays in sync unless the reading finds work."""
-        if keeper.current().busy_period.is_on and not (self.error or self.refused):
+        if registry.current().busy_period.is_on and not (self.error or self.refused):
             self.read_timer.postpone()
             return
         self.read_requested = True
@@ -402,7 +402,7 @@ class TableWriter:
         time_slice = TimeSlice()
         for part in self.desired(None):
             if is_urgent:
-                keeper.current().busy_period.prolong()
+                registry.current().busy_period.prolong()
             keys |= part.keys()
             batch |= part
             if is_routine or len(batch) >= getattr(self.dataplane, "min_batch", 1):

@@ -56,7 +56,7 @@ from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity, merged
 from keepalive_py.sessions.model import Session, show_end
 from keepalive_py.sessions.owners import Member, Owners
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
 
@@ -292,7 +292,7 @@ class Diagnosis(Component):
         return 0.0
 
     async def _inspect(self) -> float:
-        if keeper.current().busy_period.is_on:
+        if registry.current().busy_period.is_on:
             return 0.0
         config = self._config
         start = self._next_batch
@@ -320,7 +320,7 @@ class Diagnosis(Component):
         return problems
 
     async def _watch_connections(self) -> float:
-        if keeper.current().busy_period.is_on:
+        if registry.current().busy_period.is_on:
             return 0.0
         table = dict(self._writer.mirror.entries)
         owned = frozenset(self._writer.mirror.owned)
@@ -351,7 +351,7 @@ class Diagnosis(Component):
             )
             self._tracker.reset.clear()
             self._suspects_pace.after(cost)
-        if self._refusals.watched and self._counters_pace.is_due and not keeper.current().busy_period.is_on:
+        if self._refusals.watched and self._counters_pace.is_due and not registry.current().busy_period.is_on:
             began = time.process_time()
             self._refusals.compare(await estimate_counters(self._dataplane), time.monotonic())
             self._counters_pace.after(time.process_time() - began)

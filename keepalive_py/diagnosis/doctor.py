@@ -606,7 +606,7 @@ class Doctor:
             if is_stray and has_served:
                 stuck = []
             is_answering = has_answers and path.server not in silent
-            finding = path.way_back(
+            finding = path.return_path(
                 prober, stuck, has_served=has_served, has_new=has_new, is_answering=is_answering
             )
             if finding is not None:

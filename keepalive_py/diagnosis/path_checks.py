@@ -313,7 +313,7 @@ class Path:
 
     # ------------------------------------------------------------ the connections of clients
 
-    def way_back(
+    def return_path(
         self, prober: Prober, stuck: Sequence[Session], *, has_served: bool, has_new: bool,
         is_answering: bool = False,
     ) -> Finding | None:  # fmt: skip

@@ -48,7 +48,7 @@ def probe_servers(
         prober.run([probe for path in paths for probe in path.probes], TIMEOUT)
         for path in paths:
             findings = list(path.findings(prober))
-            if return_path := path.way_back(prober, stuck=(), has_served=False, has_new=False):
+            if return_path := path.return_path(prober, stuck=(), has_served=False, has_new=False):
                 findings.append(return_path)
             results[path.service.key, path.server.endpoint] = _result_of(findings)
     return results

@@ -45,8 +45,8 @@ def _is_forked(script: Script, path: str) -> bool:
 class KeptFifo:
     """A FIFO that is opened again, and whose script is started again, whenever that is needed.
 
-    `open_fifo` raises FifoError. `refusal_reason` returns why a script must not be started again, or "": its file
-    may have changed since the configuration was checked.
+    `open_fifo` raises FifoError. `refusal_reason` returns why a script must not be started again, or "": its
+    file may have changed since the configuration was checked.
     """
 
     def __init__(

@@ -27,7 +27,7 @@ from keepalive_py.observer.targets import Members, Way, is_observable, names_of
 from keepalive_py.observer.totals import Totals
 from keepalive_py.observer.watch import Pools, Watch
 from keepalive_py.problem import Problem, Severity, merged, server_place
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.pacing import ROUTINE, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -53,7 +53,7 @@ STUCK: Final = Problem(
 class Observer(Component):
     """Keeps the rules that observe clients, runs the detector, and reports its problems.
 
-    `barred` returns the packets that access lists have dropped, and `is_dropping` whether a limit drops
+    `denied` returns the packets that access lists have dropped, and `is_dropping` whether a limit drops
     clients of a service. `create_source` is called again when the `capabilities` ask for another kind."""
 
     name = "observer"
@@ -63,7 +63,7 @@ class Observer(Component):
         create_source: Callable[[], Source],
         capabilities: Capabilities,
         pools: Pools,
-        barred: Callable[[], Awaitable[Mapping[str, int]]],
+        denied: Callable[[], Awaitable[Mapping[str, int]]],
         is_dropping: Callable[[VirtualServer], bool] = lambda vs: False,
     ) -> None:
         self._create_source = create_source
@@ -71,7 +71,7 @@ class Observer(Component):
         self._has_rules = True
         self._source = create_source()
         self._pools = pools
-        self._barred = barred
+        self._denied = denied
         self._is_dropping = is_dropping
         self._rules = Condition()
         self._polls = Condition()
@@ -195,9 +195,9 @@ class Observer(Component):
 
     async def _read(self) -> list[Problem]:
         totals = self.totals
-        if keeper.current().busy_period.is_on:
+        if registry.current().busy_period.is_on:
             return list(self._lost_syns(totals))
-        barred = await self._barred()
+        denied = await self._denied()
 
         def read(source: Source) -> tuple[Reading, float]:
             began = time.thread_time()
@@ -205,7 +205,7 @@ class Observer(Component):
 
         with short_switch_interval():
             reading, cost = await asyncio.to_thread(read, self._source)
-        await totals.update(reading, barred)
+        await totals.update(reading, denied)
         self._read_pace.after(cost)
         return list(self._lost_syns(totals))
 

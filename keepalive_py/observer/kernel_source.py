@@ -27,7 +27,7 @@ from keepalive_py.observer.targets import Members, Target, Way, exempt_services
 from keepalive_py.observer.totals import MAX_KEYS, service_keys
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.probing.own_drops import is_conntrack_full
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
 
@@ -107,7 +107,7 @@ class KernelSource(Sockets):
             if self._keeper.is_restoring_services:  # the test would repair this table before them
                 return
             is_heard = await self._table.use(partial(_hears, self._heartbeat))
-            if not (is_heard or is_conntrack_full() or keeper.current().overload.is_table_full):
+            if not (is_heard or is_conntrack_full() or registry.current().overload.is_table_full):
                 raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
     def _build(

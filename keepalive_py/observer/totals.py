@@ -53,8 +53,8 @@ class Totals:
         for service in changed:
             self._compared.pop(service, None)
 
-    async def update(self, reading: Reading, barred: Mapping[str, int]) -> None:
-        """`barred` are the packets that access lists have dropped, by service."""
+    async def update(self, reading: Reading, denied: Mapping[str, int]) -> None:
+        """`denied` are the packets that access lists have dropped, by service."""
         begun = Counter[ServerState]()
         completed = Counter[ServerState]()
         sent = Counter[ServiceState]()
@@ -72,8 +72,8 @@ class Totals:
             if reading.arrived:
                 for key in service_keys(service.vs, self._config):
                     arrived += reading.arrived.get(key, 0)
-                    if barred:
-                        arrived -= barred.get(str(key), 0)
+                    if denied:
+                        arrived -= denied.get(str(key), 0)
             self._compare(service, arrived, sent[service])
             await time_slice.checkpoint()
 

@@ -19,7 +19,7 @@ from keepalive_py.observer.probe import Prober
 from keepalive_py.observer.source import Source
 from keepalive_py.observer.targets import Members, Target
 from keepalive_py.problem import Problem
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.tasks import cancel_and_wait
 
@@ -83,7 +83,7 @@ class Watch:
 
     async def poll(self) -> None:
         waiting = await self._source.waiting()
-        overload = keeper.current().overload
+        overload = registry.current().overload
         waiting = {
             target: value
             for target, value in waiting.items()
@@ -144,7 +144,7 @@ class Watch:
                     self._mover.wake()
             # A pool that is wholly dead has waiting clients for ever, but no haste helps them.
             if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
-                keeper.current().busy_period.prolong()
+                registry.current().busy_period.prolong()
             if stuck != self._detector.stuck.keys():
                 self._on_stuck()
 

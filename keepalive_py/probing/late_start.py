@@ -32,8 +32,8 @@ class ScriptDiskStalled(LocalProbeError):
 class LateStart:
     """The placeholder for a child that is still being started. The script's timeout begins after the start.
 
-    If the disk stalls, the run ends with `ScriptDiskStalled`, which does not count against the server. `adopt` turns the
-    job's result into a `Child`, and raises what `Launcher.launch` raises.
+    If the disk stalls, the run ends with `ScriptDiskStalled`, which does not count against the server.
+    `adopt` turns the job's result into a `Child`, and raises what `Launcher.launch` raises.
     """
 
     def __init__(

@@ -19,7 +19,7 @@ from typing import Final
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.problem import Problem, merged
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.tasks import cancel_and_wait
 
 __all__ = ["Condition", "evidence_of", "forget_all", "next_pause", "unwritten"]
@@ -51,7 +51,7 @@ def unwritten(path: str, evidence: str = "") -> Problem:
 
 def forget_all() -> None:
     """End the problems and retries that remain when a daemon has stopped."""
-    for owner in keeper.current().owners():
+    for owner in registry.current().owners():
         if isinstance(owner, Condition):
             owner.forget()
 
@@ -65,7 +65,7 @@ class Condition:
 
     def __init__(self) -> None:
         self.problems: list[Problem] = []
-        self._keeper = keeper.current()
+        self._registry = registry.current()
         self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}
         self._actions: dict[str, Callable[[], None]] = {}  # that `do` repeats, by `Problem.where`
         self._pause = 0.0
@@ -151,7 +151,7 @@ class Condition:
     def _hold(self, problems: Iterable[Problem]) -> None:
         """Replace the problems. If none is left, cancel the timers and reset the back-off."""
         self.problems = list(problems)
-        self._keeper.hold(self, self.problems)
+        self._registry.hold(self, self.problems)
         if not self.problems:
             for timer in filter(None, (self._retry, *self._expiries.values())):
                 timer.cancel()

@@ -27,7 +27,7 @@ from keepalive_py.config.language.diagnostics import Diagnostic, Severity
 from keepalive_py.health.verdict import Reason
 from keepalive_py.problem import Problem
 from keepalive_py.problem import Severity as Urgency
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 SECURITY_CODE = "script-security"
 OWN_CODE = "own-keyword"
@@ -162,7 +162,7 @@ def checker_error(reason: Reason, text: str) -> None:
 
 def internal_error(where: str, error: BaseException | None) -> None:
     """Log a programming error, and show it in the status for a while."""
-    keeper.current().note_error(where, "" if error is None else type(error).__name__)
+    registry.current().note_error(where, "" if error is None else type(error).__name__)
     traceback_of(where, error)
 
 
@@ -200,18 +200,18 @@ def hold_failure(where: str, error: BaseException, owner: object = None) -> None
     what = "it has failed, and has not succeeded since"
     remedy = "see the log; if it stays, restart the daemon"
     problem = Problem("internal_error", what, where, type(error).__name__, remedy, Urgency.CRITICAL)
-    keeper.current().hold((where, owner), [problem])
+    registry.current().hold((where, owner), [problem])
 
 
 def end_failure(where: str, owner: object = None) -> None:
-    keeper.current().hold((where, owner), ())
+    registry.current().hold((where, owner), ())
 
 
 class attempt(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `guard`)
     """Like `guard`, for work whose failure leaves wrong state behind.
 
-    An exception is a problem until the same work of the same `owner` succeeds. Pass `ends_failure=False` if the body
-    does only a part of that work: its success then does not end the problem.
+    An exception is a problem until the same work of the same `owner` succeeds. Pass `ends_failure=False` if
+    the body does only a part of that work: its success then does not end the problem.
     """
 
     def __init__(self, where: str, owner: object = None, *, ends_failure: bool = True) -> None:

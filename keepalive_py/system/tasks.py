@@ -10,7 +10,7 @@ import threading
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, Final
 
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.interruption import PROCESS_END
 
 RETRY_INTERVAL: Final = 0.05  # s
@@ -45,7 +45,7 @@ def start_loop(work: Callable[[], Coroutine[Any, Any, None]], name: str) -> asyn
             try:
                 return await work()
             except Exception as error:
-                keeper.current().note_error(name, type(error).__name__)
+                registry.current().note_error(name, type(error).__name__)
                 log.hold_failure(name, error, start_task)
             try:
                 await asyncio.sleep(RESTART_PAUSE)

@@ -32,7 +32,7 @@ from structlog.typing import EventDict
 from keepalive_py import dataclasses
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.problem import Problem
-from keepalive_py.system import disk, forked, identity, keeper, log
+from keepalive_py.system import disk, forked, identity, log, registry
 from keepalive_py.system.conditions import Condition, evidence_of, next_pause
 from keepalive_py.system.identity import SENDER
 from keepalive_py.system.signals import JSON_SIGNALS
@@ -181,7 +181,7 @@ class WorkerProcess:
         self._process: Process | forked.Forked | None = None
         self._started_at = 0.0
         self._delay = 0.0
-        self._keeper = keeper.current()
+        self._registry = registry.current()
         self._condition = Condition()
         self._restart: asyncio.Task[None] | None = None
         self._closed = asyncio.Event()
@@ -280,15 +280,15 @@ class WorkerProcess:
             fields = {**message.fields, SENDER: (self.title, self.pid)} if self.words else message.fields
             getattr(log.logger, message.level, log.logger.info)(message.text, **fields)
             if fields.get("problem") == "internal_error":
-                self._keeper.note_error(self.title, "")
+                self._registry.note_error(self.title, "")
         elif isinstance(message, HeldProblems):
-            self._keeper.hold(self, message.problems)
+            self._registry.hold(self, message.problems)
         else:
             self.on_message(message)
 
     def _on_close(self) -> None:
         self._channel = None
-        self._keeper.hold(self, ())
+        self._registry.hold(self, ())
         self._closed.set()
         if not self.is_stopping:
             self._restart = start_loop(self._start_again, self.title)
@@ -372,13 +372,13 @@ def _as_record(_logger: object, level: str, fields: EventDict) -> tuple[tuple[Lo
 def _pass_on_problems(channel: Channel) -> None:
     """Send the worker's problems to the main process: one message for all changes of a loop iteration."""
     loop = asyncio.get_running_loop()
-    registry = keeper.current()
+    problems = registry.current()
     is_due = False
 
     def send() -> None:
         nonlocal is_due
         is_due = False
-        channel.send(HeldProblems(tuple(registry.held())))
+        channel.send(HeldProblems(tuple(problems.held())))
 
     def on_change() -> None:
         nonlocal is_due
@@ -386,8 +386,8 @@ def _pass_on_problems(channel: Channel) -> None:
             is_due = True
             loop.call_soon_threadsafe(send)
 
-    registry.forget_all()  # a forked worker has those of the main process
-    registry.on_change = on_change
+    problems.forget_all()  # a forked worker has those of the main process
+    problems.on_change = on_change
 
 
 async def _serve(serve: Serve, connection: socket.socket) -> None:

@@ -16,7 +16,7 @@ from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.events import Event
-from keepalive_py.system.keeper import Keeper
+from keepalive_py.system.registry import ProblemRegistry
 from keepalive_py.system.state_directory import state_directory
 from keepalive_py.system.systemd import ServiceNotifier
 from keepalive_py.testing.checkout import ConfigSource, Values
@@ -43,7 +43,7 @@ class InProcessDaemon(DaemonRuntime):
         # The default socket belongs to the host's real daemon, so only a named one is opened.
         control = None if options.control is None else files.control
         files = replace(files, control=control, vrrp_pid="", reload_flag=flag)
-        self.conditions = Keeper()
+        self.conditions = ProblemRegistry()
         with self.conditions.use():
             super().__init__(options, ready, files, ServiceNotifier({}), host)
             self.state = state_directory(options, {})  # not the one that systemd has given to the test

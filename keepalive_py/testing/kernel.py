@@ -1,6 +1,6 @@
 """The VRRP process's `Kernel` interface, implemented on the in-memory `Machine` instead of netlink.
 
-A `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
+An `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
 """
 
 from __future__ import annotations

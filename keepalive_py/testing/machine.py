@@ -1,7 +1,7 @@
 """An in-memory model of the links, addresses and routes of Linux.
 
 `kernel.MachineKernel` (for VRRP) and `network.MemoryNetwork` (for the announcer) both work on one `Machine`.
-A `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
+An `AddressKey` is the key of an address: (index of the link, packed address, prefix length).
 
 tests/namespaces/test_vrrp_model.py compares the model with the real kernel.
 """

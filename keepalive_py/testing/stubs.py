@@ -80,7 +80,7 @@ class SimulatedModules(ModuleManager):
     async def configure(self, config: Config) -> None:
         """Load nothing."""
 
-    def standing(self, name: str) -> Tristate:
+    def status_of(self, name: str) -> Tristate:
         return Tristate.NO if name in self._failed else Tristate.YES
 
     def update(self) -> None:

@@ -9,7 +9,7 @@ from lab.saved_rulesets import block, router
 
 from keepalive_py.kernel import sysctls
 from keepalive_py.lab.waiting import equal
-from keepalive_py.system.keeper import Keeper
+from keepalive_py.system.registry import ProblemRegistry
 
 ON_LINK = both("10.3.0.50")
 LOCAL_ADDRESSES = "".join(
@@ -69,27 +69,27 @@ def test_a_sysctl_that_the_host_changes_during_a_repair_gets_that_value_back(cha
             sysctls.write(*meanwhile.pop())
         return {first: "1", second: "1"}
 
-    with Keeper().use():
-        keeper = sysctls.SysctlManager(str(chain.node.path))
-    keeper.require(wanted)
+    with ProblemRegistry().use():
+        manager = sysctls.SysctlManager(str(chain.node.path))
+    manager.require(wanted)
     chain.node.call(sysctls.write, first, "2")
     meanwhile.append((second, "2"))
-    keeper.repair()
-    keeper.repair()
+    manager.repair()
+    manager.repair()
     assert chain.node.call(sysctls.read, second) == "1"
-    keeper.require(dict)
+    manager.require(dict)
     assert [chain.node.call(sysctls.read, name) for name in (first, second)] == ["2", "2"]
 
 
 def test_a_refused_sysctl_is_a_problem_until_it_is_no_longer_needed(chain):
-    with (problems := Keeper()).use():
-        keeper = sysctls.SysctlManager(str(chain.node.path))
-    keeper.require(lambda: {"ipv4/ip_default_ttl": "999"})
+    with (problems := ProblemRegistry()).use():
+        manager = sysctls.SysctlManager(str(chain.node.path))
+    manager.require(lambda: {"ipv4/ip_default_ttl": "999"})
     assert [(each.kind, each.where) for each in problems.held()] == [
         ("sysctl_not_set", "net.ipv4.ip_default_ttl")
     ]
-    keeper.require(dict)
-    assert (problems.held(), keeper.originals) == ([], {})
+    manager.require(dict)
+    assert (problems.held(), manager.originals) == ([], {})
 
 
 def test_clean_up_leaves_the_host_as_it_was(chain):

@@ -49,7 +49,7 @@ from keepalive_py.sessions.replication.messages import (
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 from keepalive_py.sessions.replication.replicator import Replicator
 from keepalive_py.sessions.replication.table import ConnectionTable
-from keepalive_py.system import keeper as conditions
+from keepalive_py.system import registry as conditions
 from keepalive_py.system.tasks import cancel_and_wait
 from keepalive_py.wire import probes
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN

@@ -213,7 +213,7 @@ def test(args: argparse.Namespace) -> int:
     ours = loaded_by_us(args)
     states = [run_test(wanted(module), ours) for module in modules_of(args)]
     _show(args, states, _verify_lines)
-    required = [state.standing for state in states if not state.wanted.config.optional]
+    required = [state.status for state in states if not state.wanted.config.optional]
     if Tristate.NO in required and not all(map(_is_untested, states)):
         return EXIT_FAILED
     return EXIT_UNTESTED if any(map(_is_untested, states)) else EXIT_OK

@@ -4,8 +4,8 @@ An *order* is a timestamped write or deletion of a key: an override, the mainten
 version. The revisions of etcd go back when it is restored from a backup, so they cannot order the writes.
 Instead a second key, the *record*, holds the order with its own timestamp.
 
-Nodes remember the newest order of each key (see `ledger`). Any node that knows a newer order than etcd writes
-it back, so the result does not depend on which node connects first.
+Nodes remember the newest order of each key (see `order_log`). Any node that knows a newer order than etcd
+writes it back, so the result does not depend on which node connects first.
 
 Only an operator's command takes its timestamp from the clock. A change that follows from an order, such as
 the end of its lease, keeps that order's time and counts `step` up. So on a restored etcd it cannot overtake a

@@ -29,7 +29,7 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Verdict", "is_damaged", "judge", "new_warnings", "start_obstacle"]
+__all__ = ["PendingReload", "Verdict", "is_damaged", "new_warnings", "start_obstacle", "validate_reload"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"

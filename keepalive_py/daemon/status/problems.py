@@ -21,7 +21,7 @@ from keepalive_py.notify.script_needs import is_restricted, restricted_failure
 from keepalive_py.plan.steps import AddService
 from keepalive_py.problem import Problem, Severity, merged, server_place
 from keepalive_py.sources.files import FileSystem
-from keepalive_py.system import disk, keeper
+from keepalive_py.system import disk, registry
 
 __all__ = ["BalancerProblems"]
 
@@ -74,7 +74,7 @@ class BalancerProblems(Component):
         what = "a check cannot run, so a failure of the server goes unnoticed"
         remedy = "correct the check, or fix this node: keepalive-ctl checks"
         reported = {
-            problem.evidence for problem in keeper.current().held() if problem.kind == "check_cannot_run"
+            problem.evidence for problem in registry.current().held() if problem.kind == "check_cannot_run"
         }
         for service in self._balancer.services:
             if service.suspended:

@@ -6,7 +6,7 @@ and all of them would fail at the same moment.
 `trial.NodeTrial` calls `judge_change` with two views of the node. Each function `_of_...` yields the findings
 about one subject. A critical finding is a failure, and any other is reported as not verified. The *places* of
 a problem are its locations, such as services. A *retained* server stays in service although its pool no
-longer lists it. A client is *barred* if an access list denies it.
+longer lists it.
 
 A rollback cures only what the change has caused. So a fault that was there before does not count. Neither
 does that of a service which the edit cannot affect, or one server that fails while others work with the same
@@ -358,12 +358,12 @@ def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]
     """To deny a few clients is what a list is for. To deny most of them is a mistake."""
     if service.has_new_access_list and not service.clients:
         yield _unverified("its access lists have changed, and no recent client is known to try them", key)
-    if not service.barred:
+    if not service.denied:
         return
-    what = f"an access list denies {len(service.barred)} of its {len(service.clients)} recent clients"
-    evidence = next(iter(service.barred.values()))
+    what = f"an access list denies {len(service.denied)} of its {len(service.clients)} recent clients"
+    evidence = next(iter(service.denied.values()))
     problem = Problem("clients_denied", what, str(key), evidence, "correct the list", Severity.NOTE)
-    denies_most = 2 * len(service.barred) > len(service.clients)
+    denies_most = 2 * len(service.denied) > len(service.clients)
     yield _critical(problem) if denies_most else problem
 
 

@@ -1,7 +1,6 @@
 """Describes the running services as the `views` that `judge` compares before and after a change.
 
-A client is *barred* if an access list denies it. A *block* is the index of a virtual server in the
-configuration.
+A *block* is the index of a virtual server in the configuration.
 """
 
 from __future__ import annotations
@@ -30,13 +29,13 @@ __all__ = ["Changes", "ServiceReader", "compare"]
 
 class Changes(NamedTuple):
     """What follows from the two configurations alone. `affected` are the servers to probe, the most urgent
-    first. `barred` has, by service, the recent clients that its new access lists deny. The last two have
+    first. `denied` has, by service, the recent clients that its new access lists deny. The last two have
     keywords for each changed service."""
 
     services: Collection[ServiceKey] = ()
     access_lists: Collection[ServiceKey] = ()
     affected: Collection[Member] = ()
-    barred: Mapping[ServiceKey, Mapping[Address, str]] = {}
+    denied: Mapping[ServiceKey, Mapping[Address, str]] = {}
     lowered_limits: Mapping[ServiceKey, Collection[str]] = {}
     untestable: Mapping[ServiceKey, Collection[str]] = {}
 
@@ -50,15 +49,15 @@ def compare(
     """Return what the edit changes. This takes long for a large configuration, so call it in a thread."""
     changed = new.changed_since(old).difference(unaffected)
     access_lists = {key for key in changed if new.access_lists(key) != old.access_lists(key)}
-    barred = {}
+    denied = {}
     for key in access_lists:
         already_denied = _denied_clients(old, key, clients.get(key, ()))
-        barred[key] = _denied_clients(new, key, set(clients.get(key, ())) - already_denied.keys())
+        denied[key] = _denied_clients(new, key, set(clients.get(key, ())) - already_denied.keys())
     return Changes(
         services=changed,
         access_lists=access_lists,
         affected=[(key, endpoint) for key, endpoint in new.affected_since(old) if key not in unaffected],
-        barred=barred,
+        denied=denied,
         lowered_limits={key: new.lowered_limits(key, old) for key in changed},
         untestable={key: new.untestable_changes(key, old) for key in changed},
     )
@@ -68,14 +67,14 @@ def _denied_clients(
     services: ConfiguredServices, key: ServiceKey, clients: Collection[Address]
 ) -> dict[Address, str]:
     """Return the clients that the access lists of a service deny, each with the reason."""
-    barred = {}
+    denied = {}
     for block in services.blocks.get(key, ()):
         vs = services.config.virtual_servers[block]
         policies = Policies(replace(services.config, virtual_servers=(vs,)))
         for client in clients:
             if why := policies.barring(vs, client):
-                barred[client] = why
-    return barred
+                denied[client] = why
+    return denied
 
 
 class ServiceReader:
@@ -123,7 +122,7 @@ class ServiceReader:
                 lowered_limits=changes.lowered_limits.get(key, ()),
                 untestable=changes.untestable.get(key, ()),
                 clients=frozenset(self._clients.get(key, ())),
-                barred=changes.barred.get(key, {}),
+                denied=changes.denied.get(key, {}),
                 has_new_access_list=key in changes.access_lists,
             )
             await time_slice.checkpoint()

@@ -93,7 +93,7 @@ class ServiceView:
     lowered_limits: Collection[str] = ()  # their keywords
     untestable: Collection[str] = ()  # changed keywords whose effect no handshake shows
     clients: frozenset[Address] = frozenset()  # that were served shortly before the change
-    barred: Mapping[Address, str] = field(default_factory=dict)  # those of them that an access list denies
+    denied: Mapping[Address, str] = field(default_factory=dict)  # those of them that an access list denies
     has_new_access_list: bool = False
 
     @property

@@ -1,6 +1,6 @@
 """Access lists: a table of nf_tables that drops the packets of denied clients before either dataplane.
 
-Names in the code call a denied client *barred*, and a service with an access list *guarded*.
+Names in the code call a service with an access list *guarded*.
 
 | module | content |
 |---|---|

@@ -1,7 +1,7 @@
 """Keeps the access lists in the kernel, as a part of the daemon. The work is done in a thread.
 
 A service whose list cannot be installed gets no servers (`withheld`), so that no denied client is served.
-Names call a denied client *barred*, and a service with a list *guarded*.
+Names call a service with a list *guarded*.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py.component import Component
 from keepalive_py.config.model import Config, VirtualServer
 from keepalive_py.dataplane.access import rules
-from keepalive_py.dataplane.access.connections import BarredConnections
+from keepalive_py.dataplane.access.connections import DeniedConnections
 from keepalive_py.dataplane.access.policy import Policies
 from keepalive_py.dataplane.access.table import AccessTables, existing, guarded_services
 from keepalive_py.dataplane.capabilities import ACCESS_LISTS, Capabilities
@@ -68,7 +68,7 @@ class AccessLists(Component):
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
         self._lists = Objects()
-        self._barred: BarredConnections | None = None
+        self._denied: DeniedConnections | None = None
         self._every_packet = True  # the rules look up all packets, not only those that can open a connection
         self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
@@ -235,15 +235,15 @@ class AccessLists(Component):
     def _needs_every_packet(self) -> bool:
         """Return whether a denied client may have a connection. If the table has no owner, a flush can let
         such clients in at any time."""
-        barred = self._barred
-        if barred is None or self._tables is None or not self._tables.is_owned:
+        denied = self._denied
+        if denied is None or self._tables is None or not self._tables.is_owned:
             return True
 
         def look() -> bool:
             if self._dataplane == IPVS and read_sysctl(SLOPPY_TCP) not in ("0", ""):
                 return True
-            barred.search(self._ipvs_timeout)
-            return barred.may_exist
+            denied.search(self._ipvs_timeout)
+            return denied.may_exist
 
         try:
             return run_in(self._namespace, look)
@@ -265,7 +265,7 @@ class AccessLists(Component):
         if lists != self._lists or self._error:
             self._lists = lists
             self._every_packet = True
-            self._barred = BarredConnections(policies, self._clients)
+            self._denied = DeniedConnections(policies, self._clients)
         self._write_lists()
 
     def _write_lists(self) -> None:

@@ -1,4 +1,4 @@
-"""Finds out whether a denied (*barred*) client still has a connection from before its ban. The calls block.
+"""Finds out whether a denied client still has a connection from before its ban. The calls block.
 
 While one may exist, `component` has the rules look up every packet, and not only those that open a
 connection.
@@ -28,7 +28,7 @@ MIN_PAUSE: Final = 5.0  # s between two searches
 SHARE: Final = 0.01  # of a processor
 
 
-class BarredConnections:
+class DeniedConnections:
     """The search for such connections after one change of the lists.
 
     No new one can begin, so the search ends once there is none."""
@@ -53,19 +53,19 @@ class BarredConnections:
 
     def _in_conntrack(self) -> bool:
         flows = (conntrack.decode(view, 0) for view in kernel.entries(only_translated=True))
-        return self._has_barred(filter(None, flows))
+        return self._has_denied(filter(None, flows))
 
     def _in_ipvs(self, timeout: int) -> bool:
         for _ in range(READINGS):
             limit = kernel.TimeLimit(MAX_READING_TIME)
-            if self._has_barred(kernel.read_ipvs(limit.shorten, synced_too=True)):
+            if self._has_denied(kernel.read_ipvs(limit.shorten, synced_too=True)):
                 return True
             if limit.is_exceeded:
                 # A connection expires without its client's packets. Its server can put that off for a while.
                 return time.monotonic() - self._began < 2 * timeout
         return False
 
-    def _has_barred(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
+    def _has_denied(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
         owners = Owners(dict.fromkeys(self._policies, ()))
         # A connection does not tell the mark of its packets, so it may be of any service with one.
         by_mark = {family: set[Policy]() for family in Family}

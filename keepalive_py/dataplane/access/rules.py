@@ -87,11 +87,11 @@ class ClientSets:
         denying = [_member_test(self.of(name, family, allows=False)) for name in policy.deny]
         allowing = [_member_test(self.of(name, family, allows=True)) for name in policy.allow]
 
-        def is_barred(client: bytes) -> bool:
+        def is_denied(client: bytes) -> bool:
             is_allowed = not allowing or any(has(client) for has in allowing)
             return not is_allowed or any(has(client) for has in denying)
 
-        return is_barred
+        return is_denied
 
 
 def _member_test(sets: Objects) -> Callable[[bytes], bool]:

@@ -12,12 +12,12 @@ in place, because a connection falls back to the host's timeouts when its timeou
 | module | content |
 |---|---|
 | `entries` | the service, kind and idle time of an entry of conntrack; pure |
-| `census` | how much of a resource each service holds; pure |
-| `relief` | which entries are evicted, and which services get shorter timeouts for how long; pure |
+| `counts` | how much of a resource each service holds; pure |
+| `eviction` | which entries are evicted, and which services get shorter timeouts for how long; pure |
 | `usage` | the readings, and their trend; pure |
 | `problems` | what the readings mean for clients; pure |
 | `growth` | enlarges the conntrack table |
 | `kernel` | takes the readings, and deletes entries |
-| `surveys` | decides when to read a sample of the table, and when all of it |
+| `scan_schedule` | decides when to read a sample of the table, and when all of it |
 | `component` | joins these once a second |
 """

@@ -1,7 +1,7 @@
-"""Watches the conntrack table and the local ports once a second, and carries out what `relief` decides.
+"""Watches the conntrack table and the local ports once a second, and carries out what `eviction` decides.
 
-A *survey* is a scan of conntrack, of a sample or of all entries. A *relief* is an eviction of entries, and a
-*shortening* is a shorter timeout that a service has while a resource is short.
+A scan of conntrack reads a sample or all entries. A *shortening* is a shorter timeout that a service has
+while a resource is short.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from keepalive_py.config.blocks.session_replication import session_replication_o
 from keepalive_py.config.model import Config, Forwarding, LvsTimeouts
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataclasses import replace
-from keepalive_py.dataplane.capacity import kernel, problems, relief
-from keepalive_py.dataplane.capacity.census import Census, Survey, describe_service
+from keepalive_py.dataplane.capacity import eviction, kernel, problems
+from keepalive_py.dataplane.capacity.counts import Counts, Scan, describe_service
 from keepalive_py.dataplane.capacity.entries import (
     Classifier,
     Kind,
@@ -26,9 +26,9 @@ from keepalive_py.dataplane.capacity.entries import (
     Service,
     with_short_timeouts,
 )
+from keepalive_py.dataplane.capacity.eviction import PRESSURE_RATIO, Eviction, Shortening
 from keepalive_py.dataplane.capacity.problems import CROWDED_RATIO, Shortage
-from keepalive_py.dataplane.capacity.relief import PRESSURE_RATIO, Relief, Shortening
-from keepalive_py.dataplane.capacity.surveys import SurveySchedule, has_crowded_ports, most_used_ports
+from keepalive_py.dataplane.capacity.scan_schedule import ScanSchedule, has_crowded_ports, most_used_ports
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.interface import Dataplane
@@ -41,7 +41,7 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.owners import Owners
 from keepalive_py.sessions.port_usage import CLOSED_TIME, PORTS_WARNING_RATIO
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import Condition
 
 T = TypeVar("T")
@@ -74,7 +74,7 @@ class Capacity(Component):
         self._forwarder = forwarder
         self._marks = marks
         self._shorten_timeouts = shorten_timeouts
-        self._keeper = keeper.current()
+        self._registry = registry.current()
         self._condition = Condition()
         self._ended_connections = Condition()
 
@@ -87,12 +87,12 @@ class Capacity(Component):
 
         # These are observations.
         self._trend = Trend()
-        self._schedule = SurveySchedule()
-        self._survey: Survey | None = None
-        self._counted_ports: dict[PortRange, Census] | None = None  # while the exact count still holds
+        self._schedule = ScanSchedule()
+        self._scan: Scan | None = None
+        self._counted_ports: dict[PortRange, Counts] | None = None  # while the exact count still holds
         self._table = Shortage(CONNTRACK)
         self._ports = Shortage(PORTS)
-        self._failed_inserts = 0  # for which no survey has shown yet whether ports were lacking
+        self._failed_inserts = 0  # for which no scan has shown yet whether ports were lacking
         self._table_remedy = ""
 
         self._shortenings: dict[Service, Shortening] = {}
@@ -132,9 +132,9 @@ class Capacity(Component):
         await self._condition.end()
         self._ended_connections.forget()
         self._set_shortenings({})
-        self._keeper.overload = keeper.Overload()
+        self._registry.overload = registry.Overload()
         self._trend = Trend()
-        self._survey = None
+        self._scan = None
 
     def status(self) -> dict[str, Any]:
         """Return {} while nothing is watched."""
@@ -185,78 +185,78 @@ class Capacity(Component):
         return list(problems.port_problems(self._ports, now, self._trend, None))
 
     async def _check(self) -> list[Problem]:
-        survey = await self._observe()
+        scan = await self._observe()
         self._publish_overload()
-        if survey is not None:
-            await self._relieve(survey)
+        if scan is not None:
+            await self._evict(scan)
         now = time.monotonic()
         return [
-            *problems.table_problems(self._table, now, self._trend, self._survey, self._table_remedy),
-            *problems.port_problems(self._ports, now, self._trend, self._survey),
+            *problems.table_problems(self._table, now, self._trend, self._scan, self._table_remedy),
+            *problems.port_problems(self._ports, now, self._trend, self._scan),
             *problems.shortening_problems(self._shortenings, self._table_remedy),
         ]
 
     # ------------------------------------------------------------ observing
 
-    async def _observe(self) -> Survey | None:
-        """Take the readings that are due, and let the table grow. Return the survey if it is new."""
+    async def _observe(self) -> Scan | None:
+        """Take the readings that are due, and let the table grow. Return the scan if it is new."""
         memory_percent = self._config.global_defs.conntrack_memory
         (usage, self._table_remedy), _ = await self._in_thread(partial(kernel.read_and_grow, memory_percent))
         earlier_inserts = self._trend.latest.failures.get("insert_failed")
         if earlier_inserts is not None and self._local_addresses:
             self._failed_inserts += max(0, usage.failures.get("insert_failed", 0) - earlier_inserts)
 
-        survey = await self._take_survey(usage)
-        if survey is not None:
-            self._survey = survey
-            addresses = survey.addresses()
+        scan = await self._take_scan(usage)
+        if scan is not None:
+            self._scan = scan
+            addresses = scan.addresses()
         else:
             addresses = self._trend.latest.addresses if self._local_addresses else ()
 
         now = time.monotonic()
         self._trend.add(now, replace(usage, addresses=addresses))
         self._table.update(now, self._trend, problems.count_table_drops(self._trend))
-        self._ports.update(now, self._trend, self._take_port_drops(survey))
-        return survey
+        self._ports.update(now, self._trend, self._take_port_drops(scan))
+        return scan
 
-    async def _take_survey(self, usage: Usage) -> Survey | None:
-        """Return a new survey if one is due. It comes from a sample, unless the ports need an exact count."""
-        if not self._is_survey_due(usage):
+    async def _take_scan(self, usage: Usage) -> Scan | None:
+        """Return a new scan if one is due. It comes from a sample, unless the ports need an exact count."""
+        if not self._is_scan_due(usage):
             return None
         is_filling = self._schedule.may_run_out_of_ports(usage.entries)
         classifier = await self._make_classifier()
-        sample, cost = await self._in_thread(partial(kernel.survey_sample, classifier, is_fine=is_filling))
+        sample, cost = await self._in_thread(partial(kernel.scan_sample, classifier, is_fine=is_filling))
         self._schedule.note_sample(time.monotonic(), cost, usage.entries, most_used_ports(sample))
-        # Counting all entries takes seconds, in which the ports could run out before they get relief.
-        must_hurry = relief.can_free_ports(sample) or (is_filling and not self._has_unexplained_drops())
+        # Counting all entries takes seconds, in which the ports could run out before entries are evicted.
+        must_hurry = eviction.can_free_ports(sample) or (is_filling and not self._has_unexplained_drops())
         if sample.is_exact or must_hurry or not self._needs_exact_ports(sample):
             self._counted_ports = None
             return sample
-        if self._is_exact_survey_due():
-            survey, cost = await self._in_thread(partial(kernel.survey_all, classifier))
-            self._schedule.note_exact_survey(time.monotonic(), cost)
-            self._counted_ports = survey.ports
-            return survey
+        if self._is_exact_scan_due():
+            scan, cost = await self._in_thread(partial(kernel.scan_all, classifier))
+            self._schedule.note_exact_scan(time.monotonic(), cost)
+            self._counted_ports = scan.ports
+            return scan
         # Until the ports can be counted again, their last count is better than an estimate.
         return sample if self._counted_ports is None else replace(sample, ports=self._counted_ports)
 
-    def _is_survey_due(self, usage: Usage) -> bool:
+    def _is_scan_due(self, usage: Usage) -> bool:
         table_ratio = usage.ratio(CONNTRACK)
         if not (self._local_addresses or self._shortenings or table_ratio >= problems.TREND_RATIO):
             return False  # there are no ports to watch, and nobody needs to know who uses the table
-        if self._has_unexplained_drops() and self._is_exact_survey_due():
+        if self._has_unexplained_drops() and self._is_exact_scan_due():
             return True
         may_lack_ports = self._schedule.may_run_out_of_ports(usage.entries)
         is_under_pressure = table_ratio >= PRESSURE_RATIO or may_lack_ports
-        if self._keeper.busy_period.is_on and not is_under_pressure:
+        if self._registry.busy_period.is_on and not is_under_pressure:
             return False
         return self._schedule.is_sample_due(time.monotonic(), usage.entries, is_urgent=is_under_pressure)
 
-    def _is_exact_survey_due(self) -> bool:
+    def _is_exact_scan_due(self) -> bool:
         lacks_ports = self._has_unexplained_drops() and self._trend.latest.ratio(PORTS) >= CROWDED_RATIO
-        return self._schedule.is_exact_survey_due(time.monotonic(), is_urgent=lacks_ports)
+        return self._schedule.is_exact_scan_due(time.monotonic(), is_urgent=lacks_ports)
 
-    def _needs_exact_ports(self, sample: Survey) -> bool:
+    def _needs_exact_ports(self, sample: Scan) -> bool:
         is_shortened_for_ports = any(shortening.for_ports for shortening in self._shortenings.values())
         return has_crowded_ports(sample) or self._has_unexplained_drops() or is_shortened_for_ports
 
@@ -282,15 +282,15 @@ class Capacity(Component):
         recent = [seconds for seconds, used_at in self._short_timeouts_used_at.items() if used_at > since]
         return Classifier(owners, with_short_timeouts(self._possible_timeouts, recent), self._local_addresses)
 
-    def _take_port_drops(self, new_survey: Survey | None) -> int:
+    def _take_port_drops(self, new_scan: Scan | None) -> int:
         """Return the connections that have found no port. The kernel's counter also has other causes."""
         # We may have made room since the reading before, and after these connections were dropped.
         if max(self._trend.previous.ratio(PORTS), self._trend.latest.ratio(PORTS)) >= CROWDED_RATIO:
             count = self._failed_inserts
-        elif new_survey is not None and new_survey.is_exact:
+        elif new_scan is not None and new_scan.is_exact:
             count = 0
         else:
-            return 0  # the next exact survey will tell
+            return 0  # the next exact scan will tell
         self._failed_inserts = 0
         return count
 
@@ -298,39 +298,39 @@ class Capacity(Component):
         """Tell the observer of clients where this node drops SYNs, so that no server is blamed for them."""
         now = time.monotonic()
         servers: frozenset[tuple[bytes, int]] = frozenset()
-        if self._survey is not None and self._ports.is_dropping(now):
+        if self._scan is not None and self._ports.is_dropping(now):
             servers = frozenset(
                 (ports.server, ports.server_port)
-                for ports, census in self._survey.ports.items()
-                if ports.protocol == Protocol.TCP and census.ratio >= CROWDED_RATIO
+                for ports, counts in self._scan.ports.items()
+                if ports.protocol == Protocol.TCP and counts.ratio >= CROWDED_RATIO
             )
-        self._keeper.overload = keeper.Overload(self._table.is_dropping(now), servers)
+        self._registry.overload = registry.Overload(self._table.is_dropping(now), servers)
 
     # ------------------------------------------------------------ acting
 
-    async def _relieve(self, survey: Survey) -> None:
+    async def _evict(self, scan: Scan) -> None:
         now = time.monotonic()
-        reliefs = relief.choose_reliefs(
-            survey,
+        evictions = eviction.choose_evictions(
+            scan,
             table_drops=self._table.is_still_dropping(now),
             port_drops=self._ports.is_still_dropping(now),
             established_idle_time=self._established_idle_time(),
         )
-        classifier = await self._make_classifier() if reliefs else None  # no entry has the new timeouts yet
-        shortenings = relief.tighten(self._shortenings, reliefs, now)
+        classifier = await self._make_classifier() if evictions else None  # no entry has the new timeouts yet
+        shortenings = eviction.tighten(self._shortenings, evictions, now)
         usual_timeouts = {service: self._usual_timeout(service) for service in shortenings}
-        self._set_shortenings(relief.relax(shortenings, survey, usual_timeouts, now))
+        self._set_shortenings(eviction.relax(shortenings, scan, usual_timeouts, now))
         if classifier is None:
             return
-        deleted, cost = await self._in_thread(partial(kernel.delete_entries, reliefs, classifier))
+        deleted, cost = await self._in_thread(partial(kernel.delete_entries, evictions, classifier))
         self._counted_ports = None
         self._schedule.forget()
-        self._schedule.note_exact_survey(time.monotonic(), cost)  # the deletion has read all entries, too
-        for applied, counts in deleted.items():
-            for service, count in counts.items():
+        self._schedule.note_exact_scan(time.monotonic(), cost)  # the deletion has read all entries, too
+        for applied, by_service in deleted.items():
+            for service, count in by_service.items():
                 self._report_deletion(applied, service, count)
 
-    def _report_deletion(self, applied: Relief, service: Service, count: int) -> None:
+    def _report_deletion(self, applied: Eviction, service: Service, count: int) -> None:
         shortage = self._table if applied.ports is None else self._ports
         shortage.note_evicted(time.monotonic(), count)
         if applied.kind is Kind.ESTABLISHED:
@@ -353,7 +353,7 @@ class Capacity(Component):
         if settings.keep_idle_connections:
             return None
         timeouts = self._ipvs_timeouts or settings.lvs_timeouts or LvsTimeouts()
-        return max(relief.MIN_ESTABLISHED_IDLE_TIME, timeouts.tcp)
+        return max(eviction.MIN_ESTABLISHED_IDLE_TIME, timeouts.tcp)
 
     def _usual_timeout(self, service: Service) -> int:
         """Return the seconds for which most transient entries of a service last while there is room."""

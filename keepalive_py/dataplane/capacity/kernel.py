@@ -11,7 +11,7 @@ from typing import Final
 from keepalive_py.config.model import Config, LvsTimeouts
 from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.capacity import growth
-from keepalive_py.dataplane.capacity.census import Survey, count_entries
+from keepalive_py.dataplane.capacity.counts import Scan, count_entries
 from keepalive_py.dataplane.capacity.entries import (
     UDP_STATE,
     Classifier,
@@ -19,7 +19,7 @@ from keepalive_py.dataplane.capacity.entries import (
     PossibleTimeouts,
     Service,
 )
-from keepalive_py.dataplane.capacity.relief import PRESSURE_RATIO, Relief
+from keepalive_py.dataplane.capacity.eviction import PRESSURE_RATIO, Eviction
 from keepalive_py.dataplane.capacity.usage import Usage
 from keepalive_py.dataplane.session_rules import syn_timeouts, timeouts
 from keepalive_py.dataplane.session_rules.wanted import policies
@@ -60,7 +60,7 @@ def read_and_grow(memory_percent: int) -> tuple[Usage, str]:
     return Usage(entries, size.limit, conntrack.read_failures()), remedy
 
 
-def survey_sample(classifier: Classifier, *, is_fine: bool = False) -> Survey:
+def scan_sample(classifier: Classifier, *, is_fine: bool = False) -> Scan:
     entries, limit = sessions.conntrack_entries()
     least = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
     size = min(max(least, entries // 100), MAX_SAMPLE_SIZE)
@@ -69,7 +69,7 @@ def survey_sample(classifier: Classifier, *, is_fine: bool = False) -> Survey:
     return count_entries(map(classifier.classify, sample), limit, scale)
 
 
-def survey_all(classifier: Classifier) -> Survey:
+def scan_all(classifier: Classifier) -> Scan:
     _, limit = sessions.conntrack_entries()
     return count_entries(map(classifier.classify, sessions.entries()), limit)
 
@@ -82,22 +82,22 @@ def read_addresses_of_patched_kernel() -> tuple[AddressUsage, ...]:
     return tuple(address_usage(sessions.read(), ports))
 
 
-def delete_entries(reliefs: Sequence[Relief], classifier: Classifier) -> dict[Relief, Counter[Service]]:
+def delete_entries(evictions: Sequence[Eviction], classifier: Classifier) -> dict[Eviction, Counter[Service]]:
     """Delete the entries that the remedies cover, and return their numbers by remedy and service."""
-    by_ports = defaultdict[PortRange | None, list[Relief]](list)
-    for relief in reliefs:
-        by_ports[relief.ports].append(relief)
-    deleted = {relief: Counter[Service]() for relief in reliefs}
-    totals = Counter[Relief]()
+    by_ports = defaultdict[PortRange | None, list[Eviction]](list)
+    for eviction in evictions:
+        by_ports[eviction.ports].append(eviction)
+    deleted = {eviction: Counter[Service]() for eviction in evictions}
+    totals = Counter[Eviction]()
     batch: list[Flow] = []
     with contextlib.closing(sessions.entries()) as table:
         for entry in map(classifier.classify, table):
             if entry.flow is None or entry.service is None:
                 continue
-            for relief in (*by_ports[entry.ports], *by_ports[None]):
-                if relief.covers(entry) and totals[relief] != relief.max_count:
-                    totals[relief] += 1
-                    deleted[relief][entry.service] += 1
+            for eviction in (*by_ports[entry.ports], *by_ports[None]):
+                if eviction.covers(entry) and totals[eviction] != eviction.max_count:
+                    totals[eviction] += 1
+                    deleted[eviction][entry.service] += 1
                     batch.append(entry.flow)
                     break
             if len(batch) >= DELETION_BATCH_SIZE:

@@ -6,9 +6,9 @@ import math
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from keepalive_py.dataplane.capacity.census import Census, Survey, describe_service
+from keepalive_py.dataplane.capacity.counts import Counts, Scan, describe_service
 from keepalive_py.dataplane.capacity.entries import Service
-from keepalive_py.dataplane.capacity.relief import PORTS_PRESSURE_RATIO, PRESSURE_RATIO, Shortening
+from keepalive_py.dataplane.capacity.eviction import PORTS_PRESSURE_RATIO, PRESSURE_RATIO, Shortening
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend
 from keepalive_py.problem import Problem, Severity
 
@@ -74,14 +74,14 @@ def count_table_drops(trend: Trend) -> int:
 
 
 def table_problems(
-    shortage: Shortage, now: float, trend: Trend, survey: Survey | None, remedy: str
+    shortage: Shortage, now: float, trend: Trend, scan: Scan | None, remedy: str
 ) -> Iterator[Problem]:
     if not shortage.is_short(now):
         return
     usage = trend.latest
     evidence = [f"{usage.entries} of at most {usage.limit} entries"]
-    if survey is not None:
-        evidence += _name_largest_user(survey.table)
+    if scan is not None:
+        evidence += _name_largest_user(scan.table)
     if shortage.is_dropping(now):
         what = "the conntrack table is full: new connections are dropped"
         yield Problem("conntrack_full", what, "", "; ".join(evidence), remedy, Severity.CRITICAL)
@@ -93,26 +93,26 @@ def table_problems(
     yield Problem("conntrack_full", "the conntrack table is nearly full", "", "; ".join(evidence), remedy)
 
 
-def port_problems(shortage: Shortage, now: float, trend: Trend, survey: Survey | None) -> Iterator[Problem]:
+def port_problems(shortage: Shortage, now: float, trend: Trend, scan: Scan | None) -> Iterator[Problem]:
     """Yield a problem for the fullest local address, and for each other one that is nearly used up."""
     if not shortage.is_short(now):
         return
-    censuses = {}
-    if survey is not None:
-        censuses = {ports.local: survey.ports[ports] for ports in survey.fullest_ranges()}
+    all_counts = {}
+    if scan is not None:
+        all_counts = {ports.local: scan.ports[ports] for ports in scan.fullest_ranges()}
     for rank, usage in enumerate(trend.latest.addresses):
         if rank > 0 and usage.ports_used_ratio < WARNING_RATIO:
             break
         evidence = [f"it uses {usage.ports_used_ratio:.0%} of its ports to {usage.busiest}"]
-        if usage.address.packed in censuses:
-            evidence += _name_largest_user(censuses[usage.address.packed])
+        if usage.address.packed in all_counts:
+            evidence += _name_largest_user(all_counts[usage.address.packed])
         if shortage.is_dropping(now) and (rank == 0 or usage.ports_used_ratio >= PRESSURE_RATIO):
             what = "its ports are used up: new connections are dropped"
             severity = Severity.CRITICAL
         else:
             what = "nearly used up"
             severity = Severity.WARNING
-            if censuses:  # a kernel with the FULLNAT patches has no survey, and we shorten nothing there
+            if all_counts:  # a kernel with the FULLNAT patches has no scan, and we shorten nothing there
                 evidence += _forecast(trend, PORTS)
         where = f"local address {usage.address}"
         yield Problem("local_address_full", what, where, "; ".join(evidence), MORE_ADDRESSES, severity)
@@ -142,12 +142,12 @@ def ended_problem(service: Service, count: int, idle_time: int, remedy: str) -> 
     )
 
 
-def _name_largest_user(census: Census) -> list[str]:
-    service, entries = census.largest_user()
+def _name_largest_user(counts: Counts) -> list[str]:
+    service, entries = counts.largest_user()
     if not entries:
         return []
     name = "traffic that belongs to no service" if service is None else describe_service(service)
-    return [f"{name} has {entries / census.used:.0%} of them"]
+    return [f"{name} has {entries / counts.used:.0%} of them"]
 
 
 def _forecast(trend: Trend, resource: str) -> list[str]:

@@ -125,7 +125,7 @@ class SnatDataplane(Layer):
             self.on_foreign_change()
 
     async def close(self) -> None:
-        self._sysctls.keeper.close()
+        self._sysctls.manager.close()
         await self.inner.close()
         if self.monitor is not None:
             asyncio.get_running_loop().remove_reader(self.monitor)

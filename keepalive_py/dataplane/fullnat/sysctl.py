@@ -62,7 +62,7 @@ class FullnatSysctls:
     def __init__(self, namespace: str | None, *, with_ipvs: bool = True) -> None:
         self._with_ipvs = with_ipvs
         self._namespace = namespace
-        self.keeper = SysctlManager(namespace)
+        self.manager = SysctlManager(namespace)
 
     def prepare(self, families: Collection[Family]) -> dict[Family, Refusal]:
         """Set what is ours to set, and return what these families still lack."""
@@ -87,16 +87,16 @@ class FullnatSysctls:
         """Have conntrack follow the connections of IPVS, or return why that is impossible."""
         if not self._read(CONNTRACK):
             return errno.EOPNOTSUPP, NO_CONNTRACK
-        self.keeper.switch_on(CONNTRACK.removeprefix("net/"))
-        self.keeper.watch()
-        for error in self.keeper.errors.values():
+        self.manager.switch_on(CONNTRACK.removeprefix("net/"))
+        self.manager.watch()
+        for error in self.manager.errors.values():
             return error.errno or errno.EIO, _hint(CONNTRACK)
         return None
 
     def restore(self) -> None:
         """Undo `enable_tracking`, if it changed the setting."""
-        if not self.keeper.is_idle:
-            self.keeper.switch_on()  # without names: no setting is required any more
+        if not self.manager.is_idle:
+            self.manager.switch_on()  # without names: no setting is required any more
 
     def _read(self, name: str) -> str:
         return run_in(self._namespace, lambda: read_sysctl(name))

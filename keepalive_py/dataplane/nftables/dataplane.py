@@ -37,7 +37,7 @@ from keepalive_py.plan.diff import diff
 from keepalive_py.plan.steps import AddService, EditService, Step
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.sessions.owners import Member
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 from keepalive_py.system.switch_interval import short_switch_interval
@@ -219,7 +219,9 @@ class DestinationNat:
         return bool(self._removed or self._added) or self._is_prune_due()
 
     def _is_prune_due(self) -> bool:
-        return self._has_stale_counters and self._prune_pace.is_due and not keeper.current().busy_period.is_on
+        return (
+            self._has_stale_counters and self._prune_pace.is_due and not registry.current().busy_period.is_on
+        )
 
     async def _sweep(self) -> None:
         with contextlib.suppress(KeepaliveError, OSError):  # the next reading starts it again

@@ -1,6 +1,6 @@
 """Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
 
-An address is identified by a `AddressKey`: the index of its link, its packed form and its prefix length.
+An address is identified by an `AddressKey`: the index of its link, its packed form and its prefix length.
 """
 
 from __future__ import annotations

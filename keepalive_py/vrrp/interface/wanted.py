@@ -1,8 +1,8 @@
 """Compute which addresses, routes, rules and packet filters the host should have. Pure.
 
 That is a function of the configuration, the present links and the set of masters. Every item has an *owner*:
-the name of an instance, or STATIC or LINKS. An address is identified by a `AddressKey`: the index of its link, its
-packed form and its prefix length.
+the name of an instance, or STATIC or LINKS. An address is identified by an `AddressKey`: the index of its
+link, its packed form and its prefix length.
 """
 
 from __future__ import annotations

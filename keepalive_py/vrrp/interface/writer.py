@@ -20,7 +20,7 @@ from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
 from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, Changes
 from keepalive_py.net import Address, Family
 from keepalive_py.problem import Problem, merged
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, InterfaceSettings
 from keepalive_py.vrrp.interface.address_writer import AddressWriter, is_up
 from keepalive_py.vrrp.interface.kernel import Kernel
@@ -62,7 +62,7 @@ class Writer:
         self._link_errors: dict[str, int] = {}
         self._filters = Filters()
         self._checks_filters = True
-        self._keeper = keeper.current()
+        self._registry = registry.current()
 
     def inherit(self, claims: Claims) -> None:
         """Take over what a previous process may have left."""
@@ -136,7 +136,7 @@ class Writer:
             self.incomplete = frozenset(
                 name for name, owned in layout.resources.items() if self.addresses.refusal_of(owned.addresses)
             )
-            self._keeper.hold(self, merged(self._find_problems(layout)))
+            self._registry.hold(self, merged(self._find_problems(layout)))
 
     def _find_problems(self, layout: Layout) -> Iterator[Problem]:
         """Yield the present problems, each of which was logged when it began.

@@ -10,7 +10,7 @@ from keepalive_py.checkers import REGISTRY
 from keepalive_py.config.build import load
 from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 CONFIG = """
 bfd_instance rs {{\n neighbor_ip 127.0.0.9\n {instance}\n}}
@@ -37,4 +37,4 @@ async def test_the_routing_daemon_keeps_its_packets(instance, peer, daemon, runs
     component.speaker = mock.Mock()
     await component.configure(load("/a", Documents({"/a": text}), ReadOptions(), REGISTRY).config)
     assert list(component.speaker.apply.call_args.args[0]) == ["rs"] * runs
-    assert [problem.kind for problem in keeper.current().problems()] == ["bfd_conflict"] * (not runs)
+    assert [problem.kind for problem in registry.current().problems()] == ["bfd_conflict"] * (not runs)

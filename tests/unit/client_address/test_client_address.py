@@ -78,13 +78,13 @@ def logged() -> Iterator[list[Any]]:
 
 async def test_what_is_missing_is_loaded_and_proven(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
-    assert modules.standing("toa") is Tristate.UNKNOWN
+    assert modules.status_of("toa") is Tristate.UNKNOWN
     await modules.wait_checked()
 
     assert (kernel.attempts, kernel.proofs) == (1, 1)
-    assert modules.standing("toa") is Tristate.YES
+    assert modules.status_of("toa") is Tristate.YES
     assert modules.health() is Tristate.YES
-    assert modules.standing("other") is None
+    assert modules.status_of("other") is None
     assert kernel.changes == 1
 
 
@@ -95,7 +95,7 @@ async def test_a_module_that_does_not_work_is_told_and_counts(
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
 
-    assert modules.standing("toa") is Tristate.NO
+    assert modules.status_of("toa") is Tristate.NO
     (line,) = [each for each in logged if each.get("kind") == "module"]
     assert line["log_level"] == "error"
     assert line["event"].startswith("Module toa: loaded but does not work (toa4 (IPv4 listener)")
@@ -121,10 +121,10 @@ async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleManager, 
     kernel.verdict = Verdict.BROKEN
     before = modules.states
     await until(lambda: modules.states is not before)
-    assert modules.standing("toa") is Tristate.YES  # nothing changed: not proven again
+    assert modules.status_of("toa") is Tristate.YES  # nothing changed: not proven again
     kernel.there["toa"] = LoadedModule("toa", srcversion="2")
 
-    await until(lambda: modules.standing("toa") is Tristate.NO)
+    await until(lambda: modules.status_of("toa") is Tristate.NO)
     assert kernel.proofs == 2
 
 
@@ -145,7 +145,7 @@ async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
 
     kernel.verdict = Verdict.WORKS
     await modules.configure(loaded(WANTED).config)
-    await until(lambda: modules.standing("toa") is Tristate.YES)
+    await until(lambda: modules.status_of("toa") is Tristate.YES)
 
 
 async def test_what_somebody_takes_out_is_loaded_again(modules: ModuleManager, kernel: Kernel) -> None:
@@ -171,7 +171,7 @@ async def test_an_optional_module_does_not_make_the_host_unwell(
     await modules.configure(loaded(WANTED.replace("module toa {", "module toa {\noptional")).config)
     await modules.wait_checked()
 
-    assert modules.standing("toa") is Tristate.NO
+    assert modules.status_of("toa") is Tristate.NO
     assert modules.health() is Tristate.YES
 
 
@@ -186,7 +186,7 @@ async def test_our_own_trouble_changes_nothing(
 
     monkeypatch.setattr(under_test, "inspect", broken)
     await until(lambda: any("a mistake" in each["event"] for each in logged))
-    assert modules.standing("toa") is Tristate.YES
+    assert modules.status_of("toa") is Tristate.YES
 
 
 async def test_without_a_block_nothing_is_known(modules: ModuleManager) -> None:
@@ -194,6 +194,6 @@ async def test_without_a_block_nothing_is_known(modules: ModuleManager) -> None:
     await modules.wait_checked()
     await modules.configure(loaded("global_defs {\n}\n").config)
 
-    assert modules.standing("toa") is None
+    assert modules.status_of("toa") is None
     assert modules.status() == {}
     assert modules.health() is Tristate.YES

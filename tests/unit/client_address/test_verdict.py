@@ -14,7 +14,7 @@ from keepalive_py.client_address.verdict import (
     Trial,
     Verdict,
     evaluate,
-    standing,
+    overall_status,
     summary,
 )
 from keepalive_py.health.eligibility import Tristate
@@ -80,12 +80,12 @@ def results(*verdicts: Verdict, listener: Listener = Listener.V4) -> list[Result
 def test_all_layouts_must_work(
     verdicts: list[Verdict], loaded: bool, stands: Tristate, word: Verdict
 ) -> None:
-    assert standing(results(*verdicts), loaded=loaded) is stands
+    assert overall_status(results(*verdicts), loaded=loaded) is stands
     assert summary(results(*verdicts), loaded=loaded) is word
 
 
 def test_a_dual_stack_listener_is_shown_and_does_not_decide() -> None:
     both = results(Verdict.WORKS) + results(Verdict.BROKEN, listener=Listener.DUAL)
 
-    assert standing(both, loaded=True) is Tristate.YES
+    assert overall_status(both, loaded=True) is Tristate.YES
     assert summary(both, loaded=True) is Verdict.WORKS

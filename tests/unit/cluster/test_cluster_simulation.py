@@ -3,7 +3,7 @@
 import pytest
 from lab.cluster_simulation import simulate
 
-from keepalive_py.cluster import ledger, maintenance, registrations
+from keepalive_py.cluster import maintenance, order_log, registrations
 from keepalive_py.cluster.decisions import orders, turns
 from keepalive_py.pools import lapses
 
@@ -24,16 +24,16 @@ def remove_all_lapsed(patch):
 
 
 def identify_versions_by_the_counter_of_etcd(patch):
-    parse, following = ledger.Ledger._parse, turns.following
+    parse, following = order_log.OrderLog._parse, turns.following
     patch.setattr(
-        ledger.Ledger, "_parse", lambda *a: [each for each in parse(*a) if each[0] != "configuration"]
+        order_log.OrderLog, "_parse", lambda *a: [each for each in parse(*a) if each[0] != "configuration"]
     )
     patch.setattr(turns, "following", lambda newest, _, draft: following(newest, [], draft))
     patch.setattr(turns.Identity, "matches", lambda self, other: self.number >= other.number)
 
 
 def believe_a_restored_etcd(patch):
-    patch.setattr(ledger, "decide", lambda _, *rest: orders.decide(None, *rest))
+    patch.setattr(order_log, "decide", lambda _, *rest: orders.decide(None, *rest))
 
 
 def ignore_the_holder(patch):

@@ -8,7 +8,7 @@ from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.problem import Severity
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 CONFIG = """global_defs {;script_user root;}
 vrrp_instance V {;interface lo;virtual_router_id 7;unicast_peer {;127.0.0.2;};virtual_ipaddress {;192.0.2.1;}
@@ -32,7 +32,7 @@ async def running(tmp_path, short_back_off):
 
 
 def problems():
-    return {each.kind: each for each in keeper.current().problems()}
+    return {each.kind: each for each in registry.current().problems()}
 
 
 async def test_a_missing_key_is_critical_until_it_is_there(running, tmp_path):

@@ -132,7 +132,7 @@ def test_only_the_clients_that_a_list_newly_denies_are_barred():
     web, tls = old.blocks
     changes = compare(old, with_list(*CLIENTS[:2]), {web: CLIENTS, tls: CLIENTS})
     assert (changes.services, changes.access_lists) == ({web, tls}, {web})
-    assert {key: list(barred) for key, barred in changes.barred.items()} == {web: [CLIENTS[1]]}
+    assert {key: list(denied) for key, denied in changes.denied.items()} == {web: [CLIENTS[1]]}
 
 
 # ---------------------------------------------------------------- the view of a service

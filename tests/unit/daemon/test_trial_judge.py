@@ -175,8 +175,8 @@ def test_a_lost_quorum_names_the_failing_check():
 
 @pytest.mark.parametrize(("denied", "fails"), [(0, False), (2, False), (3, True)])
 def test_an_access_list_may_deny_half_of_the_clients(denied, fails):
-    barred = dict.fromkeys(CLIENTS[:denied], "the list has it")
-    after = node(replace(GOOD, clients=frozenset(CLIENTS), barred=barred, has_new_access_list=True))
+    reasons = dict.fromkeys(CLIENTS[:denied], "the list has it")
+    after = node(replace(GOOD, clients=frozenset(CLIENTS), denied=reasons, has_new_access_list=True))
     judgement = judge_change(node(GOOD), after)
     assert [problem.kind for problem in judgement.failures] == ["clients_denied"] * fails
     assert len(judgement.failures + judgement.unverified) == bool(denied)

@@ -78,7 +78,7 @@ def listed(tmp_path, monkeypatch):
     ],
 )
 def test_a_connection_counts_if_its_service_bars_its_client(listed, policies, client, port, is_found):
-    barred = connections.BarredConnections(policies, client_sets([], [read_range("10.1.0.0/24")]))
+    barred = connections.DeniedConnections(policies, client_sets([], [read_range("10.1.0.0/24")]))
     listed((client, port))
     barred.search(TIMEOUT)
     assert barred.may_exist == is_found
@@ -89,7 +89,7 @@ def test_a_connection_counts_if_its_service_bars_its_client(listed, policies, cl
 
 def test_connections_that_are_too_many_to_read_have_to_expire(listed, monkeypatch):
     monkeypatch.setattr(connections, "MAX_READING_TIME", 0)
-    barred = connections.BarredConnections({at_port(80): DENYING}, client_sets([], EVERYBODY.values()))
+    barred = connections.DeniedConnections({at_port(80): DENYING}, client_sets([], EVERYBODY.values()))
     listed(*[("10.1.0.1", 81)] * 100)
     barred.search(TIMEOUT)
     assert barred.may_exist

@@ -14,7 +14,7 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane import flows
 from keepalive_py.dataplane.capacity import component, entries, growth, kernel
-from keepalive_py.dataplane.capacity.surveys import SurveySchedule
+from keepalive_py.dataplane.capacity.scan_schedule import ScanSchedule
 from keepalive_py.dataplane.session_rules.timeouts import TCP_DEFAULTS
 from keepalive_py.kernel import conntrack
 from keepalive_py.kernel.codecs.conntrack import ASSURED, OFFLOADED, TCP_STATES, Flow, decode, decode_details
@@ -24,7 +24,7 @@ from keepalive_py.plan.fwmarks import NO_MARKS
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.owners import Owners
 from keepalive_py.sessions.port_usage import AddressUsage
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 TCP, UDP = 6, 17
 CLIENT, VIRTUAL, LOCAL_ADDRESS, SERVER = (
@@ -107,7 +107,7 @@ class Node:
 
 @pytest.fixture
 async def node(monkeypatch):
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         made = Node()
 
         async def at_no_cost(namespace, work):
@@ -253,7 +253,7 @@ async def test_replaced_entries_are_no_dropped_connections(node):
     assert "replacing" in problem.evidence
     assert len(node.table) == 100
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 0}
-    assert keeper.current().overload == keeper.Overload()
+    assert registry.current().overload == registry.Overload()
 
 
 async def test_dropped_connections_are_critical_for_five_seconds(node):
@@ -262,9 +262,9 @@ async def test_dropped_connections_are_critical_for_five_seconds(node):
     node.failures["drop"] = 7
     severities = [(await node.tick())["conntrack_full"].severity.value for _ in range(5)]
     assert severities == ["critical"] * 5
-    assert keeper.current().overload.concerns(SERVER, 1)
+    assert registry.current().overload.concerns(SERVER, 1)
     assert (await node.tick())["conntrack_full"].severity.value == "warning"
-    assert not keeper.current().overload.concerns(SERVER, 1)
+    assert not registry.current().overload.concerns(SERVER, 1)
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 7, "local_ports": 0}
     assert len(node.table) == 100
 
@@ -313,7 +313,7 @@ async def test_drops_in_a_range_that_no_sample_shows_are_counted_and_concern_onl
     assert "100% of its ports" in problem.evidence
     assert f"below 1024; {WEB} has 100% of them" in problem.evidence
     assert node.capacity.status()["dropped_connections"] == {"conntrack": 0, "local_ports": 3}
-    assert keeper.current().overload == keeper.Overload(False, frozenset({(SERVER, 7000)}))
+    assert registry.current().overload == registry.Overload(False, frozenset({(SERVER, 7000)}))
     assert node.capacity.port_usage()["full"][0]["busiest_sessions"] == 511
 
 
@@ -328,7 +328,7 @@ async def test_drops_just_before_a_remedy_are_counted(node):
 
 
 async def test_ports_that_fill_quickly_get_relief_without_a_count_of_all_entries(node, monkeypatch):
-    monkeypatch.setattr(kernel, "survey_all", lambda _: pytest.fail("the ports run out meanwhile"))
+    monkeypatch.setattr(kernel, "scan_all", lambda _: pytest.fail("the ports run out meanwhile"))
     monkeypatch.setattr(sessions, "_sweep", lambda family: None)
     node.limit = 1_000_000
     node.add(54_000, UDP, 53, "", 200)
@@ -340,7 +340,7 @@ async def test_ports_that_fill_quickly_get_relief_without_a_count_of_all_entries
 
 
 def test_a_sample_is_urgent_when_the_new_entries_can_have_crowded_a_range():
-    schedule = SurveySchedule()
+    schedule = ScanSchedule()
     schedule.note_sample(100, cost=0.1, entries=80_000, used_ports=40_000)
     assert not schedule.may_run_out_of_ports(90_000)
     assert schedule.may_run_out_of_ports(92_000)
@@ -349,19 +349,19 @@ def test_a_sample_is_urgent_when_the_new_entries_can_have_crowded_a_range():
 
 
 def test_a_reading_is_followed_by_a_pause_in_proportion_to_its_cost():
-    schedule = SurveySchedule()
+    schedule = ScanSchedule()
     assert schedule.is_sample_due(0, 0, is_urgent=False)
     schedule.note_sample(100, cost=0.1, entries=5000)
     for entries_now, is_urgent, pause in ((5000, False, 50), (7000, False, 5), (5000, True, 0.4)):
         assert not schedule.is_sample_due(100 + 0.99 * pause, entries_now, is_urgent=is_urgent)
         assert schedule.is_sample_due(100 + 1.01 * pause, entries_now, is_urgent=is_urgent)
-    schedule.note_exact_survey(100, cost=2)
+    schedule.note_exact_scan(100, cost=2)
     for is_urgent, pause in ((False, 40), (True, 8)):
-        assert not schedule.is_exact_survey_due(99 + pause, is_urgent=is_urgent)
-        assert schedule.is_exact_survey_due(100 + pause, is_urgent=is_urgent)
+        assert not schedule.is_exact_scan_due(99 + pause, is_urgent=is_urgent)
+        assert schedule.is_exact_scan_due(100 + pause, is_urgent=is_urgent)
     schedule.forget()
     assert schedule.is_sample_due(100, 5000, is_urgent=False)
-    assert schedule.is_exact_survey_due(100, is_urgent=False)
+    assert schedule.is_exact_scan_due(100, is_urgent=False)
 
 
 @pytest.mark.parametrize(
@@ -414,7 +414,7 @@ def test_a_sample_has_one_entry_in_a_hundred_within_bounds(monkeypatch, count, s
     sizes = []
     monkeypatch.setattr(sessions, "conntrack_entries", lambda: (count, 10**7))
     monkeypatch.setattr(sessions, "sample_entries", lambda size, must_sweep: sizes.append(size) or ([], 2.0))
-    assert kernel.survey_sample(entries.Classifier(None, {}, frozenset())).table.limit == 10**7
+    assert kernel.scan_sample(entries.Classifier(None, {}, frozenset())).table.limit == 10**7
     assert sizes == [size]
 
 
@@ -425,7 +425,7 @@ def test_expired_entries_are_freed_before_a_table_counts_as_under_pressure(monke
     monkeypatch.setattr(
         sessions, "sample_entries", lambda _, must_sweep: sweeps.append(must_sweep) or ([], 2.0)
     )
-    kernel.survey_sample(entries.Classifier(None, {}, frozenset()))
+    kernel.scan_sample(entries.Classifier(None, {}, frozenset()))
     assert sweeps == [is_swept]
 
 
@@ -490,7 +490,7 @@ async def test_without_local_addresses_the_entries_are_read_only_in_a_half_full_
     await node.configure(services=service(method="NAT"))
     node.add(count, TCP, 80, "ESTABLISHED", 1000)
     await node.tick()
-    assert (node.capacity._survey is not None) == is_read
+    assert (node.capacity._scan is not None) == is_read
 
 
 async def test_ended_connections_are_a_problem_for_two_minutes(virtual_clock, node):

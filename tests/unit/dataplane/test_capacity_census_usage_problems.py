@@ -5,11 +5,11 @@ from ipaddress import ip_address
 import pytest
 
 from keepalive_py.dataplane.capacity import problems
-from keepalive_py.dataplane.capacity.census import Census, count_entries
+from keepalive_py.dataplane.capacity.counts import Counts, count_entries
 from keepalive_py.dataplane.capacity.entries import Entry, Kind, PortRange
+from keepalive_py.dataplane.capacity.eviction import Shortening
 from keepalive_py.dataplane.capacity.problems import Shortage
-from keepalive_py.dataplane.capacity.relief import Shortening
-from keepalive_py.dataplane.capacity.surveys import SurveySchedule, has_crowded_ports
+from keepalive_py.dataplane.capacity.scan_schedule import ScanSchedule, has_crowded_ports
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend, Usage
 from keepalive_py.sessions.port_usage import AddressUsage
 
@@ -53,18 +53,18 @@ def test_each_entry_is_counted_once_by_its_owner_and_kind():
         1,
         3,
     )
-    holding = table.holdings[WEB]
-    assert (holding.entries, holding.transient, holding.established) == (6, {7: 2}, {9: 3})
+    service_usage = table.by_service[WEB]
+    assert (service_usage.entries, service_usage.transient, service_usage.established) == (6, {7: 2}, {9: 3})
     assert table.largest_user() == (WEB, 6)
-    assert Census(limit=0, used=5).ratio == 0
+    assert Counts(limit=0, used=5).ratio == 0
 
 
 @pytest.mark.parametrize(
     ("count", "scale", "total"), [(1, 2.25, 2), (3, 1.25, 4), (4, 2.5, 10), (7, 100.0, 700)]
 )
 def test_a_sample_is_scaled_and_says_nothing_about_privileged_ports(count, scale, total):
-    survey = count_entries([Entry(WEB, ports=ports())] * count, 1000, scale)
-    assert (survey.table.used, survey.ports[ports()].used, survey.is_exact) == (total, total, False)
+    scan = count_entries([Entry(WEB, ports=ports())] * count, 1000, scale)
+    assert (scan.table.used, scan.ports[ports()].used, scan.is_exact) == (total, total, False)
     assert count_entries([Entry(WEB, ports=ports(size=511))], 1000, scale).ports == {}
 
 
@@ -132,8 +132,8 @@ def test_a_counter_is_compared_with_the_reading_before(counts, increase):
 
 @pytest.mark.parametrize(("entries", "is_due"), [(5000, False), (6289, False), (6290, True), (3710, True)])
 def test_a_sample_is_due_every_ten_seconds_or_when_a_fiftieth_of_the_ports_has_changed(entries, is_due):
-    schedule = SurveySchedule()
-    assert schedule.is_exact_survey_due(0, is_urgent=False)
+    schedule = ScanSchedule()
+    assert schedule.is_exact_scan_due(0, is_urgent=False)
     schedule.note_sample(100, cost=0, entries=5000)
     assert schedule.is_sample_due(109.5, entries, is_urgent=False) == is_due
     assert schedule.is_sample_due(110, entries, is_urgent=False)
@@ -191,10 +191,10 @@ def test_the_drops_of_the_table_are_those_that_lacking_ports_do_not_explain(
     assert problems.count_table_drops(trend_of(earlier, later)) == drops
 
 
-@pytest.mark.parametrize("survey", [None, count_entries([], 100)])
-def test_a_level_table_without_known_users_has_only_the_forecast(survey):
+@pytest.mark.parametrize("scan", [None, count_entries([], 100)])
+def test_a_level_table_without_known_users_has_only_the_forecast(scan):
     trend = trend_of(Usage(85, 100))
-    (problem,) = problems.table_problems(shortage_after(CONNTRACK, trend), 2000, trend, survey, "a remedy")
+    (problem,) = problems.table_problems(shortage_after(CONNTRACK, trend), 2000, trend, scan, "a remedy")
     assert problem.evidence == f"85 of at most 100 entries; from 90% {FORECAST}"
 
 
@@ -217,12 +217,12 @@ def test_which_local_addresses_have_a_problem(used, dropped, severities):
 
 
 def test_shorter_timeouts_are_forecast_only_where_there_is_a_survey():
-    survey = count_entries([Entry(WEB, ports=ports(size=100))] * 85, 1000)
-    trend = trend_of(Usage(addresses=survey.addresses()))
+    scan = count_entries([Entry(WEB, ports=ports(size=100))] * 85, 1000)
+    trend = trend_of(Usage(addresses=scan.addresses()))
     shortage = shortage_after(PORTS, trend)
-    (with_survey,) = problems.port_problems(shortage, 2000, trend, survey)
+    (with_scan,) = problems.port_problems(shortage, 2000, trend, scan)
     (without,) = problems.port_problems(shortage, 2000, trend, None)
-    assert with_survey.evidence == f"{without.evidence}; web has 100% of them; from 85% {FORECAST}"
+    assert with_scan.evidence == f"{without.evidence}; web has 100% of them; from 85% {FORECAST}"
 
 
 def test_what_a_service_pays_is_told_with_the_remedy_of_its_resource():

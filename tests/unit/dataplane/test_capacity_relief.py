@@ -5,9 +5,9 @@ from ipaddress import ip_address
 
 import pytest
 
-from keepalive_py.dataplane.capacity.census import count_entries
+from keepalive_py.dataplane.capacity.counts import count_entries
 from keepalive_py.dataplane.capacity.entries import Entry, Kind, PortRange
-from keepalive_py.dataplane.capacity.relief import Relief, Shortening, choose_reliefs, relax, tighten
+from keepalive_py.dataplane.capacity.eviction import Eviction, Shortening, choose_evictions, relax, tighten
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 
@@ -34,12 +34,12 @@ def foreign(count, *, is_replaceable):
 
 
 def choose(entries, *, drops=False, idle_time=900, limit=LIMIT, scale=1.0):
-    survey = count_entries(entries, limit, scale)
-    return choose_reliefs(survey, table_drops=drops, port_drops=drops, established_idle_time=idle_time)
+    scan = count_entries(entries, limit, scale)
+    return choose_evictions(scan, table_drops=drops, port_drops=drops, established_idle_time=idle_time)
 
 
 def shorten(seconds, *services, ports=None):
-    return [Relief(frozenset(services), Kind.TRANSIENT, seconds, ports)]
+    return [Eviction(frozenset(services), Kind.TRANSIENT, seconds, ports)]
 
 
 def test_nothing_happens_while_there_is_room():
@@ -84,14 +84,14 @@ def test_established_connections_end_only_for_dropped_ones_and_the_idlest_first(
     entries += established(DATABASE, 88, 1000)
     assert choose(entries) == []
     assert choose(entries, drops=True) == [
-        Relief(frozenset({DATABASE}), Kind.ESTABLISHED, HOUR - 1, None, 10)
+        Eviction(frozenset({DATABASE}), Kind.ESTABLISHED, HOUR - 1, None, 10)
     ]
 
 
 def test_services_that_fill_a_table_together_pay_together_and_a_small_one_is_spared():
     entries = established(WEB, 45, HOUR) + established(DATABASE, 45, HOUR) + established(DNS, 10, 2 * HOUR)
-    relief = Relief(frozenset({WEB, DATABASE}), Kind.ESTABLISHED, HOUR - 1, max_count=10)
-    assert choose(entries, drops=True) == [relief]
+    eviction = Eviction(frozenset({WEB, DATABASE}), Kind.ESTABLISHED, HOUR - 1, max_count=10)
+    assert choose(entries, drops=True) == [eviction]
 
 
 @pytest.mark.parametrize(
@@ -145,19 +145,19 @@ def test_the_kernel_replaces_no_entry_to_get_a_port():
 @pytest.mark.parametrize(("own", "other", "ends"), [(95, 50, True), (94, 50, False), (96, 100, False)])
 def test_drops_end_connections_only_in_the_range_that_is_exhausted(own, other, ends):
     entries = established(DATABASE, own, HOUR, ports=RANGE) + transient(DNS, other, 0, ports=OTHER_RANGE)
-    expected = [Relief(frozenset({DATABASE}), Kind.ESTABLISHED, HOUR - 1, RANGE, 10)] if ends else []
+    expected = [Eviction(frozenset({DATABASE}), Kind.ESTABLISHED, HOUR - 1, RANGE, 10)] if ends else []
     assert choose(entries, drops=True, limit=10_000) == expected
 
 
 def test_a_remedy_covers_only_its_own_entries():
-    (relief,) = shorten(15, WEB, ports=RANGE)
+    (eviction,) = shorten(15, WEB, ports=RANGE)
     entry = Entry(WEB, Kind.TRANSIENT, 16, ports=RANGE)
-    assert relief.covers(entry)
-    assert relief._replace(ports=None).covers(entry)
+    assert eviction.covers(entry)
+    assert eviction._replace(ports=None).covers(entry)
     changes = {"service": None, "kind": Kind.ESTABLISHED, "idle_time": 15, "ports": OTHER_RANGE}
     for name, value in changes.items():
-        assert not relief.covers(entry._replace(**{name: value})), name
-    assert not relief.covers(entry._replace(service=DNS))
+        assert not eviction.covers(entry._replace(**{name: value})), name
+    assert not eviction.covers(entry._replace(service=DNS))
 
 
 @pytest.mark.parametrize("seed", range(200))
@@ -171,8 +171,8 @@ def test_any_remedy_frees_a_tenth_and_spares_what_is_protected(seed):
         entries += [entry] * chance.randrange(1, 70)
     entries = entries[:LIMIT]
     drops = chance.random() < 0.5
-    for relief in choose(entries, drops=drops):
-        covered = list(filter(relief.covers, entries))
+    for eviction in choose(entries, drops=drops):
+        covered = list(filter(eviction.covers, entries))
         assert len(covered) >= 10
         for entry in covered:
             assert entry.service is not None
@@ -187,15 +187,15 @@ def test_a_remedy_never_lengthens_a_timeout():
         WEB: Shortening(15, 210, for_ports=True),
         DNS: Shortening(30, 210, for_ports=False),
     }
-    assert tighten({}, [Relief(frozenset({DATABASE}), Kind.ESTABLISHED, 900)], now=0) == {}
+    assert tighten({}, [Eviction(frozenset({DATABASE}), Kind.ESTABLISHED, 900)], now=0) == {}
 
 
 @pytest.mark.parametrize(("count", "seconds"), [(4, None), (5, 60), (20, 60), (21, 30), (40, 30), (41, 15)])
 def test_a_timeout_gets_as_long_as_there_is_room_for(count, seconds):
-    survey = count_entries(transient(DNS, count, 0), LIMIT)
+    scan = count_entries(transient(DNS, count, 0), LIMIT)
     before = {DNS: Shortening(15, 100, for_ports=False)}
-    assert relax(before, survey, USUAL, now=99) == before
-    after = relax(before, survey, USUAL, now=100)
+    assert relax(before, scan, USUAL, now=99) == before
+    after = relax(before, scan, USUAL, now=100)
     if seconds is None:
         assert after == {}
     else:
@@ -203,14 +203,14 @@ def test_a_timeout_gets_as_long_as_there_is_room_for(count, seconds):
 
 
 def test_two_services_do_not_count_on_the_same_room():
-    survey = count_entries(transient(WEB, 25, 0) + transient(DATABASE, 25, 0), LIMIT)
+    scan = count_entries(transient(WEB, 25, 0) + transient(DATABASE, 25, 0), LIMIT)
     before = dict.fromkeys((WEB, DATABASE), Shortening(30, 0, for_ports=False))
-    assert relax(before, survey, USUAL, now=0) == {DATABASE: before[DATABASE]}
+    assert relax(before, scan, USUAL, now=0) == {DATABASE: before[DATABASE]}
 
 
 def test_a_service_that_has_become_small_stops_paying_in_a_full_table():
-    survey = count_entries(foreign(95, is_replaceable=False) + transient(WEB, 2, 0), LIMIT)
-    assert relax({WEB: Shortening(15, 0, for_ports=False)}, survey, USUAL, now=0) == {}
+    scan = count_entries(foreign(95, is_replaceable=False) + transient(WEB, 2, 0), LIMIT)
+    assert relax({WEB: Shortening(15, 0, for_ports=False)}, scan, USUAL, now=0) == {}
 
 
 def test_a_timeout_that_was_shortened_for_ports_waits_for_room_among_them():
@@ -223,12 +223,12 @@ def test_a_timeout_that_was_shortened_for_ports_waits_for_room_among_them():
 @pytest.mark.parametrize(("idle", "payers"), [(5, {WEB, DATABASE}), (4, None)])
 def test_a_service_with_a_tenth_of_idle_connections_is_among_the_causes(idle, payers):
     entries = established(WEB, idle, HOUR) + established(WEB, 50 - idle, 0) + established(DATABASE, 45, HOUR)
-    assert [relief.services for relief in choose(entries, drops=True)] == ([payers] if payers else [])
+    assert [eviction.services for eviction in choose(entries, drops=True)] == ([payers] if payers else [])
 
 
 def test_the_largest_service_pays_alone_if_it_holds_more_than_half():
-    (relief,) = choose(established(WEB, 49, HOUR) + established(DATABASE, 51, HOUR), drops=True)
-    assert relief.services == {DATABASE}
+    (eviction,) = choose(established(WEB, 49, HOUR) + established(DATABASE, 51, HOUR), drops=True)
+    assert eviction.services == {DATABASE}
 
 
 def test_connections_that_are_just_not_idle_enough_do_not_fill_up_a_remedy():
@@ -237,7 +237,7 @@ def test_connections_that_are_just_not_idle_enough_do_not_fill_up_a_remedy():
 
 
 def test_one_remedy_or_timeout_that_is_left_alone_does_not_hide_the_next():
-    ending = Relief(frozenset({DATABASE}), Kind.ESTABLISHED, 900)
+    ending = Eviction(frozenset({DATABASE}), Kind.ESTABLISHED, 900)
     assert list(tighten({}, [ending, *shorten(15, WEB)], now=0)) == [WEB]
     before = {WEB: Shortening(15, 100, for_ports=False), DNS: Shortening(15, 0, for_ports=False)}
     assert list(relax(before, count_entries([], LIMIT), USUAL, now=50)) == [WEB]
@@ -245,5 +245,5 @@ def test_one_remedy_or_timeout_that_is_left_alone_does_not_hide_the_next():
 
 @pytest.mark.parametrize(("count", "is_shortened"), [(9, False), (10, True)])
 def test_in_a_full_table_a_service_stays_shortened_if_it_would_add_a_tenth(count, is_shortened):
-    survey = count_entries(foreign(85, is_replaceable=False) + transient(WEB, count, 0), LIMIT)
-    assert bool(relax({WEB: Shortening(30, 0, for_ports=False)}, survey, {WEB: 60}, now=0)) == is_shortened
+    scan = count_entries(foreign(85, is_replaceable=False) + transient(WEB, count, 0), LIMIT)
+    assert bool(relax({WEB: Shortening(30, 0, for_ports=False)}, scan, {WEB: 60}, now=0)) == is_shortened

@@ -48,7 +48,7 @@ from keepalive_py.plan.steps import (
 )
 from keepalive_py.plan.table import Destination, Service, ServiceEntry, ServiceKey
 from keepalive_py.sessions.replication.component import SessionReplicator
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.system.state_directory import StateDirectory
 
 KEY = ServiceKey(Family.INET, Protocol.TCP, Endpoint(ip_address("192.0.2.1"), 80))
@@ -380,7 +380,7 @@ async def test_an_option_that_cannot_be_inserted_is_a_problem_of_the_inserter(mo
     monkeypatch.setattr(InsertProgram, "update", refuse)
     inserter = OptionInserter("ipvs", StateDirectory(""))
     await inserter.prepare(loaded(NEEDS_MORE).config)
-    (problem,) = keeper.current().problems()
+    (problem,) = registry.current().problems()
     await inserter.close(keep_table=True)
     assert (problem.kind, problem.evidence.endswith("no eBPF")) == ("toa_not_inserted", True)
 
@@ -458,7 +458,7 @@ async def test_capacity_needs_no_conntrack_and_no_module_parameter(monkeypatch):
     monkeypatch.setattr(table_sizes, "read_sizes", lambda **_: table_sizes.Sizes(0, 4096, 0, 65536, 16384))
     sizes = table_sizes.TableSizes(patched_kernel.NAME)
     await sizes.configure(loaded("global_defs {\nexpected_sessions 1000000\n}\n" + NEEDS_MORE).config)
-    (problem,) = keeper.current().problems()
+    (problem,) = registry.current().problems()
     await sizes.close(keep_table=False)
     assert "CONFIG_IP_VS_TAB_BITS=20" in problem.remedy
 

@@ -11,7 +11,7 @@ from keepalive_py.config.model import NotifyFifo
 from keepalive_py.config.schema.value_types import Script
 from keepalive_py.notify.fifo import Fifo
 from keepalive_py.notify.kept_fifo import KeptFifo
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 
 @pytest.mark.parametrize("failure", ["", "exit status 1"])
@@ -31,7 +31,7 @@ async def test_a_busy_reader_gets_no_rival_and_a_dead_one_a_successor(tmp_path, 
     kept.write("FAULT\n")
     kept.repair()
     assert len(starts) == 1
-    assert [each.kind for each in keeper.current().held() if each.where == path] == ["fifo_unread"]
+    assert [each.kind for each in registry.current().held() if each.where == path] == ["fifo_unread"]
 
     await reader.communicate(b"\n")
     kept.repair()

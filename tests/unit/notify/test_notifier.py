@@ -22,7 +22,7 @@ from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.notify import notifier as notifier_module
 from keepalive_py.notify.notifier import Notifier
 from keepalive_py.notify.scripts import MAX_QUEUED_SCRIPTS, MAX_RUNNING, LaunchFailed
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.accounts import Account
 
 READER = Script(argv=("/bin/cat",), command="/bin/cat")
@@ -81,22 +81,22 @@ async def test_a_failed_reader_starts_again_only_if_it_is_still_safe(
     await notifier.prepare(config(notify_fifo=NotifyFifo(path=str(tmp_path / "fifo"), script=READER)))
     started[0].failure = "exit status 1"
     started[0].ended()
-    await until(lambda: "Unsafe permissions" in keeper.current().problems()[0].evidence)
+    await until(lambda: "Unsafe permissions" in registry.current().problems()[0].evidence)
     assert len(started) == 1
     objections.clear()
     await until(lambda: len(started) == 2)
     await notifier.prepare(config())
-    assert keeper.current().problems() == []
+    assert registry.current().problems() == []
 
 
 async def test_a_full_fifo_is_one_problem_until_it_is_read(notifier, said, tmp_path, short_back_off):
     await notifier.prepare(config(notify_fifo=NotifyFifo(path=str(tmp_path / "fifo"))))
     for _ in range(3000):  # more than a pipe holds
         notifier.write_vrrp_line("x" * 99)
-    assert ([each.kind for each in keeper.current().problems()], len(said)) == (["fifo_full"], 1)
+    assert ([each.kind for each in registry.current().problems()], len(said)) == (["fifo_full"], 1)
     assert notifier.status()["fifo_lines_lost"] > 0
     os.read(next(iter(notifier.fifos.values())).fifo.descriptor, 1 << 20)
-    await until(lambda: not keeper.current().problems())
+    await until(lambda: not registry.current().problems())
     await notifier.close(keep_table=False)
 
 

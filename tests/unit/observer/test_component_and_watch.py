@@ -16,7 +16,7 @@ from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Target, names_of
 from keepalive_py.observer.totals import service_keys
 from keepalive_py.observer.watch import Pools
-from keepalive_py.system import keeper, pacing
+from keepalive_py.system import pacing, registry
 
 
 def service(hosts=(1, 2), keyword="redispatch", number=1, method="NAT"):
@@ -54,7 +54,7 @@ class Node:
 
     async def problems(self, after):
         await self.clock.advance(after)
-        held = [problem for owner in keeper.current().owners() for problem in owner.problems]
+        held = [problem for owner in registry.current().owners() for problem in owner.problems]
         return [(problem.kind, problem.evidence or problem.remedy) for problem in held]
 
     def thread_time(self):
@@ -105,7 +105,7 @@ async def node(virtual_clock, monkeypatch):
     monkeypatch.setattr(
         component, "ROUTINE", pacing.Budget(pacing.ROUTINE.share)
     )  # without other tests' jobs
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         node = Node(virtual_clock)
         monkeypatch.setattr(component, "time", node)
         yield node

@@ -14,7 +14,7 @@ from keepalive_py.observer.detector import TRANSITIONS, FailureDetector, Stage, 
 from keepalive_py.observer.source import Counts
 from keepalive_py.observer.targets import Members, Target, names_of
 from keepalive_py.observer.watch import Pools, Watch
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 REFUSED = Failed(Reason.REFUSED)
 POLL_INTERVAL = 0.05
@@ -173,9 +173,9 @@ def test_a_paused_server_returns_to_make_room_for_a_dead_one():
 @pytest.mark.parametrize(
     ("overload", "probed"),
     [
-        (keeper.Overload(), {"10.0.0.1", "10.0.0.2"}),
-        (keeper.Overload(is_table_full=True), set()),
-        (keeper.Overload(servers_without_ports=frozenset({(bytes([10, 0, 0, 1]), 80)})), {"10.0.0.2"}),
+        (registry.Overload(), {"10.0.0.1", "10.0.0.2"}),
+        (registry.Overload(is_table_full=True), set()),
+        (registry.Overload(servers_without_ports=frozenset({(bytes([10, 0, 0, 1]), 80)})), {"10.0.0.2"}),
     ],
 )
 async def test_no_server_is_suspected_whose_clients_this_node_drops(overload, probed):
@@ -192,8 +192,8 @@ async def test_no_server_is_suspected_whose_clients_this_node_drops(overload, pr
             connected.add(str(target.server))
             return PASSED
 
-    with keeper.Keeper().use():
-        keeper.current().overload = overload
+    with registry.ProblemRegistry().use():
+        registry.current().overload = overload
         watch = Watch(Source(), Pools(lambda: [pool.service], lambda *_: None, None), lambda: None)
         watch.configure(Members([pool.service]), sees_all_answers=True)
         await watch.poll()

@@ -24,7 +24,7 @@ from keepalive_py.observer import kernel_source, rules
 from keepalive_py.observer.kernel_source import KernelSource
 from keepalive_py.observer.source import Reading
 from keepalive_py.observer.targets import Members, Target, Way, names_of
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.wire import probes
 
 VIP, SERVER, CLIENT, STRANGER = "192.0.2.1", "10.0.0.1", "198.51.100.7", "198.51.100.8"
@@ -153,7 +153,7 @@ async def node(monkeypatch):
     }
     for name, value in replacements.items():
         monkeypatch.setattr(kernel_source, name, value)
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         yield node
         await node.source.close()
     assert (node.table.objects.chains, node.heartbeats) == ({}, [])
@@ -435,7 +435,7 @@ async def test_a_heartbeat_that_is_not_heard_is_an_error_unless_something_else_e
     for owner, name, value in (
         (node.table, "repair", lambda: True),
         (kernel_source, "is_conntrack_full", lambda: True),
-        (keeper.current(), "overload", keeper.Overload(is_table_full=True)),
+        (registry.current(), "overload", registry.Overload(is_table_full=True)),
     ):
         with monkeypatch.context() as patch:
             patch.setattr(owner, name, value)

@@ -21,7 +21,7 @@ from keepalive_py.kernel_resources import DISCARD_PORT, POSTROUTING, PREROUTING,
 from keepalive_py.observer import relay as module
 from keepalive_py.observer.relay import MISSED, Relay
 from keepalive_py.observer.relay_flows import Segment
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 
 IPV4 = ("10.0.0.254", "10.0.0.1", "192.0.2.1")  # this node, the server, and the virtual address
 IPV6 = ("fd00::fe", "fd00::1", "2001:db8::1")
@@ -135,7 +135,7 @@ async def node(monkeypatch):
     for name, value in replacements.items():
         monkeypatch.setattr(module, name, value)
     node.table.owner_flags = None
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         yield node
         await node.relay.close(keep_table=True)
     assert (node.table.objects.chains, node.sockets, node.relay.problems()) == ({}, [], [])

@@ -109,6 +109,6 @@ async def test_a_finding_survives_a_reload_without_a_new_suspicion(node):
 async def test_counters_that_the_kernel_lacks_are_zero(node):
     (key,) = service_keys(node.service.vs, loaded(CONFIG).config)
     target = Target(*next(names_of(node.service, node.server.rs)))
-    for barred in ({}, {"another service": 5}):
-        await node.totals.update(Reading({key: 100 + 10 * (1 + len(barred))}, {target: 7}, {}), barred)
+    for denied in ({}, {"another service": 5}):
+        await node.totals.update(Reading({key: 100 + 10 * (1 + len(denied))}, {target: 7}, {}), denied)
     assert (node.totals.completed[node.server], node.totals.lost) == (0, {node.service: (10, 0)})

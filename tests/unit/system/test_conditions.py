@@ -8,7 +8,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from keepalive_py.problem import Problem
-from keepalive_py.system import keeper, log
+from keepalive_py.system import log, registry
 from keepalive_py.system.conditions import Condition
 
 FAILURE = Problem("file_unusable", "cannot read it", "key")
@@ -27,7 +27,7 @@ class Job:
 
 
 def shown():
-    return [str(each) for each in keeper.current().problems()]
+    return [str(each) for each in registry.current().problems()]
 
 
 async def test_a_failure_is_held_logged_once_and_retried_until_it_works(virtual_clock):
@@ -84,7 +84,7 @@ async def test_a_retry_ends_with_its_reason(virtual_clock):
 
 
 def test_a_guarded_exception_is_a_problem_of_its_own_daemon():
-    other = keeper.Keeper()
+    other = registry.ProblemRegistry()
     with other.use(), log.guard("the table"):
         raise KeyError
     assert [(each.kind, each.where) for each in other.problems()] == [("internal_error", "the table")]

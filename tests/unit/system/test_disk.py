@@ -17,7 +17,7 @@ from keepalive_py.health.override import Action, Override
 from keepalive_py.kernel.address_ownership import Ownership
 from keepalive_py.net import parse_address
 from keepalive_py.node.drains import ALL, Drain, Drains
-from keepalive_py.system import disk, keeper, log_handlers
+from keepalive_py.system import disk, log_handlers, registry
 from keepalive_py.system.log_handlers import LogFile, LogLine
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.track_file import Watch
@@ -26,8 +26,8 @@ PATIENCE = 30.0  # s; a limit, not a wait
 
 
 @pytest.fixture(autouse=True)
-def own_keeper():
-    with keeper.Keeper().use():
+def own_registry():
+    with registry.ProblemRegistry().use():
         yield
 
 
@@ -59,7 +59,7 @@ async def until(condition):
 
 
 def problems():
-    return [(each.kind, each.where) for each in keeper.current().held()]
+    return [(each.kind, each.where) for each in registry.current().held()]
 
 
 async def test_a_stalled_path_is_a_problem_until_it_answers_and_holds_no_other():

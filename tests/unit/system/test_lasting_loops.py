@@ -3,7 +3,7 @@
 import asyncio
 
 from keepalive_py.problem import Problem
-from keepalive_py.system import keeper, tasks
+from keepalive_py.system import registry, tasks
 from keepalive_py.system.conditions import Condition
 
 FAILURE = Problem("file_not_written", "cannot be written")
@@ -28,16 +28,16 @@ async def test_a_loop_begins_anew(monkeypatch):
     async def work():
         attempt()
 
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         await asyncio.wait_for(tasks.start_loop(work, "a loop"), 30)
         assert done.is_set()
-        assert keeper.current().held() == []
-        assert [each.where for each in keeper.current().problems()] == ["a loop"]
+        assert registry.current().held() == []
+        assert [each.where for each in registry.current().problems()] == ["a loop"]
 
 
 async def test_a_condition_keeps_retrying(short_back_off):
     acted, retried = asyncio.Event(), asyncio.Event()
-    with keeper.Keeper().use():
+    with registry.ProblemRegistry().use():
         Condition().do(failing_twice(acted), FAILURE)
         condition = Condition()
         condition.report(FAILURE)

@@ -18,7 +18,7 @@ from releases.observed import YEAR
 from keepalive_py.announcer.status_file import STATUS_FILE
 from keepalive_py.client_address.ebpf import inserter
 from keepalive_py.client_address.loaded_modules import LoadedByUs
-from keepalive_py.cluster import ledger, maintenance, nodes, overrides, registrations, rollout, versions
+from keepalive_py.cluster import maintenance, nodes, order_log, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
 from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.roster import ROSTER, Roster
@@ -128,7 +128,7 @@ READERS = {
         ("web", 1),
     ),
     "cluster_orders.json": (
-        lambda state: sorted(loaded(ledger.Ledger(None, state, "web", "lvs1")).known),
+        lambda state: sorted(loaded(order_log.OrderLog(None, state, "web", "lvs1")).known),
         ["configuration", "maintenance", "overrides/127.0.0.12"],
     ),
     "daemon.json": (owner_of, Owner("/run/node/control.sock", "/run/node/state")),
@@ -246,9 +246,12 @@ async def test_each_value_of_etcd_is_read(release, state):
     )
     assert parsed(nodes.Nodes(), "nodes/", "lvs1")["replication_address"] == "10.2.0.1"
     assert '"weight": 4' in parsed(registrations.Registrations(state, print), "servers/", "pool/10.2.0.60:80")
-    for key in [key for key in saved if key.startswith(ledger.RECORDS)]:
-        name = key.removeprefix(ledger.RECORDS)
-        assert '"by": "root"' in parsed(ledger.Ledger(None, state, "web", "lvs1"), ledger.RECORDS, name).value
+    for key in [key for key in saved if key.startswith(order_log.RECORDS)]:
+        name = key.removeprefix(order_log.RECORDS)
+        assert (
+            '"by": "root"'
+            in parsed(order_log.OrderLog(None, state, "web", "lvs1"), order_log.RECORDS, name).value
+        )
     entered = {key.removeprefix(ROSTER): item for key, item in (await read(ROSTER)).items.items()}
     roster = Roster(None, present=tuple)
     await roster.update(entered, is_complete=True)

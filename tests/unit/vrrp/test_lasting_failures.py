@@ -9,7 +9,7 @@ from keepalive_py.cli.config_test import report
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
 from keepalive_py.problem import Severity
-from keepalive_py.system import keeper, python_lacks
+from keepalive_py.system import python_lacks, registry
 from keepalive_py.system.tasks import start_task
 from keepalive_py.vrrp.adverts.exchange import AdvertExchange
 from keepalive_py.vrrp.interface.address_writer import AddressWriter
@@ -40,7 +40,7 @@ def failures(problems):
 async def test_a_transition_that_raised_is_critical_until_it_succeeds(
     mock_daemon, monkeypatch, owner, method, where
 ):
-    monkeypatch.setattr(keeper, "ERROR_TIME", 0)
+    monkeypatch.setattr(registry, "ERROR_TIME", 0)
     lb = await mock_daemon(CONFIG.replace("lo", "eth0") % "")
     with monkeypatch.context() as patch:
         patch.setattr(owner, method, fail)
@@ -81,7 +81,7 @@ async def test_a_task_that_has_ended_is_critical_until_it_is_started_again():
     async def work():
         fail()
 
-    with (own := keeper.Keeper()).use():
+    with (own := registry.ProblemRegistry()).use():
         await asyncio.wait([start_task(work(), "sweeping")])
         assert failures(own.held()) == ["sweeping"]
         await start_task(asyncio.sleep(0), "sweeping")

@@ -12,7 +12,7 @@ from keepalive_py.config.tools.writer import write
 from keepalive_py.daemon.needs import is_vrrp_only
 from keepalive_py.daemon.options import Options
 from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason, Unknown
-from keepalive_py.system import keeper
+from keepalive_py.system import registry
 from keepalive_py.vrrp.trackers.scripts import ScriptTrackers
 
 VIP = "192.0.2.10"
@@ -66,7 +66,7 @@ def test_a_difference_names_the_check_and_no_password():
 
 def test_only_whole_and_known_results_count():
     values, run_check = [], MagicMock()
-    with (own := keeper.Keeper()).use():
+    with (own := registry.ProblemRegistry()).use():
         trackers = ScriptTrackers(None, lambda name, value: values.append(value), run_check)
         trackers.configure(loaded(config(f"{TCP};fall 2;rise 2")).config.vrrp_scripts)
     report, failed = run_check.call_args.args[1], Failed(Reason.REFUSED)

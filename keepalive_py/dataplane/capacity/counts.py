@@ -1,7 +1,7 @@
 """How much of the conntrack table, and of each range of ports, each service holds. Pure.
 
-A `Survey` is the result of one scan of conntrack. It has a `Census`, the counts, for the table and for each
-range of ports. A census has a `Holding`, the usage, for each service.
+A `Scan` is the result of one scan of conntrack. It has `Counts` for the table and for each range of ports,
+and these have a `ServiceUsage` for each service.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, AddressUsage
 
 
 @dataclass(slots=True)
-class Holding:
+class ServiceUsage:
     """The entries of one service. The two counters have them by their idle time in seconds."""
 
     entries: int = 0
@@ -27,12 +27,12 @@ class Holding:
 
 
 @dataclass(slots=True)
-class Census:
+class Counts:
     """The users of one resource: of the conntrack table, or of a range of ports."""
 
     limit: int
     used: int = 0
-    holdings: dict[Service, Holding] = field(default_factory=lambda: defaultdict(Holding))
+    by_service: dict[Service, ServiceUsage] = field(default_factory=lambda: defaultdict(ServiceUsage))
     foreign: int = 0  # entries that belong to no service
     foreign_replaceable: int = 0  # those of them that the kernel deletes by itself
     replaceable: int = 0  # the same among all entries
@@ -50,27 +50,27 @@ class Census:
             if entry.is_replaceable:
                 self.foreign_replaceable += count
             return
-        holding = self.holdings[entry.service]
-        holding.entries += count
+        service_usage = self.by_service[entry.service]
+        service_usage.entries += count
         if entry.kind is Kind.TRANSIENT:
-            holding.transient[entry.idle_time] += count
+            service_usage.transient[entry.idle_time] += count
         elif entry.kind is Kind.ESTABLISHED:
-            holding.established[entry.idle_time] += count
+            service_usage.established[entry.idle_time] += count
 
     def largest_user(self) -> tuple[Service | None, int]:
         """Return the service with the most entries, and their number. None stands for all other traffic."""
         users: list[tuple[Service | None, int]] = [(None, self.foreign)]
-        users += [(service, holding.entries) for service, holding in self.holdings.items()]
+        users += [(service, service_usage.entries) for service, service_usage in self.by_service.items()]
         return max(users, key=lambda user: user[1])
 
 
 @dataclass(slots=True)
-class Survey:
+class Scan:
     """The result of one reading of the conntrack table. Unless it `is_exact`, it comes from a sample, in
     which each entry stands for `scale` entries."""
 
-    table: Census
-    ports: dict[PortRange, Census] = field(default_factory=dict)
+    table: Counts
+    ports: dict[PortRange, Counts] = field(default_factory=dict)
     is_exact: bool = True
     scale: float = 1.0
 
@@ -85,9 +85,9 @@ class Survey:
         """Return the use of each local address, the fullest first."""
         sessions = Counter[bytes]()
         services = defaultdict[bytes, set[Service]](set)
-        for ports, census in self.ports.items():
-            sessions[ports.local] += census.used
-            services[ports.local].update(census.holdings)
+        for ports, counts in self.ports.items():
+            sessions[ports.local] += counts.used
+            services[ports.local].update(counts.by_service)
         return tuple(
             AddressUsage(
                 address=ip_address(ports.local),
@@ -101,19 +101,19 @@ class Survey:
         )
 
 
-def count_entries(entries: Iterable[Entry], limit: int, scale: float = 1.0) -> Survey:
+def count_entries(entries: Iterable[Entry], limit: int, scale: float = 1.0) -> Scan:
     """Count entries of a table that has room for `limit`. In a sample, each stands for `scale` entries."""
-    survey = Survey(Census(limit), is_exact=scale == 1.0, scale=scale)
+    scan = Scan(Counts(limit), is_exact=scale == 1.0, scale=scale)
     for number, entry in enumerate(entries):
         count = round((number + 1) * scale) - round(number * scale)  # whole numbers with the right sum
-        survey.table.add(entry, count)
+        scan.table.add(entry, count)
         ports = entry.ports
         # A sample says nothing about the few privileged ports.
-        if ports is not None and (survey.is_exact or ports.size == AVAILABLE_PORTS):
-            if ports not in survey.ports:
-                survey.ports[ports] = Census(ports.size)
-            survey.ports[ports].add(entry, count)
-    return survey
+        if ports is not None and (scan.is_exact or ports.size == AVAILABLE_PORTS):
+            if ports not in scan.ports:
+                scan.ports[ports] = Counts(ports.size)
+            scan.ports[ports].add(entry, count)
+    return scan
 
 
 def describe_server(ports: PortRange) -> str:

@@ -29,7 +29,7 @@ from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, Unreadable, parse_each, typed
 
-__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "Ledger", "Part"]
+__all__ = ["COVERED", "DELETED_BY", "RECORDS", "Change", "OrderLog", "Part"]
 
 RECORDS: Final = "orders/"  # prefix of the keys
 HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
@@ -59,7 +59,7 @@ class Change:
     also: Sequence[Write] = ()  # is written in the same transaction
 
 
-class Ledger:
+class OrderLog:
     """The newest order of each key, and the only writer of these keys. Methods that ask etcd raise
     EtcdError."""
 

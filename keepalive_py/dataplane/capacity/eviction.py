@@ -1,7 +1,5 @@
 """Decides whose entries are evicted when the conntrack table or a range of ports is nearly full. Pure.
 
-A `Relief` describes one eviction. A `Census` has the counts of one resource, from a scan (`Survey`).
-
 There are two remedies. The first gives the heaviest users shorter timeouts for their *transient* entries (UDP
 flows, and closed or half-open TCP connections), and deletes those that have been idle for longer. The second
 ends established TCP connections that have long been idle.
@@ -30,7 +28,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Final, NamedTuple
 
-from keepalive_py.dataplane.capacity.census import Census, Survey
+from keepalive_py.dataplane.capacity.counts import Counts, Scan
 from keepalive_py.dataplane.capacity.entries import Entry, Kind, PortRange, Service
 from keepalive_py.dataplane.session_rules.timeouts import SHORT_TIMEOUTS
 
@@ -50,7 +48,7 @@ MIN_ESTABLISHED_IDLE_TIME: Final = 900  # s; IPVS ends a connection after this t
 MIN_SHORTENED_TIME: Final = 10.0  # s for which a shorter timeout stays in force
 
 
-class Relief(NamedTuple):
+class Eviction(NamedTuple):
     """The entries to delete: those of some services and of one kind that are idle for over `idle_time` s."""
 
     services: frozenset[Service]
@@ -76,100 +74,104 @@ class Shortening(NamedTuple):
     for_ports: bool  # otherwise the conntrack table was short
 
 
-def choose_reliefs(
-    survey: Survey, *, table_drops: bool, port_drops: bool, established_idle_time: int | None
-) -> list[Relief]:
+def choose_evictions(
+    scan: Scan, *, table_drops: bool, port_drops: bool, established_idle_time: int | None
+) -> list[Eviction]:
     """Return the remedies for all resources under pressure.
 
     `table_drops` and `port_drops` tell whether the kernel drops new connections for lack of an entry or of a
     port. An established connection may end after `established_idle_time` seconds; None means never."""
-    reliefs = [_choose(survey.table, None, table_drops, established_idle_time)]
-    ranges = _reliable_ranges(survey)
-    highest_ratio = max((census.ratio for census in ranges.values()), default=0.0)
-    for ports, census in ranges.items():
+    evictions = [_choose(scan.table, None, table_drops, established_idle_time)]
+    ranges = _reliable_ranges(scan)
+    highest_ratio = max((counts.ratio for counts in ranges.values()), default=0.0)
+    for ports, counts in ranges.items():
         # The kernel does not tell which range had no port, and counts some races as such drops, too. So only
         # an exact count can show the range, while an estimate is enough for shorter timeouts.
-        is_fullest = survey.is_exact and census.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
-        reliefs.append(_choose(census, ports, port_drops and is_fullest, established_idle_time))
-    chosen = [relief for relief in reliefs if relief is not None]
-    return chosen + _reliefs_in_advance(chosen, ranges)
+        is_fullest = scan.is_exact and counts.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
+        evictions.append(_choose(counts, ports, port_drops and is_fullest, established_idle_time))
+    chosen = [eviction for eviction in evictions if eviction is not None]
+    return chosen + _evictions_in_advance(chosen, ranges)
 
 
-def _reliefs_in_advance(chosen: list[Relief], ranges: Mapping[PortRange, Census]) -> list[Relief]:
+def _evictions_in_advance(chosen: list[Eviction], ranges: Mapping[PortRange, Counts]) -> list[Eviction]:
     """Extend the remedies for ports to the other ranges that the same services have nearly filled.
 
     The ranges of a service fill together, and the others could run out while entries of the first are being
     deleted. Those services get the shorter timeout in all their ranges anyway."""
-    for_ports = [relief for relief in chosen if relief.ports is not None and relief.kind is Kind.TRANSIENT]
-    relieved = {relief.ports for relief in chosen}
+    for_ports = [
+        eviction for eviction in chosen if eviction.ports is not None and eviction.kind is Kind.TRANSIENT
+    ]
+    relieved = {eviction.ports for eviction in chosen}
     further = []
-    for ports, census in ranges.items():
-        if ports in relieved or census.ratio < PORTS_PRESSURE_RATIO - CURE_RATIO:
+    for ports, counts in ranges.items():
+        if ports in relieved or counts.ratio < PORTS_PRESSURE_RATIO - CURE_RATIO:
             continue
-        payers = _heavy_users(census, is_dropping=False)
-        fitting = [relief for relief in for_ports if payers and payers <= relief.services]
+        payers = _heavy_users(counts, is_dropping=False)
+        fitting = [eviction for eviction in for_ports if payers and payers <= eviction.services]
         if fitting:
             further.append(fitting[0]._replace(services=payers, ports=ports))
     return further
 
 
-def can_free_ports(sample: Survey) -> bool:
+def can_free_ports(sample: Scan) -> bool:
     """Return whether a sample shows a range of ports under pressure that shorter timeouts would free."""
     return any(
-        _choose(census, ports, is_dropping=False, established_idle_time=None)
-        for ports, census in _reliable_ranges(sample).items()
+        _choose(counts, ports, is_dropping=False, established_idle_time=None)
+        for ports, counts in _reliable_ranges(sample).items()
     )
 
 
-def _reliable_ranges(survey: Survey) -> Mapping[PortRange, Census]:
-    return survey.ports if survey.scale <= MAX_SCALE_FOR_PORTS else {}
+def _reliable_ranges(scan: Scan) -> Mapping[PortRange, Counts]:
+    return scan.ports if scan.scale <= MAX_SCALE_FOR_PORTS else {}
 
 
 def _choose(
-    census: Census, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
-) -> Relief | None:
+    counts: Counts, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
+) -> Eviction | None:
     is_table = ports is None  # the kernel replaces entries only when the table is full, and not to get a port
-    if census.ratio < (PRESSURE_RATIO if is_table else PORTS_PRESSURE_RATIO):
+    if counts.ratio < (PRESSURE_RATIO if is_table else PORTS_PRESSURE_RATIO):
         return None
-    if is_table and census.foreign_replaceable >= FLOOD_RATIO * census.limit:
+    if is_table and counts.foreign_replaceable >= FLOOD_RATIO * counts.limit:
         return None
-    relief = _shorten_timeouts(census, is_dropping)
-    kernel_can_cure = is_table and census.replaceable >= CURE_RATIO * census.limit
-    if relief is None and is_dropping and established_idle_time is not None and not kernel_can_cure:
-        relief = _end_idle_connections(census, established_idle_time)
-    return None if relief is None else relief._replace(ports=ports)
+    eviction = _shorten_timeouts(counts, is_dropping)
+    kernel_can_cure = is_table and counts.replaceable >= CURE_RATIO * counts.limit
+    if eviction is None and is_dropping and established_idle_time is not None and not kernel_can_cure:
+        eviction = _end_idle_connections(counts, established_idle_time)
+    return None if eviction is None else eviction._replace(ports=ports)
 
 
-def _shorten_timeouts(census: Census, is_dropping: bool) -> Relief | None:
+def _shorten_timeouts(counts: Counts, is_dropping: bool) -> Eviction | None:
     """Return the longest timeout with which the heavy users give up enough."""
-    heavy_users = _heavy_users(census, is_dropping)
+    heavy_users = _heavy_users(counts, is_dropping)
     for seconds in SHORT_TIMEOUTS:
-        freed = sum(_count_idle(census.holdings[service].transient, seconds) for service in heavy_users)
-        if freed >= CURE_RATIO * census.limit:
-            return Relief(heavy_users, Kind.TRANSIENT, seconds)
+        freed = sum(_count_idle(counts.by_service[service].transient, seconds) for service in heavy_users)
+        if freed >= CURE_RATIO * counts.limit:
+            return Eviction(heavy_users, Kind.TRANSIENT, seconds)
     return None
 
 
-def _heavy_users(census: Census, is_dropping: bool) -> frozenset[Service]:
+def _heavy_users(counts: Counts, is_dropping: bool) -> frozenset[Service]:
     """Return the services that have about as many transient entries as the largest user has entries.
 
     Once connections are dropped, a service suffers anyway. Then it also counts beside a larger service whose
     connections are established."""
-    transient = {service: holding.transient.total() for service, holding in census.holdings.items()}
+    transient = {
+        service: service_usage.transient.total() for service, service_usage in counts.by_service.items()
+    }
     if is_dropping:
-        largest = max([census.foreign, *transient.values()])
+        largest = max([counts.foreign, *transient.values()])
     else:
-        _, largest = census.largest_user()
+        _, largest = counts.largest_user()
     return frozenset(service for service, count in transient.items() if count >= HEAVY_SHARE * largest)
 
 
-def _end_idle_connections(census: Census, idle_time: int) -> Relief | None:
+def _end_idle_connections(counts: Counts, idle_time: int) -> Eviction | None:
     """Return the idlest connections of the services that cause the shortage, and no more than needed."""
-    heavy_users = _users_with_idle_connections(census, idle_time)
+    heavy_users = _users_with_idle_connections(counts, idle_time)
     by_idle_time = Counter[int]()
     for service in heavy_users:
-        by_idle_time.update(census.holdings[service].established)
-    needed = round(CURE_RATIO * census.limit)
+        by_idle_time.update(counts.by_service[service].established)
+    needed = round(CURE_RATIO * counts.limit)
     freed = 0
     for seconds, count in sorted(by_idle_time.items(), reverse=True):
         if seconds <= idle_time:
@@ -177,21 +179,21 @@ def _end_idle_connections(census: Census, idle_time: int) -> Relief | None:
         freed += count
         if freed >= needed:
             # A remedy covers what has been idle for longer than its time, and these must be among them.
-            return Relief(heavy_users, Kind.ESTABLISHED, idle_time=seconds - 1, max_count=needed)
+            return Eviction(heavy_users, Kind.ESTABLISHED, idle_time=seconds - 1, max_count=needed)
     return None
 
 
-def _users_with_idle_connections(census: Census, idle_time: int) -> frozenset[Service]:
+def _users_with_idle_connections(counts: Counts, idle_time: int) -> frozenset[Service]:
     """Return the largest services with many idle connections, as few as hold more than half of the resource.
 
     If all of them together hold less, the cause is elsewhere, and the result is empty."""
     heavy_users = []
     held = 0
-    for service, holding in sorted(census.holdings.items(), key=lambda item: -item[1].entries):
-        if _count_idle(holding.established, idle_time) >= CURE_RATIO * holding.entries:
+    for service, service_usage in sorted(counts.by_service.items(), key=lambda item: -item[1].entries):
+        if _count_idle(service_usage.established, idle_time) >= CURE_RATIO * service_usage.entries:
             heavy_users.append(service)
-            held += holding.entries
-            if held > census.limit / 2:
+            held += service_usage.entries
+            if held > counts.limit / 2:
                 return frozenset(heavy_users)
     return frozenset()
 
@@ -201,16 +203,16 @@ def _count_idle(by_idle_time: Counter[int], seconds: int) -> int:
 
 
 def tighten(
-    shortenings: Mapping[Service, Shortening], reliefs: Iterable[Relief], now: float
+    shortenings: Mapping[Service, Shortening], evictions: Iterable[Eviction], now: float
 ) -> dict[Service, Shortening]:
     """Return the timeouts that are in force after these remedies."""
     result = dict(shortenings)
-    for relief in reliefs:
-        if relief.kind is not Kind.TRANSIENT:
+    for eviction in evictions:
+        if eviction.kind is not Kind.TRANSIENT:
             continue
-        for service in relief.services:
-            seconds = relief.idle_time
-            for_ports = relief.ports is not None
+        for service in eviction.services:
+            seconds = eviction.idle_time
+            for_ports = eviction.ports is not None
             if service in result:
                 seconds = min(seconds, result[service].seconds)
                 for_ports = for_ports or result[service].for_ports
@@ -220,24 +222,24 @@ def tighten(
 
 def relax(
     shortenings: Mapping[Service, Shortening],
-    survey: Survey,
+    scan: Scan,
     usual_timeouts: Mapping[Service, int],
     now: float,
 ) -> dict[Service, Shortening]:
     """Give each service the longest timeout for which there is room. With its usual one it is left out."""
     result = dict(shortenings)
-    censuses = [survey.table, *survey.ports.values()]
-    expected_use: list[float] = [census.used for census in censuses]
+    all_counts = [scan.table, *scan.ports.values()]
+    expected_use: list[float] = [counts.used for counts in all_counts]
     for service, shortening in shortenings.items():
-        if now < shortening.review_at or (shortening.for_ports and not survey.is_exact):
+        if now < shortening.review_at or (shortening.for_ports and not scan.is_exact):
             continue
         usual = usual_timeouts[service]
         longer = [seconds for seconds in SHORT_TIMEOUTS if shortening.seconds < seconds < usual]
         for seconds in (usual, *longer):
             # The number of transient entries grows in proportion to their timeout.
-            growth = _added_entries(censuses, service, seconds / shortening.seconds)
+            growth = _added_entries(all_counts, service, seconds / shortening.seconds)
             has_room = all(
-                expected_use[number] + added <= RELAXED_RATIO * censuses[number].limit
+                expected_use[number] + added <= RELAXED_RATIO * all_counts[number].limit
                 for number, added in growth.items()
             )
             if has_room:
@@ -251,13 +253,13 @@ def relax(
     return result
 
 
-def _added_entries(censuses: list[Census], service: Service, factor: float) -> dict[int, float]:
+def _added_entries(all_counts: list[Counts], service: Service, factor: float) -> dict[int, float]:
     """Return by how much a service would grow in each resource where it matters, by index."""
     growth = {}
-    for number, census in enumerate(censuses):
-        if service in census.holdings:
-            added = census.holdings[service].transient.total() * (factor - 1)
+    for number, counts in enumerate(all_counts):
+        if service in counts.by_service:
+            added = counts.by_service[service].transient.total() * (factor - 1)
             # A small user must not stay shortened because others keep a resource full.
-            if added >= CURE_RATIO * census.limit:
+            if added >= CURE_RATIO * counts.limit:
                 growth[number] = added
     return growth

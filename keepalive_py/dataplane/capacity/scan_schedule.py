@@ -1,4 +1,4 @@
-"""Decides when the conntrack table is scanned (a *survey*), and whether a sample will do. Pure.
+"""Decides when the conntrack table is scanned, and whether a sample will do. Pure.
 
 A sample takes milliseconds, or half a second in a nearly full table. It is enough to shorten timeouts, also
 for lack of ports. Reading all entries takes seconds in a large table. It gives the figures of crowded ports,
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from keepalive_py.dataplane.capacity.census import Survey
+from keepalive_py.dataplane.capacity.counts import Scan
 from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, PORTS_WARNING_RATIO
 
 ROUTINE_INTERVAL: Final = 10.0  # s between two samples while the number of entries stays level
@@ -23,7 +23,7 @@ EXACT_PAUSE: Final = 20  # after all entries
 URGENT_PAUSE: Final = 4  # after either, under pressure
 
 
-class SurveySchedule:
+class ScanSchedule:
     """Remembers the last readings, and tells whether the next one is due."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class SurveySchedule:
             added >= NOTABLE_CHANGE and self._sampled_ports + added >= PORTS_WARNING_RATIO * AVAILABLE_PORTS
         )
 
-    def is_exact_survey_due(self, now: float, *, is_urgent: bool) -> bool:
+    def is_exact_scan_due(self, now: float, *, is_urgent: bool) -> bool:
         factor = URGENT_PAUSE if is_urgent else EXACT_PAUSE
         return now >= self._read_all_at + factor * self._read_all_cost
 
@@ -62,7 +62,7 @@ class SurveySchedule:
         self._sampled_entries = entries
         self._sampled_ports = used_ports
 
-    def note_exact_survey(self, now: float, cost: float) -> None:
+    def note_exact_scan(self, now: float, cost: float) -> None:
         self._read_all_at = now
         self._read_all_cost = cost
 
@@ -72,9 +72,9 @@ class SurveySchedule:
         self._read_all_cost = 0.0
 
 
-def most_used_ports(survey: Survey) -> int:
-    return max((census.used for census in survey.ports.values()), default=0)
+def most_used_ports(scan: Scan) -> int:
+    return max((counts.used for counts in scan.ports.values()), default=0)
 
 
-def has_crowded_ports(survey: Survey) -> bool:
-    return any(census.ratio >= PORTS_WARNING_RATIO for census in survey.ports.values())
+def has_crowded_ports(scan: Scan) -> bool:
+    return any(counts.ratio >= PORTS_WARNING_RATIO for counts in scan.ports.values())

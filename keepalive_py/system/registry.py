@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from keepalive_py.problem import Problem
 from keepalive_py.system.pacing import BusyPeriod
 
-__all__ = ["Keeper", "current"]
+__all__ = ["ProblemRegistry", "current"]
 
 ERROR_TIME: Final = 120.0  # s for which an exception is a problem; one that recurs is logged more often
 
@@ -34,7 +34,7 @@ class Overload(NamedTuple):
         return self.is_table_full or (address, port) in self.servers_without_ports
 
 
-class Keeper:
+class ProblemRegistry:
     """The problems of all owners. Any thread may call it. `on_change` lets a worker pass its problems on."""
 
     def __init__(self) -> None:
@@ -90,9 +90,9 @@ class Keeper:
             _current.reset(token)
 
 
-_of_process: Final = Keeper()
-_current: Final = ContextVar("keeper", default=_of_process)
+_of_process: Final = ProblemRegistry()
+_current: Final = ContextVar("registry", default=_of_process)
 
 
-def current() -> Keeper:
+def current() -> ProblemRegistry:
     return _current.get()
