@@ -19,6 +19,10 @@ local routes lead to a fourth, and are announced while it is up. The routing dae
 routes, by the user's file or by ours (`render`), and is only read. So addresses can move while it restarts,
 and they stay where they are while keepalive-py does.
 
+A withdrawn address is on an interface that is down. The kernel keeps its local route there, so IPVS still
+gets its packets. A bare local route would do that too, but only an address is seen by `ha_suspend` and can be
+bound by an IPv6 socket.
+
 Only addresses that keepalive-py added or adopted are removed.
 
 Standards: RFC 4271, RFC 8326 (graceful shutdown), RFC 2439 (damping).

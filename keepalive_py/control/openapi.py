@@ -21,7 +21,7 @@ API_ERRORS: Final = {
     403: "The role of the token is not sufficient, or the token is limited to some services.",
     404: "The object does not exist.",
     408: "The body arrived too slowly.",
-    409: "The change would leave no server for new connections, or DPVS differs; `force` accepts that.",
+    409: "The present state does not allow the change; the error has the reason.",
     413: "The body is too large.",
     500: "Internal error; the log has details.",
     503: "Temporarily not available.",

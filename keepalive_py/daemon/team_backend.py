@@ -1,6 +1,10 @@
 """The control API's backend for a team: a token that is limited to named virtual servers.
 
 A spelling is a virtual server as the log or the table writes it, as opposed to its `name`.
+
+`TeamBackend` lists each method and field that it passes on, so whatever is added to the daemon stays hidden
+from limited tokens. A resource without a scope refuses such tokens. `tests/unit/daemon/test_team_tokens.py`
+fails for a route without a scope, and for a route about services that it has no request for.
 """
 
 from __future__ import annotations

@@ -18,4 +18,15 @@ A probe is a packet that the doctor sends; it is no health check. A finding is t
 connection's path. A sample is the first entries of the kernel's table of connections.
 
 Nothing here changes how the host treats a packet.
+
+The daemon sends no packets to find problems. Each second it reads the forwarding settings and a sample of the
+connections. Every two seconds it examines the addresses, routes and rules of the next 64 virtual servers.
+After each of these it pauses for at least a hundred times the processor time that it took. It remembers the
+served clients of its samples for the doctor (`handshakes`), because a closed connection soon leaves
+conntrack.
+
+The doctor traces packets with a table of its own, which the kernel removes when the doctor ends, even by
+SIGKILL. A trace is too short to show which connection an ICMP error quotes, so a packet socket reads that
+(`icmp_errors`). For VRRP, packet sockets see adverts and handshakes before the firewall does (`overheard`).
+An advert that is on the wire and not in the daemon's counters was dropped on this node.
 """

@@ -1,5 +1,4 @@
-"""The services of a configuration in the form that the diagnosis examines: addresses, servers, methods.
-Pure."""
+"""The services of a configuration as the diagnosis examines them: addresses, servers, methods. Pure."""
 
 from __future__ import annotations
 

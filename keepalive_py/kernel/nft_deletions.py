@@ -3,6 +3,11 @@
 In kernels until autumn 2023 such an element went on counting for the size of the set. The fix was backported,
 so the version says nothing, and the kernel accepts the rule either way. Only sending packets shows the
 difference.
+
+On an older kernel our other sets fill up too. The observer's `pending` is full after 65,536 handshakes, and
+the observer then relies on its probes. The SYN proxy's `waiting` is full after as many cookies, and the proxy
+then tests all ACKs without a session, as in a large flood. The set of shared servers lasts for 16 million
+connections. The limits' `unproven` lasts for a million, after which each SYN counts for the rate.
 """
 
 from __future__ import annotations

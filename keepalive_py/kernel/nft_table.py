@@ -2,6 +2,13 @@
 
 The wanted content is an `Objects` value (see `codecs.nft_objects`). `NamedTable.keep` writes it, and `repair`
 compares a `Listing` of the kernel's table with it. The calls block.
+
+One loop in each process calls `repair`. `NftablesMonitor` counts the changes of other programs by table, so a
+table is read again only after such a change, or after lost notifications.
+
+Every table must load from the listing of `nft`, or the host's saved firewall would fail to load. So tables
+have no flags, and rules have no interface indexes. An owned table is only an additional copy. Its name ends
+with `PRIVATE`, so that no listing can refer to it.
 """
 
 from __future__ import annotations

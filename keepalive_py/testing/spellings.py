@@ -1,4 +1,4 @@
-"""Match the names and words that a test writes against known ones, and build the error for a typo."""
+"""Match the names and words that a test writes against known ones, and build the error for a typo. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Protocol messages as values, one file per protocol. They are pure: no I/O, and no clock.
+"""Protocol messages as values, one file per protocol. Pure.
 
 `encode_*` functions return bytes, `decode_*` and `parse_*` functions return values. Received bytes are not
 trusted: the result is a value, None for a message that is not for us, or `WireError`, never another

@@ -1,5 +1,4 @@
-"""HTTP/1.0 and 1.1 for health checks: encodes one request, and finds the status and end of its response.
-Pure.
+"""HTTP/1.0 and 1.1 for health checks: encodes a request, and finds the status and end of its response. Pure.
 
 The request is keepalived's, byte for byte, unless it has additional header fields.
 

@@ -1,4 +1,4 @@
-"""The text of one configuration file, and insertions and removals that keep its style.
+"""The text of one configuration file, and insertions and removals that keep its style. Pure.
 
 Nothing is changed here: each method returns a `Splice`, and `spliced` applies these. A logical line is a
 setting or a brace as the parser sees it, and a physical line may hold several of them.

@@ -1,4 +1,4 @@
-"""Find and replace an address and a port in a text, such as a check's command, for `copies`.
+"""Find and replace an address and a port in a text, such as a check's command, for `copies`. Pure.
 
 A mention is an occurrence of the old address. It is clear if it is a word of its own, and only then it is
 replaced. For others, such as in `web-10-0-0-1`, `leaves_address` is true, and the caller refuses the copy.

@@ -15,6 +15,10 @@ counts when all files are back, or after a much longer quiet period.
 The event loop runs only the timers. All code that touches a file runs as jobs in one queue of `disk`, and
 only these jobs use the recorded signatures.
 
+The library watchdog reports a file that is moved out of its directory only after 0.5 s. With files in ten
+directories it adds 13 threads and 0.7 MB (`bench/watchers.py`). Tracked files decide a failover, so they use
+plain inotify instead, which needs no lasting thread and 1 ms.
+
 See inotify(7), glob(7).
 """
 

@@ -6,6 +6,35 @@ of the monotonic clock of the node that listens.
 
 A connection is sent as a packed record. *Ends* are a packed 5-tuple, and a *stamp* is the time at which a
 connection began.
+
+Clients reuse their ports, so a connection is identified by its addresses, ports and start time. A node's own
+conntrack entries have that timestamp as their start time, and copies have it in their labels, so it outlasts
+the daemon. The labels also say when a copy expires. A packet renews the timeout, so an entry with another
+expiry is in use.
+
+- COPY, HELD: this connection is open, with this timestamp. The receiver deletes older entries with its ports.
+  The replication peer gets COPY and keeps it; for UDP all members do.
+- OVER: connections with these ports and a timestamp up to this one have ended. The receiver notes that in its
+  journal, and deletes them 2 s later, when the last packets have passed. An entry that it fetches meanwhile
+  gets 2 s of its own.
+- FIND: this packet has no entry here. The receiver answers with its entry.
+- COMPARE: this node may know of ends that it could not report. The receiver sends its whole table.
+- COMPARED: that was the whole table. After a start, the receiver announces its addresses once all reachable
+  members have said so.
+
+The newer fact wins in any order of messages. A member that is sent an obsolete connection tells all members
+what it knows instead: the end, or the newer connection. So to compare their tables, the members only have to
+send all their entries. They do so when a member leaves or returns, when the ruleset was repaired, and
+periodically.
+
+A client's reset may be forged, and a UDP flow also expires on a node that it has left. So an entry that sees
+a packet after such an end gets a later timestamp, and is copied again. The kernel reports an expiry only when
+it next meets the entry, which is too late if the flow returns. So a node replaces an idle UDP entry by a copy
+2 s before it expires, and reports the end itself.
+
+The side that connects converts times by an offset, which starts from the times of day and is kept within the
+round trip of each ping. Releases up to 0.3 ignore timestamps, and get their own messages
+(`earlier_releases`). A copy without a timestamp never replaces an open entry.
 """
 
 from __future__ import annotations

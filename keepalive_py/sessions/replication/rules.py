@@ -27,6 +27,8 @@ ends* are the 5-tuple of the server's packets.
 
 Otherwise only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
 
+The replicator's heartbeat is an empty datagram with our mark to UDP port 4784 on loopback, twice a second.
+
 A rule is a string of encoded expressions, so `+` joins its matches and actions.
 """
 

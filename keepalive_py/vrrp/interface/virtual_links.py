@@ -1,4 +1,4 @@
-"""Plan the virtual links that VRRP needs: VMACs (macvlan interfaces with a virtual MAC address) and ipvlan.
+"""Plan the virtual links of VRRP: VMACs (macvlan interfaces with a virtual MAC address) and ipvlan. Pure.
 
 A virtual link is stacked on a *base* interface. An instance needs one for each *attachment*, which is a pair
 of base interface and address family. The links have the names, the mode and the sysctls that keepalived gives
