@@ -331,11 +331,9 @@ class Reloader:
     def report_refusal(self, verdict: Verdict) -> None:
         why = verdict.refusal
         pending = verdict.pending
-        kind = "reload_refused"
-        text = "Reload refused"
+        kind, text = "reload_refused", "Reload refused"
         if pending is not None:
-            kind = "reload_pending_confirmation"
-            text = "Reload waits for confirmation"
+            kind, text = "reload_pending_confirmation", "Reload waits for confirmation"
         line = f"{text}, the running configuration stays: {why}; {verdict.remedy}".removesuffix("; ")
         log.condition("reload_pending" if pending else "reload_refused", line, kind=kind, is_error=True)
         self._systemd.ready(f"{text.lower()}: {why}")
