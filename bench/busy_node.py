@@ -144,7 +144,7 @@ def measure_ejections(node: CloudNode, runs: int) -> None:
         add_flows(node, first, last)
         costs = [round(1000 * cost_of_ejection(node), 1) for _ in range(runs)]
         medians.append(statistics.median(costs))
-        print(f"an ejection beside {count_flows(node):,} flows: {medians[-1]} ms {costs}", flush=True)
+        print(f"an ejection beside {count_flows(node):,} flows: {medians[-1]:.1f} ms {costs}", flush=True)
     print(f"ratio: {medians[1] / medians[0]:.2f}")
 
 
