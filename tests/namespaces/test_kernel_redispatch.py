@@ -98,6 +98,22 @@ def test_a_server_that_has_answered_late_keeps_its_next_clients(make_pool):
     assert sorted(answers[2:]) == ["rs1", "rs2"]
 
 
+@pytest.mark.parametrize("method", ["NAT", "FNAT"])
+def test_a_prompt_answer_ends_the_exemption_of_a_server(make_pool, method):
+    def slow_set():
+        return pool.node.output(["nft", "list set inet keepalive_py_timeouts slow4"])
+
+    pool = make_pool(method)
+    pool.run(pool.text("redispatch", NO_CHECKS))
+    with stopped(pool.daemon), slow_servers(pool):
+        pool.ask()
+        assert "10.2.0.1" in slow_set()
+        for host in pool.hosts:
+            pool.recover(host)
+        assert {pool.ask(), pool.ask()} == {"rs1", "rs2"}
+        assert "10.2.0.1" not in slow_set()
+
+
 def test_the_third_entry_of_a_client_has_the_usual_timeout(make_pool):
     pool = make_pool()
     pool.run(pool.text("redispatch", NO_CHECKS))

@@ -9,7 +9,8 @@ An answer that comes after its entry has expired is lost. Two rules keep that fr
 - Only the first two entries of a connection expire early, when TCP repeats a SYN: after one second, and after
   two more. The third entry has the usual timeout, so every client is served in the end.
 - A late answer shows that its server is slow and not silent. For some minutes, the entries for that server
-  then have the usual timeout, so its further clients are not delayed.
+  then have the usual timeout, so its further clients are not delayed. A fast server also answers late when
+  it repeats a SYN-ACK that was lost. So its next prompt answer ends the exemption.
 
 Two sets count the entries. They know a connection by the client's port and the sequence number, which all its
 SYNs have in common. If two connections have the same, or a set is full, an entry only lasts longer.
@@ -39,6 +40,7 @@ TWICE_MEMORY: Final = 130  # Linux repeats a SYN for 127 s
 
 SLOW_MEMORY: Final = 600  # s for which a server counts as slow after a late answer
 MAX_SLOW_SERVERS: Final = 1 << 16
+PROMPT_TIME: Final = 0.5  # s within which an answer shows that its server is not slow
 
 CONNECTION: Final = (rule.SOURCE_PORT, rule.SEQUENCE)
 # The SYN proxy never repeats the SYN that it sends to a server. That SYN has a cookie as its acknowledgement.
@@ -72,6 +74,11 @@ def add_shared_objects(table: Objects) -> None:
         table.sets[name] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_SLOW_SERVERS)
         note = rule.load(*server) + rule.keep_in(name, SLOW_MEMORY)
         notes.append(is_invalid + rule.only(family, Protocol.TCP) + is_answer + note)
+
+        table.sets[_just_sent(family)] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT)
+        is_prompt = _load_client(family) + rule.is_in(_just_sent(family))
+        forget = rule.load(*server) + rule.delete_from(name)
+        notes.append(rule.only(family, Protocol.TCP) + is_answer + is_prompt + forget)
     table.chains["late_answers"] = Chain(tuple(notes), Hooks.LATE_ANSWERS)
 
 
@@ -83,12 +90,23 @@ def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) 
     for family in Family:
         server = rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)
         is_slow = rule.only(family, Protocol.TCP) + server + rule.is_in(_slow_servers(family))
+        exemptions.append(is_slow + _load_client(family) + rule.keep_in(_just_sent(family), PROMPT_TIME))
         exemptions.append(is_slow + usual_timeouts)
     connection = rule.load(*CONNECTION)
     may_expire = IS_CLIENTS_SYN + connection + rule.is_not_in(TRIED_TWICE)
     first = connection + rule.is_not_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_ONCE, ONCE_MEMORY)
     second = connection + rule.is_in(TRIED_ONCE) + connection + rule.keep_in(TRIED_TWICE, TWICE_MEMORY)
     return [*exemptions, may_expire + first + first_timeouts, may_expire + second + second_timeouts]
+
+
+def _load_client(family: Family) -> bytes:
+    """Load the client's address and port from conntrack, because FULLNAT hides them in the answer."""
+    return rule.load(rule.CLIENT[family], rule.CLIENT_PORT)
+
+
+def _just_sent(family: Family) -> str:
+    """Return the name of the set of the clients that were sent to a slow server within PROMPT_TIME."""
+    return f"just_sent{DIGIT[family]}"
 
 
 def _slow_servers(family: Family) -> str:
