@@ -133,8 +133,11 @@ class Assembly:
     ) -> None:
         """Create and connect the parts. None of them changes the host before `start`.
 
-        `dbus_actions` are the methods of the daemon's object on D-Bus, by name. A part gets a lambda where it
-        needs the current value of something that is replaced while the daemon runs.
+        `dbus_actions` are the methods of the daemon's object on D-Bus, by name.
+
+        A part gets a lambda where it needs the current value of something that is replaced while the daemon
+        runs. Where two parts need each other, the earlier part gets one of the callbacks at the end of this
+        class, or an attribute of it is set once the later part exists.
         """
         options = reloader.options
         running = reloader.running
@@ -162,6 +165,7 @@ class Assembly:
             withheld=self._withheld_services,
         )
         writer = balancer.writer
+        # The claim on the kernel's table. A daemon that runs no checks passes "" for its dataplane.
         self._claim = TableClaim(running.config, dataplane.name if options.serve_checkers else "")
         forwarder = forwarder_of(dataplane)
         capabilities = Capabilities(forwarder)
@@ -200,6 +204,7 @@ class Assembly:
         )
         self._announcer = announcer
         bound_addresses = BoundAddresses(lambda: balancer.services, dataplane.name, state.path, node)
+        # The parts that put virtual addresses on this node. `start` registers them with `node`.
         self._address_holders = (announcer, vrrp, bound_addresses)
 
         # The clients' traffic: access lists, limits, and the observation of connections.
@@ -336,8 +341,11 @@ class Assembly:
     async def wait_for_dataplane(
         self, stopping: asyncio.Event, show: Callable[[str], None], *, keep_table: bool
     ) -> bool:
-        """Wait until DPVS answers; other dataplanes need no wait. Return False if the daemon is told to stop
-        first. `keep_table` is as for `stop`. Raises KeepaliveError."""
+        """Wait until DPVS answers; other dataplanes need no wait.
+
+        Return False if `stopping` is set first. `show` gets the reason for the wait. `keep_table` says
+        whether such a stop leaves the services in the table. Raises KeepaliveError.
+        """
         dataplane = self.balancer.writer.dataplane
         if dataplane.name != DPVS:
             return True
@@ -363,7 +371,11 @@ class Assembly:
             raise
 
     async def start(self, running: Components) -> None:
-        """Start the table, the checks, and the components that are not `running` yet."""
+        """Start the table, the checks, and the components.
+
+        `running` are the components that have been started already, and are skipped here. It is empty unless
+        the node has run only VRRP so far.
+        """
         await self.pools.start()
         basic = self._basic
         balancer = self.balancer
@@ -413,4 +425,5 @@ class Assembly:
         return self._access.withheld()
 
     def _tell_cluster(self) -> None:
+        """Tell the cluster that this node's state has changed. The call needs no events for that."""
         self.cluster.on_events(())

@@ -42,7 +42,9 @@ class AutoPriority(Component):
         self._max_priority = settings.max_auto_priority
         self._max_delay = settings.min_auto_priority_delay / 1e6
         configured = settings.checker_rt_priority or 0
-        if configured != self._configured:  # the process has just been given this priority
+        # A new `checker_rt_priority` has just been applied to the process (`process_settings`), so further
+        # raises count from that value.
+        if configured != self._configured:
             self.priority = self._configured = configured
         if self.priority < self._max_priority and (self._task is None or self._task.done()):
             self._task = start_loop(self._run, "auto priority")

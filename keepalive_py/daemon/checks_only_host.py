@@ -35,19 +35,23 @@ class ChecksOnlyHost(Host):
         return LoggedScript
 
     def examine_scripts(self, config: Config) -> list[Problem]:
-        """Find nothing: the name and the unit of the real daemon are not known here."""
+        """Report no problems: the scripts will run under the real daemon, whose name and systemd unit are not
+        known here.
+        """
         return []
 
     def is_takeover(self) -> bool:
         return False
 
     def set_priority(self, priority: int) -> None:
-        """Keep the priority, so that a daemon on this host goes first."""
+        """Do not raise the priority, so that a real daemon on this host gets the processor first."""
 
 
 class LoggedScript:
     """A notify script that ends at once, without having run."""
 
+    # The attributes that the notifier reads from a launched script, with the values of a script that ran
+    # well.
     failure = ""
     was_held_up = False
     is_starting = False

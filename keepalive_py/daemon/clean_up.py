@@ -45,13 +45,16 @@ from keepalive_py.vrrp.interface.linux import LinuxKernel
 
 __all__ = ["clean_up"]
 
-# The files in the state directory that list our addresses, each with the mark of these addresses.
+# The files in the state directory that list our addresses. The value is the mark by which these addresses are
+# recognized as ours in the kernel.
 ADDRESS_RECORDS: Final = {
     address_ownership.FILE.name: VIRTUAL,
     bound_addresses.FILE: bound_addresses.MARK,
     local_addresses.FILE: LOCAL,
 }
+# The names under which a daemon of ours can appear in a command line.
 PROGRAMS: Final = frozenset((OURS, "keepalive_py", identity.KEEPALIVED))
+# The default names of the dummy interfaces that the announcer and session replication create.
 DUMMIES: Final = ("kavip", "kadrain", "kahold", LOCAL_INTERFACE)
 
 
@@ -81,6 +84,8 @@ def _other_daemons() -> Iterator[Manager]:
     for entry in Path("/proc").glob("[0-9]*"):
         with contextlib.suppress(OSError):  # the process has ended
             words = (entry / "cmdline").read_text(errors="replace").split("\0")
+            # Several words are searched, because an interpreter and its options may precede the program's
+            # name. The signal that only our daemon catches then tells it from keepalived.
             is_named = not PROGRAMS.isdisjoint(map(os.path.basename, words[:4]))
             if is_named and identity.catches_our_signal(int(entry.name)) and is_trusted(entry.stat().st_uid):
                 daemons.append(Manager(OURS, int(entry.name)))
@@ -92,6 +97,7 @@ def _other_daemons() -> Iterator[Manager]:
 
 
 async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
+    """Undo what VRRP has recorded in the state directory, by configuring it with no interfaces at all."""
     kernel = LinuxKernel(state.path)
     interfaces = HostInterfaces(lambda event: None, kernel)
     has_claims = any(interfaces.writer.claims) or bool(kernel.record.originals)
@@ -110,6 +116,7 @@ async def _addresses(state: StateDirectory) -> AsyncIterator[str]:
 
 
 def _remove_addresses(state: StateDirectory) -> Iterator[str]:
+    """Remove the recorded addresses, and then our dummy interfaces if they have no address left."""
     with contextlib.closing(Rtnetlink()) as kernel:
         links = kernel.links()
         for file, mark in ADDRESS_RECORDS.items():
@@ -118,6 +125,7 @@ def _remove_addresses(state: StateDirectory) -> Iterator[str]:
             placement = AddressPlacement(kernel, record, {name: name for name in links}, mark=mark)
             placement.adoptable = record.adopted
             yield from _return_adopted(placement, record)
+            # Asking for no address at all removes every address that is still ours.
             outcome = placement.place({})
             if outcome.refused:
                 raise KeepaliveError("; ".join(outcome.refused))
@@ -158,6 +166,8 @@ async def _services(state: StateDirectory) -> AsyncIterator[str]:
             table = await ipvs.read()
             guarded = guarded_services(None) if has_nftables else ()
             ours = table.keys() & {*owned_before(state), *ipvs.services_in_rules(), *guarded}
+            # `apply` returns the steps that the kernel has refused. The first one ends the clean-up of
+            # services.
             for refusal in await ipvs.apply([DeleteService(key) for key in ours]):
                 raise KernelError(str(refusal.step), refusal.errno, refusal.hint)
         for key in sorted(table, key=str):
@@ -197,6 +207,9 @@ async def _dpvs_services(state: StateDirectory) -> AsyncIterator[str]:
 
 
 async def _settings(state: StateDirectory) -> AsyncIterator[str]:
+    """Undo the remaining changes of the kernel: the insertion of client addresses, the IPVS sysctls, the
+    timeouts and the sync daemons. The first two are undone by applying an empty configuration.
+    """
     await OptionInserter(IPVS, state).configure(Config())
     IpvsSwitches(state).require(())
     if name := recorded_dataplane(state, IPVS if _has_ipvs() else NFTABLES):

@@ -41,6 +41,7 @@ class Components:
     """
 
     def __init__(self, *components: Component, config: Callable[[], Config] = Config) -> None:
+        """`config` returns the running configuration, whose `expected_problem` lines `problems` applies."""
         self._config = config
         self._components = list(components)
         self._registry = registry.current()
@@ -62,7 +63,11 @@ class Components:
         return next(component for component in self if isinstance(component, kind))
 
     async def review_reload(self, config: Config) -> list[Reason]:
-        """Return the reasons of all components, or only those of the first that rules the reload out."""
+        """Collect the components' reasons against a reload to `config`.
+
+        If a component has a reason that no confirmation can override, return only that component's reasons,
+        and ask no further component.
+        """
         reasons: list[Reason] = []
         for component in self:
             own_reasons = await component.review_reload(config)
@@ -89,6 +94,7 @@ class Components:
         except Exception as error:
             self._hold_failure(name, step, error)
         else:
+            # The step has succeeded, so clear the problem of its earlier failure, if there is one.
             self._registry.hold((name, step), [])
 
     async def reread_files(self) -> None:
@@ -100,7 +106,9 @@ class Components:
         for component in self:
             try:
                 await component.prepare_pools(change)
-            except Exception as error:  # only a reload repairs this; the next change of pools does not
+            except Exception as error:
+                # The next change of pools does not repair this failure; only a reload does. So the problem is
+                # filed under the reload's step, whose success clears it. `follow_pools` does the same.
                 self._hold_failure(component.name, "prepare", error)
 
     async def follow_pools(self, change: PoolChange) -> None:
@@ -111,6 +119,7 @@ class Components:
                 self._hold_failure(component.name, "configure", error)
 
     def _hold_failure(self, name: str, step: str, error: Exception) -> None:
+        """Log the exception, and report it as a problem until `_apply` succeeds with the same step."""
         log.traceback_of(name, error)
         what = "it has not taken the configuration"
         evidence = f"{step}: {evidence_of(error)}"
@@ -124,6 +133,7 @@ class Components:
         An empty batch means that only the table has changed.
         """
         for component in self:
+            # Skip the components that do not override the empty default.
             if type(component).on_events is not Component.on_events:
                 with log.attempt(component.name, "events"):
                     component.on_events(events)

@@ -1,7 +1,11 @@
 """Answers the requests of the control API from the state of the load balancer and the components.
 
-The handlers in `control.resources` call `ControlBackend`. `wanted` is the arguments of a request, and `by` is
-the name of its caller. A context (`status.context`) is the state plus the kernel's counters.
+The handlers in `control.resources` call `ControlBackend`. Names that recur here:
+
+- `wanted` has the arguments of a request, and `by` is the name of its caller.
+- A context (`status.context`) is the daemon's state plus the kernel's counters.
+- `servers=False` leaves out the metrics and counters of the single real servers.
+- `names` limits a request to the virtual servers with these names, for a team's token (`team_backend`).
 """
 
 from __future__ import annotations
@@ -98,7 +102,9 @@ class ControlBackend:
         processor_time: Callable[[], float] = time.process_time,
     ) -> None:
         self.response_cache = ResponseCache(processor_time)
+        # The time at which the configuration that the cached responses describe was applied.
         self._cached_for = configurations.applied_at
+        # The assembly replaces this default with the status of the webhooks, which are created later.
         self.webhooks: Callable[[], Mapping[str, Any]] = dict
         self.create_team_backend: Callable[[frozenset[str]], Any]  # the assembly sets it
         self.config_source = config_source
@@ -117,7 +123,10 @@ class ControlBackend:
         return cast(Backend, self.create_team_backend(names))
 
     async def refresh(self) -> None:
-        if self._cached_for != self._configurations.applied_at:  # there was a reload, perhaps by a signal
+        # After a reload the cached responses are stale. A reload by a signal does not pass through the API,
+        # so it is detected here. `forgives` also lifts the rate limit that readers have earned with those
+        # responses.
+        if self._cached_for != self._configurations.applied_at:
             self._cached_for = self._configurations.applied_at
             self.response_cache.clear(forgives=True)
         await self._components.refresh()
@@ -195,6 +204,7 @@ class ControlBackend:
         return {"instances": [], "groups": {}, "drained": "", **status}
 
     async def listing(self, what: str, wanted: Mapping[str, Any]) -> list[bytes]:
+        """Return a list as chunks of JSON. `what` is "snapshot" or a key of ROWS."""
         selector = self._balancer.select(
             wanted.get("service", ""), wanted.get("server", ""), wanted.get("state", "")
         )
@@ -234,7 +244,8 @@ class ControlBackend:
         return await self.add_services(out, context, self._balancer.services, servers=servers)
 
     async def metrics_context(self, *, servers: bool) -> SnapshotContext:
-        counters = await self._read_counters(servers=servers)  # not cached: they are as large as the table
+        # These counters are not cached as in `read_context`, because they are as large as the table.
+        counters = await self._read_counters(servers=servers)
         return dataclasses.replace(self._context, counters=counters, history=False)
 
     async def add_services(
@@ -242,6 +253,8 @@ class ControlBackend:
     ) -> CompressedBody:
         """Add the metrics of these virtual servers, and return the whole text."""
         time_slice = TimeSlice()
+        # The text is compressed in blocks as it grows. This counts the services and servers since the last
+        # block.
         uncompressed = 0
         for service in services:
             service_metrics(out, measured_service(service, context, servers=servers))
@@ -255,8 +268,10 @@ class ControlBackend:
         return out.chunks()
 
     async def read_context(self, selector: Selector | None = None) -> SnapshotContext:
-        """Return the context with the kernel's counters, at most MAX_COUNTER_AGE old. Those of services that
-        the `selector` leaves out may be missing."""
+        """Return the context with the kernel's counters, which are at most MAX_COUNTER_AGE old.
+
+        If the `selector` names a service or a server, the counters of other services may be missing.
+        """
         if selector is not None and (selector.service or selector.server) and self._reads_single_services():
             return await self._context_of(await self._selected_keys(selector))
         now = time.monotonic()
@@ -273,8 +288,9 @@ class ControlBackend:
         return await self._context_of(await keys_named_by(self._balancer, overrides))
 
     def _reads_single_services(self) -> bool:
-        """Return whether the dataplane can read the counters of single services. The others read all counters
-        at once, so their result is worth caching."""
+        """Return whether the dataplane can read the counters of single services. Other dataplanes read all
+        counters at once, so `read_context` caches their result.
+        """
         return self._balancer.writer.dataplane.name == IPVS
 
     async def _context_of(self, keys: list[ServiceKey]) -> SnapshotContext:
@@ -294,7 +310,9 @@ class ControlBackend:
     ) -> AllCounters:
         dataplane = self._balancer.writer.dataplane
         with contextlib.suppress(KeepaliveError, OSError):
-            if servers:  # a dataplane from another program may lack the argument `servers`
+            # The argument `servers` is passed only when it is False, because a dataplane from another program
+            # may lack it.
+            if servers:
                 return await estimate_counters(dataplane, keys)
             return await dataplane.counters(servers=False)
         return NO_COUNTERS
@@ -322,6 +340,11 @@ class ControlBackend:
         }
 
     async def create_override(self, wanted: Mapping[str, Any], by: str) -> Json:
+        """Override a real server, or drain an address or the whole node.
+
+        To drain a whole node of a cluster, first take the cluster's maintenance lock (`begin_outage`), and
+        release it if the drain is refused.
+        """
         if target_of(wanted) == "server":
             return {**await self.override_requests().create(wanted, by), **self.reach()}
         membership = self._membership if wanted["node"] else None
@@ -347,7 +370,11 @@ class ControlBackend:
         return {**deleted, **self.reach()}
 
     def reach(self) -> Json:
-        """Return the field that warns of other nodes which an override of this node does not reach."""
+        """Return the field of a response that warns that an override applies only to this node.
+
+        The field lists the features, such as VRRP, through which other nodes may get the same clients. In a
+        cluster it is empty, because the nodes share their overrides.
+        """
         return {"peers_not_reached": [] if self._membership else shared_by(self._context.config)}
 
     def _check_departure(self, membership: Membership) -> None:
@@ -390,7 +417,10 @@ def config_source(options: Options) -> Json:
 
 
 def count_servers(services: list[ServiceState], emptied_by_override: int) -> shapes.Counts:
-    """Count services and servers by state. `emptied_by_override`: services without a usable server."""
+    """Count services and servers by state. Servers that are leaving their pool are not counted.
+
+    `emptied_by_override` is the number of services that overrides have left without a usable server.
+    """
     servers = [server for service in services for server in service.servers if not server.rs.is_leaving]
     return {
         "services": {

@@ -30,12 +30,19 @@ class DbusComponent(Component):
         self._vrrp = vrrp
         self._actions = actions
         self._service: BusService | None = None
+        # True if `prepare` has kept the existing connection to the bus. `configure` then reports a reload on
+        # the bus.
         self._is_reloading = False
+        # The problem to report if the optional D-Bus library is not installed.
         self._missing: Problem | None = None
         vrrp.observers.append(self._on_vrrp)
 
     async def review_reload(self, config: Config) -> list[Reason]:
-        """D-Bus is imported when it is enabled, because its library is optional."""
+        """Require a restart if the reload enables D-Bus, but no further code can be imported.
+
+        The library is optional, so it is imported only when D-Bus is enabled. That fails once the program's
+        files have been replaced (`system.late_imports`).
+        """
         if not config.global_defs.enable_dbus or self._service is not None:
             return []
         return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
@@ -88,7 +95,8 @@ class DbusComponent(Component):
     def _on_vrrp(self, message: object) -> None:
         if isinstance(message, messages.StateChanged) and self._service is not None:
             self._service.on_state(message.instance, message.state)
-        elif isinstance(message, messages.Status):  # instances that continue report no change
+        # An instance that keeps its state reports no change, so its state is taken from the full status.
+        elif isinstance(message, messages.Status):
             self._on_instances(message.instances.values())
 
     def _on_instances(self, instances: Iterable[Mapping[str, Any]]) -> None:

@@ -1,4 +1,4 @@
-"""Wait at the start until DPVS and its agent answer, so that their units may come in any order."""
+"""Wait at the start until DPVS and its agent answer, so that their systemd units may start in any order."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ if TYPE_CHECKING:
 __all__ = ["DpvsStart"]
 
 INTERVAL: Final = 0.5  # s
-PATIENCE: Final = 5.0  # s for the restart of an agent, if nothing else tells whether DPVS runs
+# Seconds of silence after which DPVS counts as dead, if nothing else tells whether it runs. They leave time
+# for a restart of the agent.
+PATIENCE: Final = 5.0
 # Errors that waiting cannot end: another program answers, or permission is denied.
 LASTING: Final = (errno.EPROTO, errno.EACCES, errno.EPERM)
 
@@ -32,9 +34,11 @@ class DpvsStart:
 
     After a crash or an upgrade, these addresses would attract clients to a dead DPVS for as long as the wait
     lasts, because the systemd unit that withdraws them runs only when a start has failed. The withdrawal
-    affects all services of the node, and other nodes take their clients. The addresses stay while the control
-    socket shows that DPVS runs, and while another daemon runs. The announcer brings them back after the
-    start.
+    affects all services of the node, and other nodes take their clients. The announcer brings the addresses
+    back after the start.
+
+    The addresses are not withdrawn while the control socket of DPVS shows that it runs, nor while another
+    daemon runs.
     """
 
     def __init__(self, dataplane: DpvsDataplane, announcer: BgpAnnouncer | None) -> None:
@@ -45,7 +49,10 @@ class DpvsStart:
         self._has_withdrawn = False
 
     async def wait(self, stopping: asyncio.Event, show: Callable[[str], None]) -> bool:
-        """Return False if the daemon is to stop first. `show` gets the reason. Raises KeepaliveError."""
+        """Return True when DPVS answers, or False if `stopping` is set first.
+
+        `show` gets the reason for the wait. Raises KeepaliveError.
+        """
         reason = ""
         while obstacle := await self._find_obstacle():
             if obstacle != reason:
@@ -60,13 +67,16 @@ class DpvsStart:
         return True
 
     async def give_up(self, *, keep_table: bool) -> None:
-        """Treat the addresses as any other stop does."""
+        """Handle a stop during the wait: withdraw or keep the addresses as `on_stop` says, like any other
+        stop.
+        """
         on_stop = self._announcer.on_stop if self._announcer else OnStop.KEEP
         keeps_addresses = on_stop is OnStop.KEEP or (on_stop is OnStop.AS_TABLE and keep_table)
         if not keeps_addresses:
             await self._withdraw("the daemon stops")
 
     async def _find_obstacle(self) -> str:
+        """Return why DPVS cannot be used yet, or "". Reading its counters serves as the test."""
         try:
             await self._dataplane.counters()
         except KernelError as error:

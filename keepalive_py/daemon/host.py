@@ -59,10 +59,12 @@ class Host(BasicHost):
     """A real Linux host. The test kit overrides every method, those of the base classes too."""
 
     async def open_dataplane(self, config: Config, options: Options, state: StateDirectory) -> Dataplane:
-        """Raises KeepaliveError, OSError."""
+        """Open the dataplane that the options ask for. Raises KeepaliveError, OSError."""
         name = options.dataplane
         log.logger.debug("Initializing ipvs")
-        if name == AUTO and not options.serve_checkers:  # for the sync daemon, which only IPVS has
+        # A daemon without checks needs a dataplane only for the sync daemon, which only IPVS has. If the
+        # kernel lacks IPVS, a table in memory is enough.
+        if name == AUTO and not options.serve_checkers:
             with contextlib.suppress(FeatureMissing):
                 ipvs = IpvsDataplane(namespace=config.global_defs.net_namespace_ipvs)
                 await ipvs.open()
@@ -90,9 +92,15 @@ class Host(BasicHost):
         tables: TableKeeper,
         reschedule: Callable[[float], None],
     ) -> Source:
+        """Return the source from which `observe_clients` learns how the clients' handshakes end.
+
+        The source uses rules in the kernel where that is possible, and otherwise the counters of IPVS.
+        `reschedule` lets IPVS choose another server for a repeated SYN.
+        """
         if lack := capabilities.lack(HANDSHAKE_RULES):
             log.info(f"observe_clients uses the counters of IPVS, and no refusal is held back: {lack}")
-            # The FULLNAT kernel keeps a repeated SYN with its server while that is in the table.
+            # Only plain IPVS gets `reschedule`. The FULLNAT kernel sends a repeated SYN to the same server
+            # for as long as that server is in the table.
             return CounterSource(reschedule if capabilities.forwarder == IPVS else None)
         return KernelSource(capabilities.forwarder, relay, tables, reschedule)
 

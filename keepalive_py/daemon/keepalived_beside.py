@@ -43,11 +43,13 @@ class KeepalivedBeside(Component):
         self._task: asyncio.Task[None] | None = None
 
     async def before_start(self) -> None:
+        """If keepalived already runs VRRP, remove VRRP from our configuration before it is applied."""
         running = self._reloader.running
         if not self._can_clash(running.config):
             return
         if loaded := await self._without_vrrp():
             running.replace(loaded)
+            # End the processes that were forked in advance and are still waiting for work.
             forked.dismiss()
 
     async def configure(self, config: Config) -> None:
@@ -61,11 +63,15 @@ class KeepalivedBeside(Component):
         return self._is_on_host and bool(config.vrrp_instances and config.virtual_servers)
 
     async def _watch(self) -> None:
-        """Search the processes only when the sockets of VRRP have changed, which costs little to read."""
+        """Turn our VRRP off if such a keepalived starts later.
+
+        The list of VRRP sockets is cheap to read, so the processes are searched only when that list changes.
+        """
         known: list[str] = []
         while self._can_clash(self._reloader.running.config):
             await asyncio.sleep(POLL_INTERVAL)
-            with contextlib.suppress(OSError):  # without descriptors, look again later
+            # If no file descriptor is free, the next round retries.
+            with contextlib.suppress(OSError):
                 sockets = vrrp_sockets()
                 if sockets != known:
                     async with self._reloader.lock:
@@ -74,8 +80,9 @@ class KeepalivedBeside(Component):
                     known = sockets
 
     async def _without_vrrp(self) -> LoadedConfig | None:
-        """If keepalived runs VRRP, turn it off for all later reloads, and return the running configuration
-        without it. Otherwise return None."""
+        """If keepalived runs VRRP, turn our VRRP off for all later reloads, and return the running
+        configuration without VRRP. Otherwise return None.
+        """
         reloader = self._reloader
         other = await disk.run_reader(lambda: find_keepalived(reloader.options.config_file))
         if other is None:

@@ -7,6 +7,7 @@ Terms, from `pools.roster`:
 - A leaver has left its source. It may first stand in, which means that it serves until enough listed servers
   are up. Then it is drained.
 - A review updates a roster from the latest answers, health and connection counts.
+- A roster is moving while time, checks or connections can change it although its sources stay the same.
 
 A start, a reload, a registration, a DNS answer and the passing of time all lead to a review. Its result is
 the configuration that is to run, and `Reloader.change_pools` applies that.
@@ -99,18 +100,28 @@ class LivePools(Component):
         self._rosters = Rosters()
         self._followers = Followers(open_resolver, self._on_dns_change)
         self.look_up = self._followers.look_up
-        self._subscribers: dict[Subscription, list[str]] = {}  # the keys of the rosters
+
+        # These three hold the keys of rosters in `_rosters`. The rosters in the two sets need a review.
+        self._subscribers: dict[Subscription, list[str]] = {}  # the rosters that use each DNS query
         self._with_news: set[str] = set()  # rosters whose DNS has changed since their last review
         self._with_failures: set[str] = set()  # rosters in which a server may have failed since then
-        self._answer_deadline = math.inf  # on the clock of `_now`; it is set when the questions begin
-        self._is_replicated = False
+
+        # Until this time (of `_now`), saved servers wait for the first DNS answers. The first `configure`
+        # sets it, because the queries begin there.
+        self._answer_deadline = math.inf
+        self._is_replicated = False  # whether the configuration has session replication
         self._condition = Condition()
         self._wake = asyncio.Event()
+
+        # Reading the connection counts of draining servers is rate-limited.
         self._count_pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=0)
         self._next_count = 0.0  # on the clock of `_now`
+
+        # The rosters as they are in the state directory, and the signal to save them again.
         self._saved: dict[str, SavedRoster] = {}
         self._is_unsaved = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
+        # Unix time minus the event loop's time, measured once.
         self._clock_offset = time.time() - asyncio.get_running_loop().time()
 
     def _now(self) -> float:
@@ -121,7 +132,10 @@ class LivePools(Component):
     # ------------------------------------------------------------ start and reload
 
     async def start(self) -> None:
-        """Give the running configuration the servers that the last process had. The table is read already."""
+        """Give the running configuration the servers that the last process had.
+
+        Call this after the kernel's table has been read, because servers are restored from the table too.
+        """
         running = self._reloader.running
         loaded = running.loaded
         self._configure_rosters(loaded, is_reload=True)
@@ -137,7 +151,9 @@ class LivePools(Component):
         time_slice = TimeSlice()
         for key, saved in self._saved.items():
             roster = self._rosters.by_key.get(key)
-            if roster is None and not saved.listings:  # the last server of a registered pool was leaving
+            # Saved servers without a DNS listing belong to a registered pool. If its last server was leaving,
+            # the configuration alone gives no roster, so create one in which the drain can finish.
+            if roster is None and not saved.listings:
                 roster = self._rosters.require(key)
             if roster is not None:
                 restore_roster(roster, saved, self._now())
@@ -146,10 +162,14 @@ class LivePools(Component):
         for roster in self._rosters.by_key.values():
             pools = pools_of(roster.written)
             destinations = destinations_of(roster.written, written, table, marks)
+            # With an empty table, as after a boot, the saved addresses may belong to other applications by
+            # now. So they stay out of the table until DNS has replied.
             if not destinations:
                 roster.wait_for_answer()
             for destination in destinations:
                 if any(can_have(pool, destination.endpoint) for pool in pools):
+                    # The server is restored as a leaver. With a weight it goes on serving, and with weight 0
+                    # it goes on draining.
                     server = RealServer(
                         endpoint=destination.endpoint,
                         weight=destination.weight or 1,
@@ -161,11 +181,15 @@ class LivePools(Component):
             await time_slice.checkpoint()
 
     async def fill(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
-        """Return what is to run for a new configuration. The caller holds the lock of the reloader."""
+        """Return the new configuration with the servers of its pools filled in.
+
+        The caller holds the lock of the reloader.
+        """
         await self._review(self._configure_rosters(loaded, is_reload=is_reload), {})
         return self._rosters.effective()
 
     def _configure_rosters(self, loaded: LoadedConfig, *, is_reload: bool) -> list[str]:
+        """Update the rosters for a configuration, and return the keys of those that need a review."""
         written = loaded.config
         assert written is not None
         registered = None
@@ -198,7 +222,8 @@ class LivePools(Component):
         self._review_soon()
 
     async def follow_pools(self, change: PoolChange) -> None:
-        for vs in change.after.virtual_servers:  # a server may have returned as a failed one
+        # A server may have rejoined its pool in the failed state, so review these rosters for failures.
+        for vs in change.after.virtual_servers:
             self._with_failures.update(self._rosters.keys_like(vs))
         self._review_soon()
 
@@ -228,10 +253,12 @@ class LivePools(Component):
                 self._wake.set()
 
     async def _run(self) -> None:
+        """Review the rosters after each wake-up, and at intervals while a roster is moving."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._review_interval()):
                     await self._wake.wait()
+                # Let further answers arrive, unless saved servers are waiting for this one.
                 if not any(roster.awaits_answer for roster in self._rosters.by_key.values()):
                     await asyncio.sleep(GATHER_TIME)
             self._wake.clear()
@@ -260,13 +287,17 @@ class LivePools(Component):
         self._is_unsaved.set()
 
     async def _read_counters(self, keys: list[str]) -> Counters:
-        """Return the counters of these pools if a drain depends on them, and {} if they are unknown."""
+        """Return the counters of these pools if a drain depends on them, and {} if they are unknown.
+
+        Reads are rate-limited by `_next_count`, except when a drain has reached its timeout.
+        """
         began = self._now()
         rosters = [self._rosters.by_key[key] for key in keys]
         is_needed = any(
             roster.needs_connections(began, is_shared=self._is_shared(roster)) for roster in rosters
         )
-        # With `is_shared`, a roster needs the counts only once a drain has reached its timeout.
+        # With `is_shared`, a roster needs the counts only once a drain has reached its timeout. So passing
+        # True for every roster asks whether any drain has timed out.
         is_timed_out = any(roster.needs_connections(began, is_shared=True) for roster in rosters)
         if not is_timed_out and (not is_needed or began < self._next_count):
             return {}
@@ -320,6 +351,7 @@ class LivePools(Component):
                 listing.take_failure(self._now(), is_denied=follower.is_denied)
 
     def _observe(self, roster: Roster, service: ServiceState | None, counters: Counters) -> Observations:
+        """Collect what a review needs. `service` is None for a virtual server that does not run yet."""
         now = self._now()
         replies = sum(bool(follower.answer or follower.failure) for _, follower in self._followed(roster))
         is_pending = replies < len(roster.listings) and now < self._answer_deadline
@@ -330,6 +362,7 @@ class LivePools(Component):
         return Observations(now, service, connections, self._is_shared(roster), failures, is_pending)
 
     def _remove_finished(self, roster: Roster, service: ServiceState, observations: Observations) -> None:
+        """End the drain of listed servers that have failed and were only finishing their connections."""
         finished = roster.find_finished(observations, self._clock_offset)
         for server in finished:
             server.finishing_since = None

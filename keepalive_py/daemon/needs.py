@@ -37,14 +37,18 @@ def is_vrrp_only(config: Config, options: Options) -> bool:
     for field in (*fields(IpvsSettings), *fields(MonitoringSettings)):
         if getattr(settings, field.name) != getattr(defaults, field.name):
             return False
+    # A tracked check needs the load balancer's checks, and the sync daemon below needs IPVS.
     if config.tracked_checks() or settings.net_namespace_ipvs is not None:
         return False
     return not any(instance.sync_daemon_interface for instance in config.vrrp_instances.values())
 
 
 def _has_balancer_tables() -> bool:
-    """Return whether the kernel has nftables tables of the load balancer. A saved ruleset can bring them back
-    long after the last virtual server has gone."""
+    """Return whether the kernel has nftables tables of the load balancer.
+
+    A saved ruleset can bring them back long after the last virtual server has gone, and only the full daemon
+    removes them.
+    """
     try:
         with contextlib.closing(NfTables()) as kernel:
             return any(name.startswith(FULLNAT_TABLE) for name in kernel.table_flags())
@@ -63,6 +67,7 @@ def starts_vrrp_only(loaded: LoadedConfig, options: Options) -> bool:
     last = generations.newest()
     if last is None or last.digest == loaded.capture.digest:
         return True
+    # The configuration has changed since the last run, so load the former one and test it too.
     texts = generations.texts(last.number)
     if texts is None:
         return False

@@ -15,7 +15,8 @@ RUN_DIR = "/run"
 PID_DIR = "/run/keepalived"
 CONTROL_DIR = "/run/keepalive_py"
 NO_CONTROL = "none"
-# A host can run both roles, so their pid files differ.
+# The names of the main pid file and of the checkers' pid file, by role. A host can run both roles, so their
+# pid files differ.
 PID_NAMES = {"balancer": ("keepalived", "checkers"), "realserver": ("keepalive_py_rs", "keepalive_py_rs")}
 
 
@@ -71,7 +72,11 @@ def control_name(namespace: str | None = None, instance: str | None = None) -> s
 
 
 def run_directory(settings: GlobalDefs, namespace: str | None) -> str:
-    """Return /run/keepalived if there is a namespace, an instance or use_pid_dir."""
+    """Return the directory of the pid files.
+
+    That is /run/keepalived/NAMESPACE with a namespace, /run/keepalived with `instance` or `use_pid_dir`, and
+    otherwise /run.
+    """
     if namespace:
         return f"{PID_DIR}/{namespace}"
     return PID_DIR if settings.instance or settings.use_pid_dir else RUN_DIR
@@ -92,7 +97,7 @@ def dump_base(options: Options, settings: GlobalDefs, namespace: str | None) -> 
 
 
 def state_file(settings: GlobalDefs) -> str | None:
-    """`state_dump_file PATH`: the checkers' part gets `_check` before the extension."""
+    """Return the path of the checkers' dump if `state_dump_file` is set: `a.data` becomes `a_check.data`."""
     if not settings.state_dump_file:
         return None
     base, extension = os.path.splitext(settings.state_dump_file)

@@ -26,7 +26,10 @@ EXIT_OK: Final = 0
 
 
 class RealServer:
-    """One run, from the first configuration to the exit status."""
+    """One run of the daemon, from the first configuration to the exit status.
+
+    `ready` is the loaded configuration that runs. Each successful reload replaces it.
+    """
 
     def __init__(self, options: Options, ready: LoadedConfig, systemd: ServiceNotifier) -> None:
         self.options = options
@@ -93,6 +96,8 @@ class RealServer:
             log_setup.OUTPUTS.reopen()
         except OSError as error:
             log.event(f"Unable to reopen {self.options.log_file}: {error.strerror}")
+        # Record the files' state before reading them, so that a change during the reload causes another
+        # reload.
         if self.watch is not None:
             self.watch.mark()
         loaded = await asyncio.to_thread(load, self.options)

@@ -78,9 +78,14 @@ DBUS_METHODS: Final = {
 
 
 class DaemonRuntime:
-    """One run of the daemon, from the first configuration to the exit status."""
+    """One run of the daemon, from the first configuration to the exit status.
 
-    basic: BasicParts  # these exist after `build`
+    `run` calls `build`, `start` and, after a signal, `stop`. A node that runs only VRRP starts with just the
+    basic parts. It "grows" when a reload, a request or a dump needs more: `grow` then creates the assembly.
+    """
+
+    # These attributes exist only after `build`.
+    basic: BasicParts
     reloader: Reloader
     life_cycle: LifeCycle
 
@@ -117,6 +122,7 @@ class DaemonRuntime:
         self.handle_signals()
         try:
             await self.build()
+            # After an upgrade in place, the previous program has usually run the script already.
             if upgrade.NEEDS_STARTUP_SCRIPT:
                 await self.run_boundary_script("startup")
             if self.assembly:
@@ -143,6 +149,8 @@ class DaemonRuntime:
         log.info("Startup complete")
         await self.stopping.wait()
         await self.stop()
+        # The caller replaces this process with the new program, which needs systemd's environment variables
+        # back.
         if self.upgrades.is_accepted:
             self.systemd.give_back()
             return upgrade.EXIT_UPGRADE
@@ -179,6 +187,8 @@ class DaemonRuntime:
         vrrp_options = VrrpOptions(
             self.state,
             self.paths.vrrp_pid,
+            # VRRP keeps its addresses at an upgrade or with `keep_vips`. The second callback says only
+            # whether the stop is an upgrade.
             lambda: self.upgrades.is_accepted or self.options.keep_vips,
             lambda: self.upgrades.is_accepted,
             self.options.log_detail > 0,
@@ -215,6 +225,7 @@ class DaemonRuntime:
             else:
                 await self.assembly.adopt()
                 self.reloader.use(self.assembly.components, self.assembly.balancer, self.assembly.pools)
+                # The argument lists the components that run already: none.
                 await self.assembly.start(Components())
             await self.life_cycle.on_started()
 
@@ -230,6 +241,9 @@ class DaemonRuntime:
     # ------------------------------------------------------------ from VRRP only to all parts
 
     def starts_vrrp_only(self) -> bool:
+        """Return whether the basic parts are enough. They are not if the previous program has handed BFD
+        sessions over at an upgrade, because BFD belongs to the assembly.
+        """
         return starts_vrrp_only(self.running.loaded, self.options) and not succession.is_waiting("BFD")
 
     async def assemble(self) -> Assembly:
@@ -237,6 +251,7 @@ class DaemonRuntime:
         from keepalive_py.daemon.assembly import Assembly
         from keepalive_py.daemon.host import Host
 
+        # The default `BasicHost` lacks the methods of a load balancer. A full `Host` from the caller is kept.
         host = self.host if isinstance(self.host, Host) else Host()
         handlers = self.signal_handlers()
         dataplane = await host.open_dataplane(self.running.config, self.options, self.state)
@@ -255,6 +270,7 @@ class DaemonRuntime:
             try:
                 assembly = await self.assemble()
                 await assembly.adopt()
+            # This is a KeepaliveError too, but the reloader must see its type to ask for a restart.
             except ProgramReplaced:
                 raise
             except (KeepaliveError, OSError) as error:
@@ -266,7 +282,7 @@ class DaemonRuntime:
         return self.assembly
 
     async def grow_for(self, config: Config) -> None:
-        """Get ready for a reload. Raises KeepaliveError."""
+        """Create the assembly before a reload to `config`, if that needs it. Raises KeepaliveError."""
         if not is_vrrp_only(config, self.options):
             assembly = await self.grow()
             await assembly.import_libraries()
@@ -350,7 +366,8 @@ class DaemonRuntime:
             self.systemd.stopping()
         log.info("Stopping")
         await cancel_and_wait(self.tasks)
-        async with self.reloader.lock:  # a reader may be starting the assembly
+        # The lock waits for a request or a dump that is creating the assembly (`require`).
+        async with self.reloader.lock:
             if self.assembly is not None:
                 await self.assembly.stop(keep_table=keep_table)
             else:

@@ -53,6 +53,8 @@ def owner_of(directory: StateDirectory) -> Owner | None:
 
 
 class StoredData(Component):
+    """The component for these three tasks. `control` is the path of the daemon's control socket, or None."""
+
     name: ClassVar[str] = "stored data"
 
     def __init__(self, state: StateDirectory, control: str | None, history: ConfigHistory) -> None:
@@ -63,10 +65,13 @@ class StoredData(Component):
         self._directories = [state.path, f"{state.path}/{generations.DIRECTORY}"] if state else []
         self._announcer_directory = ""
         self._unreadable: dict[str, list[UnreadableFile]] = {}  # by directory, at its last listing
+        # Whether the temporary files of a killed process are removed, or need not be. The first `prepare`
+        # removes them.
         self._is_tidy = not state or state.read_only
 
     async def prepare(self, config: Config) -> None:
         loop = asyncio.get_running_loop()
+        # A write can fail in any thread, but the retry must be started on the event loop.
         self._state.on_failure = lambda: loop.call_soon_threadsafe(self._retry_later)
         self._retry_later()
         if not self._is_tidy:
@@ -108,7 +113,9 @@ class StoredData(Component):
             directory.save(OWNER, asdict(self._owner))
 
     def _list_unreadable(self) -> list[UnreadableFile]:
-        """Look at the directories. One that does not answer keeps its last listing."""
+        """Return the files that could not be read. For a directory whose disk stalls, use the cached
+        listing.
+        """
         files: set[UnreadableFile] = set()
         for directory in filter(None, {*self._directories, self._announcer_directory}):
             with contextlib.suppress(disk.DiskStalled):

@@ -1,10 +1,12 @@
 """The control API's backend for a team: a token that is limited to named virtual servers.
 
-A spelling is a virtual server as the log or the table writes it, as opposed to its `name`.
+A spelling is a virtual server as the log or the table writes it, such as its address and port. A token lists
+virtual servers by their `name` setting instead.
 
 `TeamBackend` lists each method and field that it passes on, so whatever is added to the daemon stays hidden
-from limited tokens. A resource without a scope refuses such tokens. `tests/unit/daemon/test_team_tokens.py`
-fails for a route without a scope, and for a route about services that it has no request for.
+from limited tokens. Each resource of the API declares a scope, which says what a limited token may do with
+it, and a resource without a scope refuses such tokens. `tests/unit/daemon/test_team_tokens.py` fails if a
+route has no scope, or if the test has no request for a route about services.
 """
 
 from __future__ import annotations
@@ -34,7 +36,8 @@ from keepalive_py.node.component import Node
 
 __all__ = ["TeamBackend"]
 
-TROUBLE: Final = "the table of the node is not up to date"  # the cause may name another service
+# A team gets this text instead of the real error, which may name another team's service.
+TROUBLE: Final = "the table of the node is not up to date"
 NO_VRRP: Final[Json] = {"instances": [], "groups": {}, "drained": ""}
 
 
@@ -55,7 +58,10 @@ class TeamBackend:
 
     @property
     def event_log(self) -> EventLog:
-        """The log of all events. The resource filters it, because a stream outlasts the request."""
+        """The unfiltered log of all events.
+
+        A stream of events outlasts the request for which this backend was made, so the resource filters them.
+        """
         return self._backend.event_log
 
     def _select(self, service: str = "", server: str = "", state: str = "") -> Selector:
@@ -114,6 +120,7 @@ class TeamBackend:
         out = Exposition()
         problem_metrics(out, self._problems())
         diagnosis = self._components.get(Diagnosis)
+        # A service that has had no handshake yet gets zeros, so that its metrics exist.
         handshakes = {str(key): NO_HANDSHAKES for key in diagnosis.services_without_handshakes()}
         client_metrics(
             out,

@@ -20,8 +20,11 @@ from keepalive_py.system.late_imports import ProgramReplaced
 
 
 class UpgradeRequests:
-    """The loop that serves these requests. It sets `stopping` when it accepts one, and the new program then
-    starts in the same process."""
+    """The loop that serves these requests.
+
+    A signal sets `requested`. If nothing stands in the way, `serve` sets `is_accepted` and `stopping`. The
+    daemon then stops, and the new program starts in the same process.
+    """
 
     def __init__(self, stopping: asyncio.Event) -> None:
         self.requested = asyncio.Event()
@@ -51,7 +54,9 @@ async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
     """Return why the upgrade must be refused, such as an error of the new program or of the files, or ""."""
     why = ""
     await life_cycle.wait_for_trial()
-    with contextlib.suppress(ProgramReplaced):  # only the new program can read these files
+    # If the configuration needs code that can no longer be imported, only the new program can read it. The
+    # check of the files is skipped then.
+    with contextlib.suppress(ProgramReplaced):
         try:
             loaded = await reloader.load(ReloadRequest())
         except DiskStalled as error:
@@ -64,12 +69,18 @@ async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
 
 
 async def _refusal_of_files(reloader: Reloader, life_cycle: LifeCycle, files: LoadedConfig) -> str:
-    """Return why a reload would refuse the files, or "". Unlike a start, an upgrade must not apply such
-    files. No files are put on hold here."""
+    """Return why a reload would refuse the configuration files, or "".
+
+    The new program reads the files at its start. Unlike an ordinary start, an upgrade must not apply files
+    that a reload would refuse. This check puts no files on hold, which would keep a start from running them
+    (`reload.holds`).
+    """
     if reloader.history.is_saved and await life_cycle.holds_on(files):
-        return ""  # the new program finds the hold, and continues with the running generation
+        # The new program will find the hold, ignore the files, and continue with the running configuration.
+        return ""
     running = reloader.running.loaded
     verdict = validate_reload(reloader.options, running, files, life_cycle.hold_reasons(files))
+    # The checks so far need no component. For changed files, ask the components too.
     if not verdict.refusal and files.capture.digest != running.capture.digest:
         if life_cycle.state is State.REFUSED_BY_HOST:
             return "the last reload was refused for a reason of this host; reload successfully first"

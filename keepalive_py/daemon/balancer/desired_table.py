@@ -25,7 +25,11 @@ __all__ = ["DesiredTable"]
 
 
 class DesiredTable:
-    """Computes the table in batches, as health and overrides are at that moment."""
+    """Computes the table in batches, from the health and the overrides at that moment.
+
+    The table's writer calls `batches`. An index is the position of a virtual server in the running
+    configuration.
+    """
 
     def __init__(
         self,
@@ -42,23 +46,29 @@ class DesiredTable:
         self._overrides = overrides
         self._expiry = expiry
         self._services: Sequence[ServiceState] = ()
-        # By index: the virtual servers of the same IPVS services.
+        # For each index: the indexes of all virtual servers that share an IPVS service with this one.
         self._sharing: tuple[tuple[int, ...], ...] = ()
-        # The indexes of the virtual servers by the addresses of their real servers.
+        # The indexes of the virtual servers by the addresses of their real servers. This is a cache, and
+        # `_indexed` has the virtual servers from which it was built.
         self._by_server: dict[bytes, list[int]] = {}
         self._indexed: Sequence[VirtualServer] = ()
 
     def configure(self, services: Sequence[ServiceState], fwmarks: FwmarkAllocation) -> None:
-        """Compute the table from `services`, which are those of the running configuration, in its order. The
-        same list as before stands for the same IPVS services."""
+        """Compute the table from `services` from now on. They are in the order of the running configuration.
+
+        Pass the same list object as before only if the virtual servers still have the same IPVS services:
+        `_sharing` is not computed again then.
+        """
         if services is not self._services or fwmarks is not self.fwmarks:
             self._sharing = sharing(self._running.config, fwmarks)
         self._services = services
         self.fwmarks = fwmarks
 
     async def allocate_fwmarks(self, config: Config, known: Table) -> FwmarkAllocation:
-        """Return the firewall marks for the groups of `config`. In a thread: a group can have 10,000
-        lines."""
+        """Return the firewall marks for the groups of `config`. `known` is the table that the kernel has.
+
+        The work runs in a thread, because a group can have 10,000 lines.
+        """
         settings = config.global_defs
         if not self._dataplane.supports_fwmarks or settings.nftables_ipvs is None:
             return self.fwmarks
@@ -99,7 +109,11 @@ class DesiredTable:
         )
 
     def _decide(self, service: ServiceState, withheld: Collection[ServiceKey]) -> Decision:
-        """Return the servers and weights of a service, and first set the kernel's switches for them."""
+        """Return the servers and weights of a service.
+
+        This has side effects: it updates two flags of the service, reports a pool that overrides have
+        emptied, and sets the sysctls that must be on before the table changes (`flow_expiry`).
+        """
         own = slots(service.vs, self._running.config, self.fwmarks) if withheld else ()
         service.closed = any(slot.service.key in withheld for slot in own)
         service.removes_idle = removes_idle_servers(service.vs, self._dataplane.name)
@@ -125,7 +139,9 @@ class DesiredTable:
         return sorted({index for address in addresses for index in self._by_server.get(address.packed, ())})
 
     def _index_servers(self) -> None:
-        """Follow the virtual servers that have changed. Before the start there are none."""
+        """Update `_by_server` for the virtual servers that have changed."""
+        # Before the start `_services` is empty. The slice then keeps `find` from getting an index without a
+        # service.
         blocks = self._running.config.virtual_servers[: len(self._services)]
         if len(blocks) != len(self._indexed):
             self._by_server = {}

@@ -17,8 +17,11 @@ __all__ = ["EventChecks"]
 
 
 class EventChecks(Component):
-    """Both components as one. They are configured by `follow`, because the load balancer needs their verdicts
-    before it writes the table of a new configuration."""
+    """The components of both kinds of checks, combined into one.
+
+    The load balancer configures them by calling `follow`. The usual `configure` would come too late: the
+    verdicts are needed before the table of a new configuration is written.
+    """
 
     name: ClassVar[str] = "event_checks"
 

@@ -1,13 +1,15 @@
 """Has IPVS forget the clients of servers that are drained or disabled, or that failed with `lvs_move_flows`.
 
-IPVS has two sysctls for that, here called *switches*: `expire_nodest_conn` for all connections, and
-`expire_quiescent_template` for all persistence. They affect every service, so each is on as briefly as
+IPVS has two sysctls for that, here called *switches*. They affect every service, so each is on as briefly as
 possible.
-Since Linux 5.9 the removal of a server ends the connections of all servers outside of the table, if the
-switch is on at that moment. Older kernels end a connection at its next packet: there the switch stays on as
-long as the override.
 
-An ejection uses the switches only as far as they spare the clients of other servers.
+- `expire_nodest_conn` ends the connections of servers that are not in the table. Since Linux 5.9, the removal
+  of any server ends all such connections at once, if the switch is on at that moment. Older kernels end a
+  connection at its next packet, so there the switch stays on for as long as the override lasts.
+- `expire_quiescent_template` ends the persistence of clients whose server has weight 0.
+
+An ejection takes a server out of the pool because the handshakes of its clients fail. It uses the switches
+only as far as that does not harm the clients of other servers.
 
 The nftables dataplane forgets such clients by itself. For DPVS, see `dataplane/change_limits.py`.
 """
@@ -44,7 +46,8 @@ if TYPE_CHECKING:
 __all__ = ["FlowExpiry"]
 
 EXPIRY_TIME: Final = 0.2  # seconds for the kernel, which walks through its connections in the background
-# Seconds. TCP doubles its pause, so a client repeats its SYN within the time it has waited, plus one.
+# Seconds for which the switch stays on, beyond the time that a client has waited already. TCP doubles its
+# pause, so a client repeats its SYN within the time it has waited, plus one second.
 RESCHEDULE_TIME: Final = 1.25
 MAX_RESCHEDULE_TIME: Final = 8.0
 MAX_NAMED: Final = 20  # services in a log line
@@ -55,11 +58,16 @@ EFFECTS: Final = {
 
 
 def expires_at_removal() -> bool:
+    """Return whether the kernel ends connections when their server is removed, not at their next packet."""
     return kernel_version() >= (5, 9)
 
 
 class FlowExpiry(Component):
-    """The component that turns the two switches on and off. `dataplane` is the name of the dataplane."""
+    """The component that turns the two switches on and off. `dataplane` is the name of the dataplane.
+
+    `before_change` records what each service needs, `_wanted` derives the switches from that, and `_update`
+    sets them.
+    """
 
     name: ClassVar[str] = "flow expiry"
 
@@ -67,21 +75,27 @@ class FlowExpiry(Component):
         self._balancer = balancer
         self._is_active = dataplane == IPVS
         self._switches = IpvsSwitches(state)
-        self._errors: dict[str, str] = {}
-        self._moves_flows = False
-        self._is_configured = False
-        self._removed: dict[ServiceState, set[Endpoint]] = {}  # by overrides
+        self._errors: dict[str, str] = {}  # by switch: why it could not be set
+        self._moves_flows = False  # `lvs_move_flows`, which keeps both switches on
+        self._is_configured = False  # False until the first table of this process has been written
+
+        # What the services need. `_removed` has the servers whose connections are to end.
+        self._removed: dict[ServiceState, set[Endpoint]] = {}
+        # These three sets contain only services with persistence.
         self._persistent: set[ServiceState] = set()  # with a server that is drained or on standby
-        self._ejecting: set[ServiceState] = set()  # persistent, with an ejected server
-        # Persistent, with a server that keeps its clients at weight 0.
-        self._keeping: set[ServiceState] = set()
-        self._bystanders: list[str] = []  # services without `redispatch`, which its switch affects too
+        self._ejecting: set[ServiceState] = set()  # with an ejected server
+        self._keeping: set[ServiceState] = set()  # with a server that must keep its clients at weight 0
+
+        # The services without `redispatch`, which its switch affects too, as they were last logged.
+        self._bystanders: list[str] = []
+
+        # The work in progress.
         self._is_removing = False  # the writer is removing a server or a service
         self._is_ending = False  # connections are to end after the change that is under way
         # The servers whose connections are to end, but which were out of the table already.
         self._absent: list[tuple[ServiceKey, Destination]] = []
-        self._rescheduling: asyncio.TimerHandle | None = None
-        self._task: asyncio.Task[None] | None = None
+        self._rescheduling: asyncio.TimerHandle | None = None  # ends the effect of `reschedule_syns`
+        self._task: asyncio.Task[None] | None = None  # `_end_connections`; the switch is on while it runs
 
     async def prepare(self, config: Config) -> None:
         self._switches.namespace = config.global_defs.net_namespace_ipvs
@@ -126,6 +140,7 @@ class FlowExpiry(Component):
             yield Problem("flows_not_moved", what, ejecting, evidence, "drain or remove that server")
 
     def _name_bystanders(self, config: Config) -> None:
+        """Log which services without `redispatch` are affected by its switch, whenever that list changes."""
         blocks = config.virtual_servers if self._is_active and not self._moves_flows else ()
         is_used = any(vs.redispatch for vs in blocks)
         names = [vs_name(vs) for vs in blocks if is_used and not vs.redispatch]
@@ -146,7 +161,11 @@ class FlowExpiry(Component):
         return "its flows are being moved" if self._task is not None and service in self._removed else ""
 
     def reschedule_syns(self, waited: float) -> None:
-        """Let IPVS choose again for a repeated SYN whose server has weight 0. The same switch does that."""
+        """Let IPVS choose another server for a repeated SYN whose server has weight 0.
+
+        `expire_nodest_conn` has this effect too, so it is turned on until the client has repeated its SYN.
+        `waited` is the number of seconds that the client has waited so far.
+        """
 
         def end() -> None:
             self._rescheduling = None
@@ -162,7 +181,11 @@ class FlowExpiry(Component):
 
     @contextlib.contextmanager
     def sparing(self, steps: Sequence[Step]) -> Iterator[None]:
-        """Interrupt `reschedule_syns` for a removal, which would end the connections of absent servers."""
+        """Suspend `reschedule_syns` while the writer applies steps that remove a server or a service.
+
+        With the switch on, the removal would also end the connections of every other server that is out of
+        the table.
+        """
         self._is_removing = any(isinstance(step, DeleteDestination | DeleteService) for step in steps)
         if self._is_removing and self._rescheduling:
             self._switches.require(self._wanted())
@@ -175,7 +198,7 @@ class FlowExpiry(Component):
                 self._update()
 
     def removal_ends_connections(self) -> bool:
-        """Return whether the switch is on, also if the operator has set it."""
+        """Return whether `expire_nodest_conn` is on, whether this daemon or the operator has set it."""
         setting = f"net/ipv4/vs/{EXPIRE_CONNECTIONS}"
         return run_in(self._switches.namespace, lambda: read_sysctl(setting)) != "0"
 
@@ -210,7 +233,11 @@ class FlowExpiry(Component):
             self._update()
 
     def _note_removal(self, vs: VirtualServer, rs: RealServer) -> None:
-        """Plan the end of a server's connections, unless the last process has removed it."""
+        """Plan the end of a server's connections.
+
+        A server that is already out of the table is noted in `_absent`, for `_remove_again`. At the start
+        that is skipped, because the previous process has removed the server.
+        """
         balancer = self._balancer
         for slot in slots(vs, balancer.running.config, balancer.desired.fwmarks):
             entry = balancer.writer.mirror.present.get(slot.service.key)
@@ -225,6 +252,9 @@ class FlowExpiry(Component):
                 )
 
     async def _end_connections(self) -> None:
+        """Wait until the table has changed and the kernel has ended the connections. Then reset the
+        switch.
+        """
         writer = self._balancer.writer
         while self._is_ending:
             async with writer.paused():  # which waits for the change that is under way
@@ -238,7 +268,11 @@ class FlowExpiry(Component):
         self._update()
 
     async def _remove_again(self, absent: list[tuple[ServiceKey, Destination]]) -> None:
-        """Add and remove one of these servers: the kernel ends connections only at a removal."""
+        """Add one of the absent servers to the table, and remove it again.
+
+        The kernel ends connections only at a removal. One removal is enough, because it ends the connections
+        of all servers that are out of the table.
+        """
         writer = self._balancer.writer
         for key, destination in absent:
             entry = writer.mirror.present.get(key)
@@ -261,6 +295,8 @@ class FlowExpiry(Component):
         """Return the switches that have to be on now."""
         reschedules = self._rescheduling and not self._is_removing
         ends_connections = self._task or reschedules or (self._removed and not expires_at_removal())
+        # An ejection alone does not get the switch if that would also move the clients of a server that must
+        # keep them. `problems` reports that conflict.
         ends_templates = self._persistent or (self._ejecting and not self._keeping)
         needs = {EXPIRE_CONNECTIONS: ends_connections, EXPIRE_TEMPLATES: ends_templates}
         return {name for name, is_needed in needs.items() if is_needed or self._moves_flows}
@@ -270,9 +306,12 @@ class FlowExpiry(Component):
             return
         wanted = self._wanted()
         if self._removed and EXPIRE_CONNECTIONS in self._errors:
-            wanted.add(EXPIRE_CONNECTIONS)  # those connections are still there
+            # The switch could not be set, so the connections still exist. Retry.
+            wanted.add(EXPIRE_CONNECTIONS)
         self._switches.require(wanted)
         writer = self._balancer.writer
+        # `server_order` postpones reordering servers while the switch is on. Once it is off, let the writer
+        # retry.
         if self._balancer.order.obstacles and not writer.closed and not self.removal_ends_connections():
             writer.mark_all_dirty()
         before = self._errors

@@ -1,4 +1,5 @@
-"""The timer of slow starts and flap damping. It runs only while a server starts slowly or is suppressed.
+"""The timer of slow starts and flap damping. It runs only while a server starts slowly or damping keeps it
+out.
 
 These two features are the *guards*. A service is *moving* while time alone will change its pool.
 """
@@ -42,6 +43,7 @@ class GuardClock:
     def _tick(self) -> None:
         self._timer = None
         now = self.now()
+        # `watch` below puts back the services that are still moving, and restarts the timer for them.
         moving = self.moving
         self.moving = set()
         changed: list[ServiceState] = []

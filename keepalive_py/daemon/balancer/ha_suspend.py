@@ -31,10 +31,12 @@ class HaSuspend(Component):
         self._condition = Condition()
 
     async def prepare(self, config: Config) -> None:
-        """Read the addresses before the services of `config` are made: these decide which of them are
-        checked.
+        """Read the host's addresses before the services of `config` are created, because the addresses decide
+        which services are checked.
 
-        If that fails, the addresses count as present: needless checks are better than none."""
+        If the reading fails, all virtual addresses count as present: needless checks are better than none.
+        The reading is then retried in the background.
+        """
         services = [vs for vs in config.virtual_servers if vs.ha_suspend]
         if not services:
             self._close_watch()
@@ -52,7 +54,9 @@ class HaSuspend(Component):
             watch.close()
             raise
         self._watch = watch
-        if self._condition.problems:  # the checks run already
+        # After a failed attempt this is a retry, and the checks already run on the assumption that all
+        # addresses are present. Suspend those whose address is not.
+        if self._condition.problems:
             self.on_addresses(watch.known)
         self._balancer.present = watch.known
 
@@ -71,6 +75,7 @@ class HaSuspend(Component):
 
     def _decides(self, address: Address) -> bool:
         """Return whether a virtual server with ha_suspend has this address."""
+        # Ask whether the service would be checked if the host had only this address.
         alone = frozenset((address,))
         return any(
             service.vs.ha_suspend and not suspension.is_suspended(service, alone)

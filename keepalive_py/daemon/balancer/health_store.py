@@ -31,7 +31,8 @@ ENCODER: Final = json.JSONEncoder(separators=(",", ":"), check_circular=False)
 MAX_AGE: Final = 900.0  # seconds; older health says little about the servers now
 WRITE_DELAY: Final = 1.0  # seconds from a change to the write
 MAX_DUTY_CYCLE: Final = 0.1  # of the time that writing may take
-CONFIRMATION_DELAY: Final = 0.01  # seconds for each virtual server of the node
+# Seconds by which `mark_confirmed` delays a write, for each virtual server of the node.
+CONFIRMATION_DELAY: Final = 0.01
 MAX_WRITE_INTERVAL: Final = 60.0  # seconds
 
 
@@ -48,16 +49,16 @@ class HealthStore:
     ) -> None:
         self.directory = directory
         self.writes = 0
-        self.has_booted = False  # since the last daemon saved its health; `load` finds that out
+        self.has_booted = False  # whether the host has booted since the last save; `load` sets it
         self._services = services
         self._clock = clock
         self._next_run = next_run
         self._statistics = statistics
         self._dirty: set[ServiceState] = set()
-        self._encoded: dict[ServiceState, bytes] = {}
+        self._encoded: dict[ServiceState, bytes] = {}  # the cached JSON of each service
         self._running = False
         self._pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=WRITE_DELAY)
-        self._delay = MAX_WRITE_INTERVAL  # that the most urgent of the dirty services allows
+        self._delay = MAX_WRITE_INTERVAL  # the shortest delay that `mark_dirty` got since the last write
         self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
 
@@ -86,15 +87,18 @@ class HealthStore:
             self.mark_dirty(self._services())
 
     def mark_dirty(self, services: Iterable[ServiceState], delay: float = 0.0) -> None:
-        """Save these soon."""
+        """Save these services after `delay` seconds, or after the pause between writes if that is longer."""
         if self._running:
             self._dirty.update(services)
             self._delay = min(self._delay, delay)
             self._schedule(max(self._pace.pause, self._delay))
 
     def mark_confirmed(self, services: Iterable[ServiceState]) -> None:
-        """Save first successes, which change no pool. A large node collects them for longer, or its first
-        round would encode each pool again for each of its servers."""
+        """Save services in which a check that began as up has passed for the first time.
+
+        Such a result changes no pool, so it can wait. The delay grows with the number of services. Otherwise
+        the first round of checks on a large node would encode each pool again for each of its servers.
+        """
         self.mark_dirty(services, CONFIRMATION_DELAY * len(self._services()))
 
     def _schedule(self, delay: float) -> None:
@@ -136,7 +140,9 @@ class HealthStore:
         parts = list(self._encoded.values()) or [b""]
         parts[0] = start + parts[0]
         parts[-1] += b"\n]}\n"
-        content = b",\n".join(parts)  # the only copy: it can have 20 MB
+        # The content can have 20 MB. The brackets were added to the first and last part, so that this join is
+        # the only full copy.
+        content = b",\n".join(parts)
         self.writes += await asyncio.to_thread(self.directory.write, FILE.name, content)
 
     async def _encode_dirty(self) -> None:
@@ -151,9 +157,11 @@ class HealthStore:
         changed = [service for service in services if service in dirty]
         for service in changed:
             self._encoded[service] = ENCODER.encode(remembered(service, now, wall, self._next_run)).encode()
+            # If other tasks have run in between, the times are stale.
             if await time_slice.checkpoint():
                 now = self._clock()
                 wall = time.time()
+        # A removed service leaves a surplus entry in the cache.
         if len(self._encoded) != len(services):
             present = set(services)
             self._encoded = {service: text for service, text in self._encoded.items() if service in present}
@@ -185,5 +193,7 @@ def _parse(document: Json, now: float, wall: float) -> tuple[float, SavedState, 
         age = time.monotonic() - monotonic  # the time of day may have stepped since then
     saved_boot = document.get("boot_id")
     has_booted = bool(saved_boot and boot_id()) and saved_boot != boot_id()
+    # `written + age` is the present time on the clock that the last daemon used, so its saved times stay
+    # valid.
     saved = SavedState(services, now, written + age, has_booted=has_booted)
     return age, saved, statistics if isinstance(statistics, dict) else {}

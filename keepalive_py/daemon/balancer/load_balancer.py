@@ -72,8 +72,14 @@ __all__ = ["LoadBalancer"]
 class LoadBalancer:
     """The virtual servers of the running configuration, their health, and their part of the IPVS table.
 
-    `on_synced` takes the events that the table follows now; `on_change` is called as soon as health
-    changes. `withheld` returns the services that stay closed because they lack their access list."""
+    Call `adopt`, then `start`, then `reload` and `change_pools` as needed, and finally `stop`.
+
+    The callbacks:
+
+    - `on_change` is called as soon as health changes.
+    - `on_synced` gets the events later, once the table reflects them.
+    - `withheld` returns the services that must get no servers, because their access list is not in place.
+    """
 
     def __init__(
         self,
@@ -93,20 +99,29 @@ class LoadBalancer:
         self.running = running
         self._host = host
         self._state = state
-        self.log_each_check = log_each_check  # at a start and reload; otherwise one line for all
+        self.log_each_check = log_each_check  # at a start or reload, log a line per check, not a summary
         self.engine = engine
         self.on_change = on_change
+
+        # The state of the virtual servers.
         self.services: list[ServiceState] = []  # in the order of the configuration
-        self.index: dict[ServiceState, int] = {}
+        self.index: dict[ServiceState, int] = {}  # the position of each service in `services`
         self.present: frozenset[Address] = frozenset()  # addresses of this host, for ha_suspend
+
+        # The event log is shared with other parts. It gets `name_of`, whose cache is `_names`.
         self.event_log = event_log or EventLog()
         self.event_log.name_of = self.name_of
         self._names: dict[str, str] = {}
         self._names_from: Config | None = None
+
+        # The checks. Their results are collected in `_batch`, and handled together when the engine ends a
+        # round.
         self.probes = host.create_probes(engine, self._collect_result)
         self._batch: ResultBatch | None = None
         engine.after_round = self._after_round
         self.event_checks = EventChecks(self.on_event_result, host.open_bfd)
+
+        # The table: what it should contain, and the writer that brings the kernel to that state.
         self.overrides = OverrideStore(state, self.event_log, self.on_override)
         self.flow_expiry = FlowExpiry(self, dataplane.name, state)
         self.desired = DesiredTable(running, dataplane, self.overrides, self.flow_expiry, withheld)
@@ -115,10 +130,14 @@ class LoadBalancer:
         )
         self.writer.step_error_log.on_error = self.on_step_error
         self.order = ServerOrder(self.flow_expiry.removal_ends_connections)
+        # Two hooks in the writer apply only to IPVS: one adds steps that reorder servers, and one wraps each
+        # write.
         if dataplane.name == IPVS:
             self.writer.mirror.reorder = self.order.steps
             self.writer.mirror.around = self.flow_expiry.sparing
         self.table_task = TableTask(self.writer)
+
+        # The timer of slow starts and damping, and what is saved for a restart.
         self.guards = GuardClock(engine.clock, self.on_pools_changed)
         self.statistics = DaemonStatistics(self.writer.drift)
         self.health_store = HealthStore(
@@ -144,7 +163,7 @@ class LoadBalancer:
         saved = self.health_store.load()
         table = self.writer.mirror.present
         fwmarks = await self.desired.allocate_fwmarks(config, table)
-        # At a takeover the table says which servers are up, and otherwise the saved health does.
+        # At a takeover from keepalived, the table says which servers are up. Otherwise the saved health does.
         recall = recall_from(table, config, fwmarks) if table and self._host.is_takeover() else saved.restore
         services, events = lifecycle.start(
             config,
@@ -158,6 +177,7 @@ class LoadBalancer:
         if saved.servers:
             log.info(f"Health of {saved.servers} real servers restored, {saved.down} are down")
         self.activate(services, fwmarks)
+        # After an upgrade in place, leave out the events that the previous program has already reported.
         self.handle_events(saved.without_repetitions(events) if upgrade.IS_SUCCESSOR else events)
         self.guards.watch(services)
         await self.event_checks.follow(self.probes.configure(services), config)
@@ -189,8 +209,10 @@ class LoadBalancer:
             log.info(describe_activation(changed))
 
     async def reload(self, loaded: LoadedConfig, config: Config, *, is_pool_change: bool = False) -> None:
-        """Continue under `loaded`, which `config` is with the servers of its pools. Returns when the table is
-        as desired, or the dataplane refused it."""
+        """Switch to a new configuration. `config` is `loaded.config` with the servers of its pools filled in.
+
+        Returns when the table is as desired, or the dataplane has refused it.
+        """
         changed = await self.move_to(loaded, config, is_pool_change=is_pool_change)
         self.statistics.reloads += 1
         self.writer.force_repair()  # a reload repairs the table whatever `reconcile` says
@@ -215,11 +237,14 @@ class LoadBalancer:
             services = await move_services(config, before, kept, move)
             fwmarks = await self.desired.allocate_fwmarks(config, self.writer.mirror.present)
             changed = [service for service in services if service not in kept]
+            # If the IPVS services stay the same, only the changed ones need to be written. The old list
+            # object is then kept, which tells `DesiredTable.configure` so.
             has_same_keys = services == self.services and keeps_keys(self.running.config, config, changed)
             # No await up to `activate`: services and configuration must match.
             self.running.replace(loaded, config)
             self.activate(self.services if has_same_keys else services, fwmarks)
-        if had_overrides or self.overrides.overrides.by_key:  # they may have changed while the services moved
+        # Overrides may have been set or ended while the services moved, so assign them again.
+        if had_overrides or self.overrides.overrides.by_key:
             self._follow_overrides(changed)
         self.probes.forget_removed(checkers)
         self.event_log.forget(removed_servers(self.event_log.changes, names, changed))
@@ -235,8 +260,10 @@ class LoadBalancer:
         return changed
 
     async def change_pools(self, loaded: LoadedConfig, change: PoolChange) -> None:
-        """Give some virtual servers other real servers, and look at no others. Returns when the table has
-        followed, or the dataplane refused it."""
+        """Change the real servers of some virtual servers, without the cost of looking at all the others.
+
+        Returns when the table has been updated, or the dataplane has refused the change.
+        """
         changed = [self.services[index] for index in change.indexes]
         checkers = [checker for service in changed for checker in service.checkers()]
         related = [self.services[index] for index in self.desired.sharing_with(change.indexes)]
@@ -262,7 +289,11 @@ class LoadBalancer:
     def _mover(
         self, twins: Twins, event_driven: list[CheckerState], *, is_pool_change: bool
     ) -> Callable[[list[ServiceState], Config], list[ServiceState]]:
-        """Return the `move` of `move_services`. It adds the checks without a probe to `event_driven`."""
+        """Return the callback for `move_services`, which carries health over to a part of the new
+        configuration.
+
+        The callback appends the checks without a probe (`event_checks`) to the caller's list `event_driven`.
+        """
 
         def move(old: list[ServiceState], part: Config) -> list[ServiceState]:
             services, events = reload_health(
@@ -291,7 +322,7 @@ class LoadBalancer:
             self.guards.close()
         with log.guard("the table"):
             await self.table_task.stop()
-        # This must come before the removal, which is no failure of the servers.
+        # Save the health before the servers are removed, so that the removal is not saved as their failure.
         with log.guard("the health store"):
             await self.health_store.close()
         events: list[Event] = []
@@ -312,6 +343,10 @@ class LoadBalancer:
         return delay
 
     def _collect_result(self, checker: CheckerState, verdict: Verdict, started: float, ended: float) -> float:
+        """Update the health for one result, and add its effects to the batch that `_flush_results` handles.
+
+        Returns the seconds until the next run of the check.
+        """
         checker.remember(verdict, started, ended)
         delay, events = report(checker, verdict, ended)
         if (events or checker.failures) and checker.server is not None and checker.server.service is not None:
@@ -350,7 +385,8 @@ class LoadBalancer:
 
     def handle_events(self, events: Sequence[Event]) -> None:
         """Log the events now; the components get them when the table follows them."""
-        self._flush_results()  # they happened earlier
+        # The collected results happened before these events, so they are handled first.
+        self._flush_results()
         self.writer.notify_after(events)
         log_events(events)
         with log.guard("the event log"):
@@ -387,7 +423,7 @@ class LoadBalancer:
             self.on_pools_changed(services, events)
 
     def name_of(self, spelling: str) -> str | None:
-        """Return the `name` of the virtual server that the log or the table spells so."""
+        """Return the `name` of a virtual server, given the text that the log or the table uses for it."""
         if self._names_from is not self.running.written:
             self._names = names_by_spelling(self.running.written, self.desired.fwmarks)
             self._names_from = self.running.written

@@ -30,16 +30,23 @@ Pair = tuple[ServiceKey, Address]  # a service and one of its real servers
 
 
 class NatRoutes(Component):
-    """IPVS caches one route for each real server, and the first packet after an edit chooses it. If that
-    packet belongs to an old NAT connection, the route has no next hop. The kernel then asks by ARP for the
-    destination of each DR packet, which is the virtual address, and drops the packet.
+    """Flushes the route cache when IPVS uses a route of NAT for a server that now has DR.
 
-    1. Without this component, the server gets no client until the next edit or change of a route.
-    2. A flush of the route cache lets the next packet choose again, and a route of DR suits both methods.
-    3. Each socket of the host looks its route up once more, as after any change of a route.
-    4. The evidence is an open ARP request for the virtual address. A needless flush ends no connection.
+    The fault: IPVS caches one route for each real server, and the first packet after an edit chooses it. If
+    that packet belongs to an old NAT connection, the route has no next hop. The kernel then asks by ARP for
+    the destination of each DR packet, which is the virtual address, and drops the packet. The server would
+    get no client until the next edit or change of a route.
 
-    IPv6 has no such flush, and a service with a firewall mark has no address to watch."""
+    The repair: for WATCH_TIME after such an edit, look for an open ARP request for the virtual address, and
+    flush the route cache if there is one. The next packet then chooses again, and a route of DR suits both
+    methods.
+
+    The cost: each socket of the host looks its route up once more, as after any change of a route. A needless
+    flush ends no connection.
+
+    IPv6 has no such flush, and a service with a firewall mark has no address to watch, so neither is
+    repaired.
+    """
 
     name: ClassVar[str] = "nat_routes"
 
@@ -47,7 +54,7 @@ class NatRoutes(Component):
         self._is_needed = dataplane == IPVS
         self._translated: set[Pair] = set()  # those with NAT in the last configuration
         self._addresses: set[Address] = set()  # the virtual addresses that are watched
-        self._end = 0.0
+        self._end = 0.0  # when the watch ends, on the event loop's clock
         self._task: asyncio.Task[None] | None = None
 
     async def configure(self, config: Config) -> None:
@@ -60,6 +67,7 @@ class NatRoutes(Component):
         if self._task is None or self._task.done():
             self._addresses = set()
             self._task = start_task(self._watch(config.global_defs.net_namespace_ipvs), "the routes of NAT")
+        # The set is replaced and not updated in place, because a thread of `_watch` may be reading it.
         self._addresses = self._addresses | addresses
 
     async def follow_pools(self, change: PoolChange) -> None:
@@ -106,6 +114,9 @@ def _compare(was_translated: Collection[Pair], config: Config) -> tuple[set[Pair
 
 
 def _flush_if_sought(addresses: Collection[Address]) -> bool:
+    """Flush the route cache if the kernel is asking by ARP for one of the addresses. Return whether it
+    did.
+    """
     with contextlib.closing(Host()) as host:
         if host.sought_neighbours().isdisjoint(addresses):
             return False

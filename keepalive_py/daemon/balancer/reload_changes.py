@@ -1,4 +1,7 @@
-"""What a reload changes: which virtual servers stay or move, and which servers go."""
+"""What a reload changes: which virtual servers stay or move, and which real servers go.
+
+To move a service means to carry its health over to its virtual server in the new configuration.
+"""
 
 from __future__ import annotations
 
@@ -19,8 +22,12 @@ BATCH_SIZE: Final = 64  # virtual servers
 def find_unchanged(
     services: Iterable[ServiceState], virtual_servers: Iterable[VirtualServer]
 ) -> dict[ServiceState, int]:
-    """Return the services whose virtual server is the same object in the new configuration, with their new
-    index. With `ha_suspend` the addresses of this host matter, too."""
+    """Return the services that a reload can leave alone, each with its index in the new configuration.
+
+    The loader reuses the object of a virtual server whose text is unchanged, so identity is the test. A
+    service with `ha_suspend` never counts as unchanged, because its state also depends on the addresses of
+    this host.
+    """
     known = {id(service.vs): service for service in services if not service.vs.ha_suspend}
     unchanged = {}
     for index, vs in enumerate(virtual_servers):
@@ -31,7 +38,11 @@ def find_unchanged(
 
 
 def keeps_keys(previous: Config, config: Config, changed: Iterable[ServiceState]) -> bool:
-    """Return whether the same virtual servers have the same IPVS services in both configurations."""
+    """Return whether the virtual servers are sure to have the same IPVS services in both configurations.
+
+    The caller has checked that the list of services is the same. A changed service with a group gives False,
+    because the group's members decide its IPVS services.
+    """
     return (
         config.global_defs == previous.global_defs
         and config.extensions == previous.extensions
@@ -45,8 +56,12 @@ async def move_services(
     kept: Mapping[ServiceState, int],
     move: Callable[[list[ServiceState], Config], list[ServiceState]],
 ) -> list[ServiceState]:
-    """Return the services under `config`. Those in `kept` stay; `move` moves the others to a part of the
-    configuration, in batches, so that probes go on."""
+    """Return the services of `config`, in its order.
+
+    `kept` has the unchanged services with their new indexes, and `before` has the other old services. `move`
+    gets a batch of old services and a configuration with only their successors, and returns the new services.
+    Probes run between the batches.
+    """
     moved = {index: service for service, index in kept.items()}
     changed = [index for index in range(len(config.virtual_servers)) if index not in moved]
     time_slice = TimeSlice()
@@ -64,8 +79,10 @@ def reload_batches(
 ) -> Iterator[tuple[list[ServiceState], list[int]]]:
     """Yield the old services and the indexes of the new virtual servers to reload together.
 
-    The event loop can serve probes in between. The first batch has the services without a successor. Virtual
-    servers of one identity are never apart."""
+    The event loop can serve probes in between. The first batch has the services without a successor. Old and
+    new virtual servers with the same `identity` are always in one batch, so that the health can be carried
+    over.
+    """
     known: dict[Hashable, list[ServiceState]] = {}
     for service in old:
         known.setdefault(identity(service.vs), []).append(service)
@@ -93,8 +110,11 @@ def reload_batches(
 def removed_servers(
     logged: Iterable[tuple[str, str]], names: AbstractSet[str], changed: Iterable[ServiceState]
 ) -> set[tuple[str, str]]:
-    """Return those of the `logged` servers that a reload removed from the virtual servers `names`. A server
-    is given by the name of its virtual server and its own."""
+    """Return those of the `logged` servers that a reload has removed, so that the event log can forget them.
+
+    A server is a pair of the virtual server's name and its own. Only the virtual servers in `names` are
+    examined, and `changed` are their services after the reload.
+    """
     candidates = {server for server in logged if server[0] in names}
     services = {service for service, _ in candidates}
     present: set[tuple[str, str]] = set()

@@ -21,11 +21,14 @@ class ResultBatch:
 
     def __init__(self) -> None:
         self.events: list[Event] = []
-        self.changed: dict[ServiceState, None] = {}
+        self.changed: dict[ServiceState, None] = {}  # used as an ordered set
         self.failing: set[ServiceState] = set()
         self.confirmed: set[ServiceState] = set()
 
     def add(self, service: ServiceState, events: Sequence[Event]) -> None:
+        """Add the events of one result. The caller passes a result without events only if the check has
+        failed.
+        """
         self.events += events
         if not events:
             self.failing.add(service)

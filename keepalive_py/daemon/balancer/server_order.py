@@ -13,21 +13,26 @@ from keepalive_py.problem import Problem
 
 __all__ = ["ServerOrder"]
 
-MAX_MOVES: Final = 64  # IPVS computes its table of hashes anew at each step, and clients follow it
+# The most servers of one service that are moved. IPVS computes its table of hashes anew at each step, and
+# clients follow each of these intermediate tables.
+MAX_MOVES: Final = 64
 
 
 class ServerOrder:
     """The planner of the steps that reorder servers. A server moves by being removed and added again.
 
-    `removal_ends_connections` tells whether IPVS would end its connections then. `obstacles` says for each
-    service that stays in the wrong order why it does."""
+    `removal_ends_connections` tells whether IPVS would end the server's connections at that removal.
+    `obstacles` has the services that must stay in the wrong order, each with the reason.
+    """
 
     def __init__(self, removal_ends_connections: Callable[[], bool]) -> None:
         self._removal_ends_connections = removal_ends_connections
         self.obstacles: dict[ServiceKey, str] = {}
 
     def steps(self, want: Table, have: Table) -> list[Step]:
-        """Return the moves that do no harm, and remember the other services."""
+        """Return the steps that reorder servers without harm. Record in `obstacles` where that is not
+        possible.
+        """
         steps: list[Step] = []
         for key, entry in want.items():
             self.obstacles.pop(key, None)
@@ -43,7 +48,10 @@ class ServerOrder:
         return steps
 
     def problems(self, table: Table) -> Iterator[Problem]:
-        """The order changes the server of few clients with `mh`, and of most with the others."""
+        """Report the services that stay in the wrong order, except those with the scheduler `mh`.
+
+        With `mh` the order changes the server of only a few clients; with other hashing schedulers, of most.
+        """
         what = "IPVS has the servers in another order than the file, so other nodes choose other servers"
         for key, obstacle in self.obstacles.items():
             if key in table and table[key].service.scheduler != MAGLEV:

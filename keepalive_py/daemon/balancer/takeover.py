@@ -1,7 +1,8 @@
 """A start by `keepalive-ctl takeover`: the table says which servers are up.
 
-The command listens on an abstract Unix socket meanwhile. It belongs to the network namespace, as the table
-does, and reaches a daemon that systemd starts with options of its own.
+While the command runs, it listens on an abstract Unix socket, and the starting daemon looks for that socket.
+An option could not carry this signal, because systemd may start the daemon with options of its own. Like the
+table, the socket belongs to the network namespace.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ NAME: Final = "\0keepalive_py takeover"
 
 @contextlib.contextmanager
 def announced_takeover() -> Iterator[None]:
-    """Raises OSError if another takeover is under way."""
+    """Make `is_takeover` true during the body. Raises OSError if another takeover is under way."""
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(NAME)
         listener.listen()
@@ -39,7 +40,10 @@ def is_takeover() -> bool:
 
 
 def recall_from(table: Table, config: Config, marks: FwmarkAllocation) -> Recall:
-    """Return what gives a new virtual server its health. One that the table lacks starts as usual."""
+    """Return the callback that gives a new service its health, from the weights in the kernel's table.
+
+    A service that is not in the table starts as usual.
+    """
 
     def recall(service: ServiceState, now: float) -> None:
         own_slots = slots(service.vs, config, marks)

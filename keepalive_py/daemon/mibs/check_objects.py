@@ -72,12 +72,18 @@ class Service:
 
     @cached_property
     def counters(self) -> Mapping[str, int] | None:
+        # The counters are unknown if the read has failed, or if the virtual server has no service in the
+        # table. Otherwise a missing counter is shown as 0.
         if self.context.counters is NO_COUNTERS or (self.context.counters and not self.slots):
             return None
         return service_counters(self.slots, self.context) or {}
 
     def default(self, name: str, otherwise: float = 0, scale: int = 1) -> int:
-        """Return a default that the virtual server gives its checks and servers, times `scale`."""
+        """Return a default that the virtual server gives its checks and servers, times `scale`.
+
+        A `scale` of 10**6 gives microseconds. Rounding first keeps a float error from lowering the result by
+        one.
+        """
         return int(round(dict(self.vs.defaults).get(name, otherwise) * scale, 3))
 
     def has_flag(self, flag: str, scheduler: str = "") -> int:
@@ -135,6 +141,7 @@ def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
     def read(value: Callable[[Any], Content]) -> Callable[[Any], Content]:
         return lambda row: value(config(row).tunnel) if config(row).forwarding.name == "TUN" else None
 
+    # The MIB counts tunnel types and checksum modes from 1, and the configuration from 0.
     return {
         first: (INTEGER, read(lambda tunnel: tunnel.type + 1)),
         first + 1: (GAUGE, read(lambda tunnel: tunnel.port or None)),
@@ -143,7 +150,7 @@ def _tunnel(first: int, config: Callable[[Any], Any]) -> Columns[Any]:
 
 
 def _real(value: Callable[[ServerState], Content]) -> Callable[[Server], Content]:
-    """Read a value that the sorry server does not have."""
+    """Return a reader that applies `value` to a real server's state, and gives None for the sorry server."""
     return lambda row: None if row.state is None else value(row.state)
 
 
@@ -164,7 +171,7 @@ def _member_type(member: GroupMember) -> int:
 
 
 def _check(name: str, scale: int = 1) -> Callable[[Server], Content]:
-    """Read a setting of the first check."""
+    """Return a reader for a setting of the server's first check, times `scale`."""
 
     def read(state: ServerState) -> Content:
         value = getattr(state.rs.checks[0], name, None) if state.rs.checks else None
@@ -296,12 +303,12 @@ def _is_single(member: GroupMember) -> bool:
 
 
 def _members(group: VirtualServerGroup) -> list[GroupMember]:
-    """Firewall marks come first."""
+    """Return the members of a group in the order of their rows: firewall marks first, then addresses."""
     return sorted(group.members, key=lambda member: member.addresses is not None)
 
 
 def _servers(service: Service) -> Iterator[Server]:
-    """The sorry server is the first."""
+    """Yield the rows of a service's servers. The sorry server is the first row."""
     if service.vs.sorry_server:
         yield Server(service, service.vs.sorry_server, None)
     yield from (Server(service, state.rs, state) for state in service.state.servers)

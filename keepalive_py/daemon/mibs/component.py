@@ -53,6 +53,8 @@ BY: Final = "snmp"  # the author of the overrides that SET creates
 
 
 class SnmpComponent(Component):
+    """Runs the AgentX subagent while a part is enabled, and restarts it when its settings change."""
+
     name: ClassVar[str] = "snmp"
 
     def __init__(self, context: SnapshotContext, vrrp: VrrpComponent, options: Options) -> None:
@@ -62,20 +64,24 @@ class SnmpComponent(Component):
         self._config = context.config
         self._agent: Subagent | None = None
         self._parts: frozenset[str] = frozenset()
-        self._settings: object = None  # those with which the agent was started
-        self._blocks: dict[str, VrrpInstance] = {}  # also those that a reload has just deleted
+        # The settings with which the agent was started; None before the first `prepare`.
+        self._settings: object = None
+        # The VRRP instances for traps. Those that a reload has just deleted stay, for their last trap.
+        self._blocks: dict[str, VrrpInstance] = {}
         self._services: dict[str, ServiceState | None] = {}  # a cache for traps, by name; None: removed
-        self._up_since: dict[str, float] = {}
-        self._new_masters: set[str] = set()  # instances whose traps of the RFCs are not sent yet
+        self._up_since: dict[str, float] = {}  # by instance: monotonic time at which it began to work
+        self._new_masters: set[str] = set()  # instances for which `_report_masters` has yet to send traps
         self._reporter: asyncio.Task[None] | None = None
 
     async def prepare(self, config: Config) -> None:
         """Connect before the table and VRRP start, so that their first states cause traps."""
+        # Register for the messages of VRRP only once, at the first call.
         if self._settings is None:
             self._vrrp.observers.append(self._on_vrrp)
         defs = config.global_defs
         options = self._options
         parts = SNMP_PARTS if options.snmp else defs.snmp_parts()
+        # Serve no part for which nothing is configured. All parts but "checker" describe VRRP.
         if not config.vrrp_instances:
             parts &= {"checker"}
         if not config.virtual_servers:
@@ -86,6 +92,7 @@ class SnmpComponent(Component):
         self._services = {}
         socket = options.snmp_socket or defs.snmp_socket or DEFAULT_SOCKET
         ages = defs.snmp_vs_stats_update_interval, defs.snmp_rs_stats_update_interval
+        # One read gives the counters of services and servers, so they are cached for the shorter interval.
         counter_age = min(age for age in ages if age)
         if (socket, parts, counter_age) != self._settings:
             self._settings = socket, parts, counter_age
@@ -148,6 +155,8 @@ class SnmpComponent(Component):
         raise KeepaliveError("the VRRP process does not answer")
 
     async def _read_vrrp(self) -> list[Column]:
+        # Each setter gets a function that returns the allowed values. The owner of the addresses has a fixed
+        # priority, and always preempts (1 is true, 2 is false).
         setters = {
             PRIORITY: Setter(
                 lambda row: () if row.router.is_owner else range(1, OWNER_PRIORITY), self._set_priority
@@ -159,7 +168,9 @@ class SnmpComponent(Component):
 
     def _routers(self, state: State) -> list[rfc.Router]:
         now = time.monotonic()
-        for name, status in state.dump.status.instances.items():  # these were up before SNMP was
+        # An instance that was up before SNMP was enabled has reported no change, so derive its time from its
+        # age.
+        for name, status in state.dump.status.instances.items():
             if status["state"] in ("BACKUP", "MASTER"):
                 self._up_since.setdefault(name, now - status["age_seconds"])
         master_started_at = self._agent.master_started_at if self._agent else 0
@@ -240,6 +251,7 @@ class SnmpComponent(Component):
             name = vs_name(event.vs)
             if name not in self._services:
                 self._services = {vs_name(state.vs): state for state in self._context.balancer.services}
+                # Remember a removed service too, so that its further events do not rebuild the cache.
                 self._services.setdefault(name, None)
             if service := self._services[name]:
                 with log.guard(self.name):

@@ -24,6 +24,7 @@ from keepalive_py.daemon.mibs.common import (
 from keepalive_py.snmp.tree import Column, Columns, table
 from keepalive_py.system.identity import COMPATIBLE
 
+# The MIB's numbers for `smtp_alert` (None: not set), and for `lvs_flush_on_stop`.
 ALERTS: Final = {True: 1, False: 2, None: 3}
 FLUSHES: Final = {"ALL": 1, "NO": 2, "SERVICES": 3}
 ROUTER_ID: Final = 2
@@ -58,6 +59,7 @@ MAIL: Final[Columns[Mail]] = {
 def global_columns(defs: GlobalDefs) -> list[Column]:
     return [
         *table(GLOBAL, {SCALAR: defs}, GLOBALS),
+        # The subtree 3 is for mail. Its objects come from two sources, and 3.5.1 is the table of recipients.
         *table((*GLOBAL, 3), {SCALAR: defs}, ALERTING),
         *table((*GLOBAL, 3), {SCALAR: defs.mail}, MAIL),
         *table((*GLOBAL, 3, 5, 1), numbered(defs.mail.to), {2: (STRING, str)}),

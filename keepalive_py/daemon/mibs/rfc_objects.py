@@ -30,6 +30,7 @@ NEVER_MASTER = 0
 BY_PRIORITY = 1
 NO_RESPONSE = 3
 PROTOCOL_ERRORS: Final = {"ip_ttl_err": 1, "version_err": 2, "checksum_err": 3}
+# The errors that both MIBs count for the whole node, in the order of their object numbers.
 SHARED_ERRORS: Final = ("checksum_err", "version_err", "vrid_err")
 REFRESH_RATE: Final = 1000  # ms
 
@@ -57,12 +58,14 @@ class Router(NamedTuple):
         return *self.v2_index, address_type
 
     def address(self, field: str) -> Content:
+        """Return the address in this field of the instance's status."""
         text = self.instance.status[field]
         if text:
             return ip_address(text)
         return bytes(16 if self.instance.router.family is Family.INET6 else 4)  # all zeros
 
     def master(self) -> Content:
+        """Return the address of the VRRP master, which is our own source address if we are master."""
         return self.address("source" if self.instance.is_master else "master")
 
     def master_reason(self) -> int:
@@ -125,11 +128,15 @@ V3_STATISTICS: Final[Columns[Router]] = {
 
 
 def routers(state: State, up_since: Mapping[str, float], master_since: float, now: float) -> Iterator[Router]:
-    """Yield the instances that have an interface. The times are of one clock; `master_since` is the start of
-    the master agent."""
+    """Yield a row for each instance whose interface exists.
+
+    `up_since` says when each instance began to work, and `master_since` when the SNMP master agent started.
+    These times and `now` come from the same clock.
+    """
     links = links_of(state)
     for instance in instances(state):
         if base := links.get(instance.block.interface):
+            # The hardware address is that of the instance's own virtual interface, if it has one.
             address = links.get(instance.status["own_interface"], base)["hardware_address"]
             since = up_since.get(instance.router.name)
             times = (0.0, 0.0) if since is None else (max(since - master_since, 0.0), now - since)
@@ -156,6 +163,7 @@ def v2_columns(all_routers: list[Router], errors: Mapping[str, int], sends_traps
     rows = {row.v2_index: row for row in all_routers if row.instance.router.version == 2}
     counters = {number: _count(Type.COUNTER32, name) for number, name in enumerate(V2_COUNTERS, 1)}
     return [
+        # Two scalars: the version of VRRP, which is 2, and whether traps are sent.
         *table((*V2, 1), {SCALAR: sends_traps}, {1: (INTEGER, lambda _: 2), 2: (INTEGER, truth)}),
         *table(V2_ENTRY, rows, V2_ROUTERS),
         *_addresses((*V2, 1, 4, 1), rows),

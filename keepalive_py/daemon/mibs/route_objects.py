@@ -18,15 +18,17 @@ from keepalive_py.vrrp.dumps import State
 from keepalive_py.vrrp.dumps.instance import instances
 from keepalive_py.wire.agentx import UINT32, Oid
 
+# The kernel's numbers of routing tables and scopes.
 TABLES: Final = {"default": 253, "main": 254, "local": 255}
 SCOPE_NUMBERS: Final = {"global": 0, "universe": 0, "site": 200, "link": 253, "host": 254}
+# The MIB's numbers of route types and of the actions of rules.
 ROUTE_TYPES: Final = {
     "unicast": 1, "blackhole": 3, "anycast": 4, "multicast": 5, "broadcast": 6, "unreachable": 7,
     "prohibit": 8, "throw": 9,
 }  # fmt: skip
-SEVERAL_HOPS: Final = 2
+SEVERAL_HOPS: Final = 2  # the route type of a route with next hops
 ACTIONS: Final = {"to_tbl": 1, "goto": 2, "nop": 3, "blackhole": 6, "unreachable": 7, "prohibit": 8}
-# The column of each metric. The next one says whether it is locked, for those of LOCKS.
+# The column of each metric. For a metric in LOCKS, the following column says whether it is locked.
 METRICS: Final = {
     "mtu": 22, "hoplimit": 24, "advmss": 25, "rtt": 27, "rttvar": 29, "reordering": 31, "window": 33,
     "cwnd": 34, "ssthresh": 36, "rto_min": 38, "initcwnd": 40, "initrwnd": 41,
@@ -63,12 +65,14 @@ def _prefix(field: str, read: Callable[[Any], Content]) -> Callable[[Row], Conte
 
 
 def _table(name: int | str) -> int | None:
-    """Return the number of a routing table. Names outside TABLES are resolved only by the process that sets
-    the route."""
+    """Return the number of a routing table, or None for a name outside TABLES. Only the process that sets the
+    route resolves such names.
+    """
     return name if isinstance(name, int) else TABLES.get(name)
 
 
 def _scope(row: Row) -> int:
+    """Convert a scope, given by name or number, to the kernel's number and then to the MIB's."""
     scope = row.values.get("scope", 0)
     return SCOPES.get(SCOPE_NUMBERS.get(scope, scope), 0)
 
@@ -81,6 +85,7 @@ def _metric(name: str) -> Iterator[tuple[int, tuple[Any, Callable[[Row], Content
             return None
         return truth(row.values.get("lock", 0) & (1 << LOCKABLE[name]))
 
+    # Metrics that are times are stored in the kernel's units, and TIMES has their factors.
     yield METRICS[name], (GAUGE, _part(name, lambda value: value // TIMES.get(name, 1)))
     if name in LOCKS:
         yield METRICS[name] + 1, (INTEGER, is_locked)
@@ -185,7 +190,11 @@ RULES: Final[Columns[Row]] = {
 
 
 def route_columns(state: State) -> list[Column]:
-    """Static routes and rules have the instance number 0."""
+    """Return the columns of all routes, next hops and rules.
+
+    The first number of a row's index is that of its VRRP instance, counted from 1. Static routes and rules
+    have 0.
+    """
     config = state.config
     links = links_of(state)
     present = state.dump.routes

@@ -1,7 +1,8 @@
 """Builds the SNMP traps, each as its OID and its variables. `component` sends them.
 
-The traps of keepalived's MIB name their columns without an index. A bare number here is a column of the table
-that stands beside it, from `check_objects`, `vrrp_objects` or `rfc_objects`.
+The traps of keepalived's MIB name their columns without the index of a row. In a call such as
+`variables(SERVICE_ENTRY, SERVICES, service, 22)`, the numbers are keys of the given table, here SERVICES. The
+tables are in `check_objects`, `vrrp_objects` and `rfc_objects`.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ QUORUM_STATES = {events.QuorumGained: 1, events.QuorumLost: 2, events.ServiceWit
 
 
 def _name(entry: Oid, name: str) -> Variable:
+    """Return the variable with the name of a sync group or an instance, which is column 2 of both tables."""
     return Variable((*entry, 2), STRING, as_utf8(name))
 
 
@@ -60,7 +62,7 @@ def of_new_master(row: rfc.Router, parts: Collection[str]) -> Iterator[Trap]:
 
 
 def of_refusal(error: str, sender: str, parts: Collection[str]) -> Iterator[Trap]:
-    """Yield the traps for a refused advert. That of RFC 2787 exists only for a sender with IPv4."""
+    """Yield the traps for a refused advert. The trap of RFC 2787 exists only for an IPv4 sender."""
     if "rfcv2" in parts and error in AUTHENTICATION_ERRORS and ":" not in sender:
         source = Variable((*rfc.V2, 1, 5, 0), Type.IP_ADDRESS, ip_address(sender).packed)
         yield (*rfc.V2, 0, 2), [source, Variable((*rfc.V2, 1, 6, 0), INTEGER, AUTHENTICATION_ERRORS[error])]
@@ -81,6 +83,7 @@ def of_event(event: events.Event, service: Service) -> Trap:
     identity = variables(SERVICE_ENTRY, SERVICES, service, 2, *location_columns, 8)
     counts = variables(SERVICE_ENTRY, SERVICES, service, 21, 20)  # the servers that are up, and all servers
     if isinstance(event, events.ServerEvent):
+        # Only columns from the configuration are read, so the row needs no state.
         server_row = Server(service, event.rs, None)
         server = variables(SERVER_ENTRY, SERVERS, server_row, 3, 4, 5)  # address type, address and port
         status = Variable((*SERVER_ENTRY, 6), INTEGER, truth(isinstance(event, events.ServerUp)))

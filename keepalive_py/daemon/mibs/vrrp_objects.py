@@ -36,7 +36,8 @@ INSTANCE_ENTRY = (*VRRP, 3, 1)
 PRIORITY = 7
 PREEMPT = 13
 STATES: Final = {"INIT": 0, "BACKUP": 1, "MASTER": 2, "FAULT": 3, "STOP": 5, "DELETED": 6}
-SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}  # of the kernel to InetScopeType: global, site, link, host
+# The kernel's scopes (global, site, link, host) as values of InetScopeType.
+SCOPES: Final = {0: 14, 200: 5, 253: 2, 254: 1}
 PARAMETER_MATCHES: Final = {None: 0, "exact": 1, "partial": 2, "initial": 3}
 # For each kind of tracked thing: the number of the instances' table, the number of the sync groups' table,
 # and the column of the name in both.
@@ -93,6 +94,7 @@ INSTANCES: Final[Columns[Instance]] = {
     9: (INTEGER, lambda row: truth(row.is_master)),
     10: (STRING, lambda row: row.status["own_interface"] or None),
     11: (INTEGER, lambda row: truth(row.router.tracks_own_interface)),
+    # The interval is in seconds for version 2, and in centiseconds for version 3.
     12: (GAUGE, lambda row: round(row.router.advert_interval * (1 if row.router.version == 2 else 100))),
     PREEMPT: (INTEGER, lambda row: truth(row.router.preempt)),
     14: (GAUGE, lambda row: row.router.preempt_delay),
@@ -142,6 +144,7 @@ def vrrp_columns(state: State, setters: Mapping[int, Setter]) -> list[Column]:
     links = links_of(state)
     addresses = nested(_addresses(instance, links) for instance in all_instances)
     default = state.settings.interfaces.default_interface
+    # Static addresses belong to no instance, so their index begins with 0.
     for number, line in enumerate(state.config.static_addresses, 1):
         addresses[0, number] = Placed(line, links.get(line.interface or default, {}), False)
     return [
@@ -223,6 +226,7 @@ def _trackers(state: State) -> Iterator[Column]:
         3: (STRING, lambda row: quoted(row.script)),
         4: (INTEGER, lambda row: row.interval),
         5: (INTEGER, lambda row: row.weight),
+        # The script's result in the MIB's numbers: 1 if there is none yet, 2 for a failure, 3 for a success.
         6: (INTEGER, lambda row: {None: 1, 0: 2, 1: 3}[values.get(("script", row.name))]),
         7: (GAUGE, lambda row: row.rise),
         8: (GAUGE, lambda row: row.fall),

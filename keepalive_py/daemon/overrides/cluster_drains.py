@@ -40,9 +40,13 @@ class ClusterDrains(Component):
         self.on_change = on_change
 
     def completed(self) -> list[str]:
-        """Return the names of the drains that are known to be complete, and start to count the others."""
+        """Return the names of the drains that are known to be complete.
+
+        As a side effect, start the task that counts the connections of the other drains.
+        """
         overrides = list(self._balancer.overrides.overrides)
-        if overrides != self._overrides:  # a server may have been back meanwhile
+        # After any change of the overrides a server may have got new connections, so count all drains again.
+        if overrides != self._overrides:
             self._overrides = overrides
             self._complete = set()
         if self._pending() and (self._task is None or self._task.done()):
@@ -73,6 +77,7 @@ class ClusterDrains(Component):
         except (KeepaliveError, OSError):
             return  # the drains stay incomplete
         done = {drain for drain, result in zip(pending, results, strict=True) if result.connections == 0}
+        # If `completed` has replaced the list during the awaits, these counts may be stale and are discarded.
         if done and overrides is self._overrides:
             self._complete |= done
             self.on_change()

@@ -32,6 +32,9 @@ class DrainRequests:
     def __init__(
         self, node: Node, event_log: EventLog, unmanaged_exports: Callable[[], Iterable[Address]] = tuple
     ) -> None:
+        """`unmanaged_exports` returns the addresses that BGP exports although the announcer does not manage
+        them.
+        """
         self._unmanaged_exports = unmanaged_exports
         self._node = node
         self._event_log = event_log
@@ -88,7 +91,9 @@ class DrainRequests:
         states = {str(address): state.value for address, state in self._node.states().items()}
         exports = {
             str(held.address): {"state": held.export.state.value, "evidence": held.export.evidence}
-            for held in reversed(self._node.addresses())  # of several holders, the first one counts
+            # Several features can manage one address. The list is reversed so that the first of them wins in
+            # the dict.
+            for held in reversed(self._node.addresses())
             if held.export is not None
         }
         for vip in map(str, self._unmanaged_exports()):

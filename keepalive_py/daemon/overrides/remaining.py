@@ -1,4 +1,8 @@
-"""Counts the connections that a drained server still has on this node. An unknown count is never 0."""
+"""Counts the connections that a drained server still has on this node.
+
+A count that is unknown is reported as None and never as 0, because 0 tells `drain --wait` that the drain is
+complete.
+"""
 
 from __future__ import annotations
 
@@ -18,8 +22,9 @@ from keepalive_py.system.switch_interval import TimeSlice
 
 __all__ = ["Remaining", "count_of_server", "count_remaining", "keys_named_by", "keys_of", "read_counters"]
 
-# For these protocols only active connections count, because the inactive ones are being closed. UDP flows,
-# which a fwmark service can also have, are never active, so there the inactive ones count too.
+# For these protocols only active connections count, because the inactive ones are being closed. IPVS never
+# counts a UDP flow as active. So for UDP, and for a fwmark service, which can have UDP flows, the inactive
+# connections count too.
 WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
 
 
@@ -73,10 +78,13 @@ async def count_remaining(
     counters: Mapping[ServiceKey, ServiceCounters],
     services: Iterable[ServiceState] | None = None,
 ) -> list[Remaining]:
-    """Count for each override the connections of all servers that it names, also of servers for which another
-    override is in force. With `services`, only their servers count."""
+    """Return for each override the remaining connections of all servers that it names.
+
+    A server counts even if another override is in force for it. With `services`, only their servers count.
+    """
     results = [Remaining(0)] * len(overrides)
     time_slice = TimeSlice()
+    # Overrides with the same key name the same servers, so they share one position in `results`.
     positions = {override.key: position for position, override in enumerate(overrides)}
     if services is None:
         services = balancer.services

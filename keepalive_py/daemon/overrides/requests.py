@@ -86,6 +86,11 @@ class OverrideRequests:
         return [service for service in services if service.vs.name in self._names]
 
     async def create(self, request: Mapping[str, Any], by: str) -> Json:
+        """Validate and store the overrides of one request.
+
+        In the answer, `replaced` are the overrides that have ended for the new ones, and `prevailing` those
+        that stay in force instead of the new ones.
+        """
         action = Action(request["action"])
         if (action is Action.WEIGHT) != (request["weight"] is not None):
             raise bad_request("bad-value", "`weight` belongs to the action weight, and to no other")
@@ -139,6 +144,7 @@ class OverrideRequests:
         shared = [override.key for override in deleted if override.cluster]
         if self._membership is not None and shared and not request["local"]:
             await self._membership.delete_overrides(shared, by, deleted[0].reason)
+        # Delete from the store whatever the deletion in the cluster has not removed, such as local overrides.
         overrides = self._store.overrides
         still_stored = [override for override in deleted if override in overrides.all_of(override.key)]
         if still_stored:
@@ -153,10 +159,17 @@ class OverrideRequests:
         }
 
     def _find_to_delete(self, keys: Sequence[Key], request: Mapping[str, Any], by: str) -> list[Override]:
-        """Return at least one override of these targets; all have the same reason."""
+        """Choose which overrides of these keys a request ends. There is at least one, and all have the same
+        reason.
+
+        1. If the request names a reason, only overrides with that reason are candidates.
+        2. A team cannot end an override by which an operator has taken the server out.
+        3. `reason_to_end` picks the reason among the candidates with the preferred action, or else among all.
+        """
         candidates = [override for key in keys for override in self._store.overrides.all_of(key)]
         if not candidates:
-            raise not_found("override of", str(request["server"]))  # a similar name is another server
+            # The error suggests no similar names, because a similar address is another server.
+            raise not_found("override of", str(request["server"]))
         if reason := request.get("reason"):
             reasons = [override.reason for override in candidates]
             if reason not in reasons:
@@ -180,6 +193,8 @@ class OverrideRequests:
         if counts:
             await self._count(context, overrides, counts)
         is_known = all(counted.knows_open_connections for counted in context.counters.values())
+        # The services that the selector matches, where "" is an override for all services; and the team's own
+        # services.
         services = {"", selector.service, *self._spellings(selector)}
         own = self._spellings(Selector())
         selected = []
@@ -194,6 +209,7 @@ class OverrideRequests:
         return [
             {
                 **override.as_json(),
+                # An override is covered if another one with the same key prevails.
                 "covered": override != overrides.by_key.get(override.key),
                 "service_name": self._balancer.name_of(override.service),
                 "servers": counts[override.key]["servers"],
@@ -226,7 +242,8 @@ class OverrideRequests:
         is_shared = override.cluster and override.action is Action.DRAIN
         if own.connections != 0 or not is_shared or self._membership is None:
             return own
-        # Nodes of earlier releases know only the first drain of a target, and it has the same connections.
+        # Ask the other nodes about the first drain of this target. Nodes of earlier releases know only that
+        # drain, and all drains of a target have the same connections.
         others = self._store.overrides.all_of(override.key)
         first = next(
             (override for override in others if override.cluster and override.action is Action.DRAIN),
@@ -277,6 +294,7 @@ class OverrideRequests:
             for selected in services[:50]:
                 names += [str(state.rs.endpoint) for state in selected.servers]
             raise not_found("real server", server, names[:MAX_CHOICES])
+        # An operator's request without a service applies to all services, which the key "" says.
         if not service and self._names is None:
             return [("", name) for name in dict.fromkeys(name for _, name in keys)]
         return list(dict.fromkeys(keys))
@@ -318,8 +336,8 @@ class OverrideRequests:
         """Return the overrides that would prevail over the new ones, which all have the same action and
         weight.
 
-        Raises ApiError if the new ones would have no effect anywhere. A request to take servers out is
-        accepted even then, because it must outlast the stricter override.
+        Raises ApiError for a weight that would have no effect on any server. A request to take servers out is
+        accepted even without an effect, because it must still apply when the stricter override ends.
         """
         after = self._store.overrides.after(new)
         applying = dict.fromkeys(self._applying(after, new))
@@ -332,7 +350,9 @@ class OverrideRequests:
         return prevailing
 
     def _applying(self, overrides: Overrides, named: Iterable[Override]) -> Iterator[Override]:
-        """Yield the one of `overrides` that is in force, for each server of the `named` overrides."""
+        """For each server that the `named` overrides name, yield the override of `overrides` that is in
+        force."""
+        # `asked` serves only to test whether a server is named, by the usual rules of matching.
         asked = Overrides()
         asked.by_key = {override.key: override for override in named}
         servers = {server for _, server in asked.by_key}
@@ -353,6 +373,7 @@ class OverrideRequests:
         after = present.after(new)
         emptied = []
         for service in self._narrow(self._services, [override.server for override in new]):
+            # A service that already uses its sorry server has no serving real server to lose.
             if service.reported_tier is Tier.SORRY:
                 continue
             if _has_a_server(service, present) and not _has_a_server(service, after):
@@ -397,7 +418,11 @@ def _in_table(service: ServiceState) -> list[Endpoint]:
 
 
 def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
-    """Return whether a real server could serve under these overrides. A suppressed one would return."""
+    """Return whether a real server could serve under these overrides.
+
+    A server counts if it is up, or is kept in the pool despite its failure (`held`). One that flap damping
+    suppresses counts too, because it would return to an empty pool.
+    """
     able = (server for server in service.servers if (server.alive or server.held) and server.ejection is None)
     return any(
         permitted_weight(overrides.of(service.vs, server.rs.endpoint), server.weight) for server in able
@@ -405,7 +430,7 @@ def _has_a_server(service: ServiceState, overrides: Overrides) -> bool:
 
 
 def _matching_keys(services: Sequence[ServiceState], text: str) -> list[Key]:
-    """Return the virtual servers that have the real server `text`, each with its canonical name."""
+    """Return the key of an override for each real server of these services that `text` names."""
     name = parse_name(text)
     address = str(name.address) if name.address is not None and name.port is None else ""
     return [

@@ -62,7 +62,9 @@ class OverrideStore(Component):
         self._clock = clock
         self._loaded = False
         self._late_restore: asyncio.Task[None] | None = None
-        self._in_grace: list[Override] = []  # overrides whose `ends_flows_at` has not come yet
+        # The overrides in their grace time: the server's flows go on until `ends_flows_at`, which has not
+        # come yet.
+        self._in_grace: list[Override] = []
         self._write_lock = asyncio.Lock()
         self._writes: set[asyncio.Task[bool]] = set()
         self._expiry_timer: asyncio.TimerHandle | None = None
@@ -78,6 +80,7 @@ class OverrideStore(Component):
         if await loading.wait_async():
             self._restore(loading.result() or [])
         else:
+            # The disk is slow. Do not delay the start, and apply the overrides when they arrive.
             self._late_restore = start_task(self._restore_late(loading), self.name)
 
     async def _restore_late(self, loading: disk.Job[list[Override] | None]) -> None:
@@ -117,10 +120,13 @@ class OverrideStore(Component):
 
     def report_empty_pool(self, service: ServiceState) -> None:
         """Report when overrides leave a virtual server without a usable server, and when that ends."""
+        # Nothing can have changed for a service with usable servers, unless some service is recorded as
+        # empty.
         if service.usable and not self.emptied:
             return
         name = vs_name(service.vs)
         staying = (server for server in service.servers if not server.rs.is_leaving)
+        # The overrides are the cause if a server would otherwise serve.
         is_empty = not service.usable and any(server.serving and server.weight for server in staying)
         if is_empty and name not in self.emptied:
             self.emptied.add(name)
@@ -190,6 +196,9 @@ class OverrideStore(Component):
     # ------------------------------------------------------------ expiry
 
     def _schedule_expiry(self) -> None:
+        """Apply the grace times that have ended, and set the timer for the next expiry or end of a grace
+        time.
+        """
         if self._expiry_timer is not None:
             self._expiry_timer.cancel()
             self._expiry_timer = None
@@ -204,6 +213,9 @@ class OverrideStore(Component):
             self._wait_until(end)
 
     def _wait_until(self, end: float) -> None:
+        """Call `_expire` at the Unix time `end`. The system's clock can be set meanwhile, so it is read again
+        every CLOCK_INTERVAL.
+        """
         left = end - self._clock()
         loop = asyncio.get_running_loop()
         if left > CLOCK_INTERVAL:

@@ -23,17 +23,25 @@ Finding = tuple[Span | None, str]
 def changes_by_absence(
     old: Config, new: Config, texts: Mapping[str, bytes], lost_file: str
 ) -> Iterator[Finding]:
-    """Yield each change with its location. `texts` are the new files, `lost_file` a deleted side file."""
+    """Yield each change with its location.
+
+    `texts` are the new files by path. `lost_file` is the path of a file that the running configuration has
+    read and that is missing now, or "".
+    """
     yield from _turned_to_multicast(old, new)
     defaulted = set(_heads_with_default_protocol(texts))
+    # `unwritten` names the settings for which a virtual server has no line, so that a default applies.
     suspects = [vs for vs in new.virtual_servers if vs.unwritten or lost_file or defaulted]
     if not suspects:
         return
+    # The list is reversed so that the first of several equal virtual servers wins in the dict.
     running = {(_head(vs), vs.protocol): vs for vs in reversed(old.virtual_servers)}
     staying = {(_head(vs), vs.protocol) for vs in new.virtual_servers}
     removed_protocols = dict(running.keys() - staying)  # by head
     for vs in suspects:
         before = running.get((_head(vs), vs.protocol))
+        # This head is new with this protocol. That is suspect if a running service with the same head and
+        # another protocol disappears, and the new protocol is only a default.
         if before is None:
             is_defaulted = vs.where is not None and (vs.where.file, vs.where.line) in defaulted
             protocol = removed_protocols.get(_head(vs))
@@ -66,7 +74,10 @@ def _heads_with_default_protocol(texts: Mapping[str, bytes]) -> Iterator[tuple[s
 
 
 def _replaced_method(before: VirtualServer, vs: VirtualServer) -> str:
-    """Return the forwarding method that the default would replace, or "". A server may have its own."""
+    """Return the running forwarding method that the default of `vs` would replace, or "".
+
+    A real server can have a method of its own, so the servers are compared one by one.
+    """
     old_methods = _methods_by_server(before)
     new_methods = _methods_by_server(vs)
     if not new_methods:
@@ -84,6 +95,7 @@ def _methods_by_server(vs: VirtualServer) -> dict[Address, Forwarding]:
 
 
 def _turned_to_multicast(old: Config, new: Config) -> Iterator[Finding]:
+    """Yield the VRRP instances that have lost their last unicast peer, but still have keywords of unicast."""
     unicast = [instance for instance in old.vrrp_instances.values() if instance.unicast_peers]
     for instance in new.vrrp_instances.values():
         if instance.unicast_peers or instance.unicast_fault_no_peer or not instance.has_unicast_keyword:

@@ -43,7 +43,10 @@ def read_bfd_passwords(loaded: Loaded) -> Loaded:
 
 
 def _read_key(instance: BfdInstance, key: BfdKey, diagnostics: list[Diagnostic]) -> BfdKey:
-    """Raises ConfigError."""
+    """Return the key with the password from its file, and add the file's warnings to `diagnostics`.
+
+    Raises ConfigError.
+    """
     if not key.file:
         return key
     try:

@@ -32,14 +32,21 @@ class Candidate(FileSystem):
         return self.text if self.replaces(path) else super().read(path)
 
     def glob(self, pattern: str) -> list[str]:
+        # A pattern must also match the candidate if its file does not exist yet.
         own = matching_paths(pattern, self._with_own_name, self.replaces)
         return sorted({*super().glob(pattern), *own})
 
     def _with_own_name(self, directory: str) -> Iterable[str]:
+        """List a directory as if it had a file with the candidate's name. `glob` then keeps only the real
+        path.
+        """
         return (*self._names_in(directory), os.path.basename(self.path))
 
     def offered(self, socket: str) -> AbstractContextManager[str]:
-        """Yield the token of a copy that only the owner of the socket can read. Raises OSError."""
+        """Return a context manager that writes the copy, and gives its token. Raises OSError.
+
+        Only the owner of the socket can read the copy. It contains the path, a NUL and the text.
+        """
         return private_file(socket, os.fsencode(self.path) + b"\0" + self.text)
 
     @classmethod

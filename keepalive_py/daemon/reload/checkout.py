@@ -29,6 +29,7 @@ def require_includes(loaded: Loaded, checkout: CheckoutFiles) -> Loaded:
         )
     config = loaded.config
     diagnostics = []
+    # The note is needed only if a path has been redirected into the checkout.
     if watched != loaded.watched:
         diagnostics.append(Diagnostic(Severity.NOTE, "checkout", meaning))
     for diagnostic in loaded.diagnostics:

@@ -37,7 +37,12 @@ T = TypeVar("T")
 
 
 class ConfigRequests:
-    """Implements `control.backend.Configurations`."""
+    """Implements `control.backend.Configurations`.
+
+    A generation is a saved configuration (`generations`). A trial is a reload that is watched, and rolled
+    back if it does harm. A hold keeps an edit that has failed from running (`holds`). A candidate is a file
+    that is not installed yet (`candidate`).
+    """
 
     def __init__(self, reloader: Reloader, life_cycle: LifeCycle, find_removed: FindRemoved) -> None:
         self._reloader = reloader
@@ -78,6 +83,7 @@ class ConfigRequests:
             "holds": [hold.as_json() for hold in life_cycle.holds],
             "last_plan": list(reloader.changes[:MAX_SHOWN]),
             "warnings": life_cycle.warnings[:MAX_SHOWN],
+            # The reasons against the last reload that a confirmation has overridden.
             "waived": [reason.text for reason in life_cycle.waived] if rejected is None else [],
         }
 
@@ -111,11 +117,15 @@ class ConfigRequests:
         if generation is None or snapshot is None:
             return None
         content = snapshot.as_json()
-        del content["inputs"], content["warnings"]  # passwords in values cannot be recognized
+        # The template's values and the warnings about them are left out, because `redact` cannot recognize
+        # the passwords in them.
+        del content["inputs"], content["warnings"]
         return {**generation.as_json(), **content, "texts": redact(content["texts"])}
 
     async def _read_history(self, read: Callable[[], T]) -> T:
-        """Raises ApiError: an empty answer would say that the generations are gone."""
+        """Run `read` in a thread. If the disk stalls, raise ApiError, because an empty answer would say that
+        the generations are gone.
+        """
         try:
             return await disk.run_reader(read)
         except disk.DiskStalled as error:
@@ -136,6 +146,7 @@ class ConfigRequests:
         running, loaded, verdict = await self._judge(read)
         with loading_config():
             preview = await asyncio.to_thread(describe, running, loaded, verdict)
+        # An edit on trial has a hold in case of a crash, which must not be shown as a failed trial.
         is_on_trial = self._life_cycle.state is State.ON_TRIAL
         failures = [] if is_on_trial else [reason.text for reason in self._life_cycle.hold_reasons(loaded)]
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
@@ -144,7 +155,10 @@ class ConfigRequests:
     async def _judge(
         self, read: Callable[[], LoadedConfig]
     ) -> tuple[LoadedConfig | None, LoadedConfig, Verdict]:
-        """Return the running configuration, the new one, and the verdict on it."""
+        """Return the running configuration, the one that `read` loads, and the verdict on a reload to it.
+
+        If nothing could be read, the first value is None and the verdict says why.
+        """
         reloader = self._reloader
         try:
             with loading_config():
@@ -170,14 +184,23 @@ class ConfigRequests:
         return reloader.with_offered_pools(load(options, candidate=candidate))
 
     async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
-        """Reload. `confirm` accepts the reasons of the last refusal, or any if there was none."""
+        """Reload, and return the status.
+
+        - `confirm` accepts the reasons of the last refusal, or all reasons if there was no refusal.
+        - `keep_rollback` keeps the reload from returning to files that an operator has rolled back.
+        - `keep_holds` refuses an edit while an earlier one is undone, even if its files have changed since.
+        """
         request = ReloadRequest(is_confirmed=confirm, ends_rollback=not keep_rollback, keeps_holds=keep_holds)
         return await self._answer(self.submit(request))
 
     async def try_files(
         self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
     ) -> Json:
-        """Reload as a trial. Raises ApiError."""
+        """Reload as a trial. Raises ApiError.
+
+        `accept` tolerates the harmful effects that earlier trials of this edit have shown. The other flags
+        are those of `apply`.
+        """
         if self._trial is not None and not self._trial.outcome.done():
             raise ApiError(409, "trial-running", "another reload is on trial", "wait for its result")
         self._trial = self.submit(

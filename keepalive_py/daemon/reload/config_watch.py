@@ -36,6 +36,8 @@ class ConfigWatch(Component):
 
             with log.attempt(self.name, "start"):
                 self._watch = FileWatch(self._reload, log.event)
+                # If a saved generation runs, its files were not read from the disk and may be gone, which is
+                # no change.
                 self._watch.configure(loaded.watched, loaded.begun, () if loaded.generation else loaded.files)
                 self._watch.on_applied(loaded.files)
 
@@ -50,7 +52,9 @@ class ConfigWatch(Component):
                 self._watch.mark()
 
     def on_read(self, loaded: LoadedConfig, running: LoadedConfig) -> None:
-        """Watch the files of both: a broken file can lack the includes that it will have again."""
+        """Watch the files of the new and the running configuration. A broken file may have lost `include`
+        lines that its correction will bring back.
+        """
         with log.attempt(self.name):
             if self._watch is not None:
                 self._watch.configure((*loaded.watched, *running.watched), loaded.begun)

@@ -39,8 +39,9 @@ def pin_as_hold(generations: Generations, holds: Holds, files: ConfigSnapshot) -
     for pinned in (files, *saved):
         if digest not in _digests(pinned, saved, generations.directory.path):
             continue
-        # 0.7.0 also wrote a pin beside its record of a trial, and at a start with refused files.
-        # Neither is an operator's rollback.
+        # Release 0.7.0 also wrote a pin in two cases that are no rollback by an operator. The first is a
+        # trial, which has left a hold in the state FAILED. The second is a start with refused files: they
+        # have a hold too, and the newest generation is no repetition of the pinned one.
         states = {hold.state for hold in holds.on(pinned)}
         if State.FAILED in states:
             return None
@@ -57,9 +58,11 @@ def _digests(files: ConfigSnapshot, saved: list[ConfigSnapshot], state: str) -> 
     yield files.digest_without_pools(state)
     if files.inputs is None:
         return
+    # Try the digest without our bundled templates, which change from release to release.
     own = {path: text for path, text in files.inputs.texts.items() if not is_bundled(path)}
     yield replace(files, inputs=files.inputs._replace(texts=own)).digest_without_pools(state)
-    # Up to 0.6.0 the bundled template of that time counted, and the side file beside the values did not.
+    # Up to 0.6.0 the digest included the bundled template of that time, which a saved generation may still
+    # have. It did not include a side file beside the values, unless `--extra-file` named that file.
     texts = {} if files.extra is None else files.texts
     for snapshot in saved:
         if not snapshot.inputs:

@@ -16,7 +16,7 @@ from keepalive_py.sources.rendered import is_bundled
 __all__ = ["Edit", "WrittenFiles"]
 
 Edit = Mapping[str, str]  # the digest of each changed file, by its path
-ABSENT: Final = ""  # the digest of a file that is not read
+ABSENT: Final = ""  # the digest of a file that the configuration does not have
 
 
 class WrittenFiles:
@@ -42,7 +42,11 @@ class WrittenFiles:
         }
 
     def unchanged(self, edit: Edit) -> Edit:
-        """Return the files of an edit that still have its text. A deleted file counts while included."""
+        """Return those files of an edit that still have the text which the edit gave them.
+
+        If the edit has deleted a file, the file counts only while the configuration still tries to include
+        it.
+        """
         same = {path: digest for path, digest in edit.items() if self._digest(path) == digest}
         return {path: digest for path, digest in same.items() if digest != ABSENT or self._is_included(path)}
 
@@ -51,7 +55,7 @@ class WrittenFiles:
         return path in capture.problems or any(fnmatchcase(path, pattern) for pattern in capture.matches)
 
     def lacking(self, edit: Edit) -> Edit:
-        """Return the files of an edit that have another text here."""
+        """Return those files of an edit whose text in this snapshot differs from the edit's."""
         return {path: digest for path, digest in edit.items() if self._digest(path) != digest}
 
     def _digest(self, path: str) -> str:

@@ -7,7 +7,8 @@ inode, size, times and mode of each. Other files in the same directory do not co
 polled, because some changes have no event here: a mount, a write to a bind-mounted file by its other name, a
 write by another client of NFS.
 
-A change counts once no writer has the file open. Where the kernel cannot tell that, the events decide.
+A change counts once no writer has the file open. Where the kernel cannot tell whether there is a writer, a
+file counts as open from a write event to the next close event.
 
 If a file of the running configuration is gone, its directory is probably being replaced. The change then
 counts when all files are back, or after a much longer quiet period.
@@ -16,8 +17,9 @@ The event loop runs only the timers. All code that touches a file runs as jobs i
 only these jobs use the recorded signatures.
 
 The library watchdog reports a file that is moved out of its directory only after 0.5 s. With files in ten
-directories it adds 13 threads and 0.7 MB (`bench/watchers.py`). Tracked files decide a failover, so they use
-plain inotify instead, which needs no lasting thread and 1 ms.
+directories it adds 13 threads and 0.7 MB (`bench/watchers.py`). That is acceptable for the configuration. The
+files of `track_file` decide a failover, so their watch uses plain inotify instead, which needs no lasting
+thread and reports within 1 ms.
 
 See inotify(7), glob(7).
 """
@@ -50,10 +52,11 @@ MAX_SETTLE_TIME = 5.0  # seconds after which they are looked at although it is n
 REMOVAL_TIME = 10.0  # seconds without a change before a missing file counts as removed
 MAX_REMOVAL_TIME = 120.0  # seconds after which it does although other files keep changing
 WRITER_WARNING = 5.0  # seconds after which a file that stays open is reported
-# Seconds after its last write for which a file counts as open if only events say so: utime(2) looks the same.
+# If only events say that a file is open, it counts as open for at most this many seconds after its last
+# write. The limit is needed because utime(2) looks like a write, and no close event follows it.
 MAX_WRITER_PAUSE = 60.0
 POLL = 4.0  # seconds between looks without an event
-# Without "opened" and "closed after reading": every program that starts does that in /etc.
+# The events "opened" and "closed after reading" are left out: every program that starts causes them in /etc.
 WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     events.DirCreatedEvent,
     events.DirDeletedEvent,
@@ -64,7 +67,7 @@ WATCHED_EVENTS: list[type[FileSystemEvent]] = [
     events.FileDeletedEvent,
     events.FileModifiedEvent,
     events.FileMovedEvent,
-    # Since watchdog 7 a change of the mode is no modification.
+    # Since watchdog 7, a change of the mode has an event of its own. Older versions lack these two classes.
     *filter(None, (getattr(events, name, None) for name in ("FileAttribEvent", "EventsLostEvent"))),
 ]
 TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
@@ -72,7 +75,9 @@ TICK = 20_000_000  # nanoseconds that a file system's clock may be behind
 Identity = tuple[int, int, int, int, int, int]  # device, inode, size, mtime, mode, ctime
 CONTENT_FIELDS = slice(4)  # of an Identity: those that a change of the mode or the owner leaves alone
 Signature = dict[str, Identity | None]  # by path; None: the file is missing
-DELETED: Identity = (0, 0, 0, 0, 0, 0)  # of a file that was gone before the first look at it
+# The identity of a file that was read, but was gone before the first look at it. It differs from None, so the
+# next comparison finds a change.
+DELETED: Identity = (0, 0, 0, 0, 0, 0)
 
 
 class _Absence(NamedTuple):
@@ -84,8 +89,10 @@ class _Absence(NamedTuple):
 
 
 class FileWatch:
-    """A watch that calls `changed` in the event loop. `configure` says what to watch, and may be called
-    again.
+    """A watch that calls `changed` in the event loop.
+
+    For each reading of the configuration, call `mark` before it, `configure` after it, and `on_applied` if
+    the configuration then runs. The first reading needs no `mark`.
 
     `trouble` gets a message when a reload is delayed, and when something cannot be watched and is only
     polled.
@@ -103,22 +110,32 @@ class FileWatch:
         self._trouble = trouble
         self._quiet = quiet
         self._poll = poll
+
+        # The files. `_seen` is the baseline with which they are compared.
         self._patterns: tuple[str, ...] = ()
         self._seen: Signature = {}
-        self._marked: dict[str, Signature] = {}  # by pattern
-        self._observer: BaseObserver | None = None
+        self._marked: dict[str, Signature] = {}  # by pattern: the baseline that `mark` has recorded
+
+        # The watches of the directories.
+        self._observer: BaseObserver | None = None  # None: the files are only polled
         self._wanted: set[str] = set()  # the directories to watch, also missing ones
         # By directory: its device and inode, and its watch, which is None if it cannot be watched.
         self._watched: dict[str, tuple[tuple[int, int], ObservedWatch | None]] = {}
+
+        # The timing of the next comparison.
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._poll_timer = self._loop.call_later(poll, self._on_poll_timer)
         self._latest = 0.0  # the time by which the comparison must run, even if events continue
+
+        # The open writers, as far as events show them. The loop fills `_events`, and `_compare` merges them.
         self._written: dict[str, float] = {}  # by real path: the last write that no close has followed
         self._events: dict[str, float | None] = {}  # new writes for `_written`; None: closed
         self._comparison: disk.Job[None] | None = None
         self._is_closed = False
-        self._warn_at: float | None = None  # while a writer is waited for
+
+        # The waits that delay a reload: for a writer, and for missing files.
+        self._warn_at: float | None = None  # when to report the writer; infinite once it is reported
         self._in_use: set[str] = set()  # the files of the running configuration
         self._absence: _Absence | None = None
         self._observe()
@@ -142,6 +159,8 @@ class FileWatch:
         self._start("configure", partial(self._configure, absolute, read, tuple(files))).wait()
 
     def _start(self, key: str, work: Callable[[], None]) -> disk.Job[None]:
+        """Queue `work` as a job of `disk`. The jobs of this watch run one after the other."""
+
         def guarded() -> None:
             with log.guard("the watch of the configuration"):
                 work()
@@ -185,6 +204,8 @@ class FileWatch:
 
     def mark(self) -> None:
         """Remember the files before they are read: changes from now on count after `configure`."""
+        # The job reads `is_late` when it finishes. If the disk is so slow that the wait below gives up, the
+        # files may already be read by then. The marks would hide a change, so the job discards them.
         is_late = False
 
         def remember() -> None:
@@ -257,7 +278,9 @@ class FileWatch:
         self._settle()
 
     def _note(self, path: str, written_at: float | None) -> None:
-        self._events.pop(path, None)  # two names may lead to one file, so their order counts
+        # Move the path to the end of the dict. Two names may lead to one file, so the order of the events
+        # counts.
+        self._events.pop(path, None)
         self._events[path] = written_at
 
     def _settle(self) -> None:
@@ -279,6 +302,11 @@ class FileWatch:
             self._settle()
 
     def _compare(self, news: dict[str, float | None]) -> None:
+        """Compare the files with the baseline, and report a change unless a missing file or a writer delays
+        it.
+
+        `news` has the writes and closes since the last comparison.
+        """
         for path, written_at in news.items():
             with disk.using(path):
                 real = os.path.realpath(path)
@@ -308,6 +336,9 @@ class FileWatch:
         self._in_loop(self._changed)
 
     def _waits_for_missing(self, signature: Signature) -> bool:
+        """Return whether the reload should still wait for a file of the running configuration that is
+        gone.
+        """
         missing = [path for path in self._in_use if not (signature.get(path) or _identity(path))]
         if not missing:
             return False
@@ -387,7 +418,9 @@ def _identity(path: str) -> Identity | None:
 
 
 def _changed_since(pattern: str, moment: int) -> Signature:
-    """Return the changed files as missing, so that the next comparison finds a change."""
+    """Return a baseline in which the files that have changed after `moment` are missing, so that the next
+    comparison finds a change.
+    """
     return {path: None for path in _signature((pattern,)) if _changed_at(path) > moment - TICK}
 
 

@@ -92,8 +92,11 @@ class Generations:
         origin: str = "files",
         keep: int = 0,
     ) -> Generation | None:
-        """Save a new generation, unless it equals the newest but for registered servers. Returns None if it
-        cannot be written. Generation `keep` stays, however old it is."""
+        """Save a new generation and return it, or return None if it cannot be written.
+
+        If the configuration differs from the newest generation only in its registered servers, return that
+        generation instead. The oldest generations are removed, except the one with the number `keep`.
+        """
         newest = self.newest()
         if newest is not None and self.is_same(newest, capture):
             return newest
@@ -117,7 +120,9 @@ class Generations:
         """Return whether the generation has these texts, apart from the registered servers."""
         state = self.directory.path
         digest = capture.digest_without_pools(state)
-        if digest == capture.digest != generation.digest:  # without pools the texts need not be read
+        # A shortcut: if the capture has no pools, its full digest must equal the generation's. Where it does
+        # not, the saved texts need not be read.
+        if digest == capture.digest != generation.digest:
             return False
         saved = self.texts(generation.number)
         if saved is None or (saved.inputs is None) != (capture.inputs is None):
@@ -129,7 +134,9 @@ class Generations:
         return [int(name.group(1)) for name in names if name]
 
     def _forget_old(self, keep: int) -> None:
-        """Remove the description first: a listed generation must be complete."""
+        """Remove the oldest generations. The description goes first, so that a listed generation is
+        complete.
+        """
         for number in sorted(self._numbers(), reverse=True)[self.kept :]:
             if number == keep:
                 continue

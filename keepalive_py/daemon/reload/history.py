@@ -36,8 +36,11 @@ def choose_at_start(
 ) -> LoadedConfig:
     """Return the files, or a saved generation to run instead of them.
 
-    With `--last-good`, and at an upgrade in place, a generation also replaces files that a reload would
-    refuse.
+    - A generation replaces files that are on hold.
+    - With `--last-good`, and at an upgrade in place, it also replaces files that a reload would refuse.
+    - At an upgrade it also replaces files whose hold is recorded but no longer in force.
+
+    The generation is the newest one without a text on hold. If none can be loaded, the files run.
     """
     files = load(options, known=KnownBlocks())
     history = ConfigHistory(directory, options.config_history)
@@ -64,7 +67,8 @@ def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files:
     """Return the holds that keep a start from running the files. Blocks."""
     if files.lacks_main_file:  # the node is retired, and no older configuration may run
         return []
-    # Damage can be repaired while some files of its edit stay unchanged, so it is looked for again.
+    # Damage can be repaired while some files of the edit stay unchanged, so that the hold still matches. A
+    # hold for damage (REFUSED) therefore counts only if the files are still damaged.
     return [
         hold
         for hold in holds.on(files.capture)
@@ -73,7 +77,9 @@ def holds_in_force(options: Options, holds: Holds, running: LoadedConfig, files:
 
 
 def _refusal(options: Options, good: LoadedConfig, files: LoadedConfig) -> str:
-    # The interfaces of a namespace are unknown until the daemon has entered it.
+    """Return why a start would refuse `files` in place of the generation `good`, or ""."""
+    # The interfaces of a namespace are unknown until the daemon has entered it, so the references to the host
+    # are not checked then.
     is_elsewhere = options.namespace or files.settings.net_namespace
     if is_elsewhere:
         files = replace(files, references=())
@@ -106,7 +112,7 @@ class ConfigHistory:
         self.holds = Holds(directory)
         self.current: Generation | None = None  # the running one
         self._directory = directory
-        self._last: tuple[LoadedConfig, float, int] | None = None
+        self._last: tuple[LoadedConfig, float, int] | None = None  # the arguments of the last `save`
 
     @property
     def is_saved(self) -> bool:
@@ -127,11 +133,17 @@ class ConfigHistory:
             self._directory.remove(PIN.name)
 
     def last_accepted(self, *, is_held: bool) -> Generation | None:
-        """Return the newest generation that has no text on hold. A generation on trial has one. Blocks."""
+        """Return the newest generation that has no text on hold. Blocks.
+
+        A generation on trial is never returned, because its edit is on hold during the trial. `is_held` says
+        that the files on the disk have a hold.
+        """
         saved = self.generations.all()
         for generation in saved:
             candidates = [generation]
-            if is_held:  # prefer the original, with the number that the operator or the trial went back to
+            # After a rollback the newest generation repeats an older one. Prefer that original, so that the
+            # daemon shows the number that the operator or the trial went back to.
+            if is_held:
                 originals = [older for older in saved if generation.origin == f"generation {older.number}"]
                 candidates = [*originals, generation]
             for candidate in candidates:
@@ -141,7 +153,11 @@ class ConfigHistory:
         return None
 
     async def save(self, loaded: LoadedConfig, applied_at: float, keep: int = 0) -> None:
-        """Save the configuration that runs now. While it is on trial, a start needs generation `keep`."""
+        """Save the configuration that runs now.
+
+        Generation `keep` is protected from removal. During a trial it is the one that a start would go back
+        to.
+        """
         keep = keep or loaded.generation
         self._last = loaded, applied_at, keep
         if self._directory and loaded.config is not None:
@@ -149,7 +165,9 @@ class ConfigHistory:
             await disk.start(self._directory.path, add, key=self).wait_async()
 
     def _add_as_current(self, loaded: LoadedConfig, config: Config, applied_at: float, keep: int) -> None:
-        """Run as one job, so that the number of the generation never comes from a listing that has failed."""
+        """Add the generation. Listing and writing are one disk job, so that the new number never comes from a
+        listing that has failed.
+        """
         services = config.virtual_servers
         servers = sum(len(vs.real_servers) for vs in services)
         with log.guard("the configuration history"):

@@ -23,8 +23,11 @@ __all__ = ["read_hmac_keys"]
 
 
 def read_hmac_keys(loaded: Loaded) -> Loaded:
-    """Fill in the keys that are kept in files. As in keepalived, a key that cannot be used is left out with
-    an error, and so is `auth_hmac` without its active key."""
+    """Fill in the keys that are kept in files.
+
+    As in keepalived, a key that cannot be used is left out with an error. If that is the active key, the
+    instance's whole `auth_hmac` is left out.
+    """
     config = loaded.config
     if config is None:
         return loaded
@@ -82,8 +85,12 @@ class _Reader:
                 yield replace(key, secret=secret)
 
     def _key_in(self, file: SecretFile, instance: VrrpInstance) -> Secret:
-        """Return the key of a file. A byte order mark stays if keepalived takes it for a part of the key.
-        Otherwise a peer with the same file would refuse our adverts, and both nodes would be master."""
+        """Return the key of a file.
+
+        `file.secret` has no byte order mark, but keepalived takes the mark for a part of the key. So the mark
+        stays if the key is valid with it. Otherwise a keepalived with the same file would refuse our adverts,
+        and both nodes would be master.
+        """
         whole = Secret(decode_text(file.content.rstrip(b"\r\n")))
         if whole == file.secret or find_key_mistake(whole):
             return file.secret

@@ -32,7 +32,8 @@ class State(enum.Enum):
     """The state of the files. The values are in the API and in the state directory."""
 
     ACCEPTED = "accepted"
-    EDITED = "edited"  # the cluster has gone back, and has left out an edit of another file
+    # The cluster has rolled its shared file back, and a local edit of another file was not applied with it.
+    EDITED = "edited"
     ON_TRIAL = "on_trial"
     FAILED = "failed"
     REFUSED = "refused"
@@ -48,7 +49,8 @@ CAUSES: Final = {
     State.REFUSED_BY_HOST: ("undone", "was undone by --rollback"),
     State.REFUSED: ("damaged", "is damaged"),
 }
-# These holds also refuse reloads. A reload finds damage and a refusal of the kernel by itself.
+# The holds in these states also refuse reloads, with this kind of reason. The other holds need not: a reload
+# finds damage, or a step that the kernel refuses, by itself.
 BLOCKING: Final = {State.FAILED: ReasonKind.FAILED_TRIAL, State.ROLLED_BACK: ReasonKind.ROLLBACK}
 
 
@@ -99,7 +101,10 @@ class Holds:
         return Hold(state, new.edit_since(old), old.edit_since(new), why)
 
     def on(self, capture: ConfigSnapshot) -> list[Hold]:
-        """Return the holds on these files, the strictest first, each without the files that have changed."""
+        """Return the holds that still apply to these files, the strictest first.
+
+        Each hold is a copy, narrowed to those of its files that still have the text of its edit.
+        """
         files = self.written(capture)
         narrowed = [replace(hold, edit=files.unchanged(hold.edit)) for hold in self.all]
         holds = []
@@ -108,7 +113,7 @@ class Holds:
         return holds
 
     async def add(self, new: Hold) -> None:
-        """Add a hold in place of one on the same edit in the same state."""
+        """Add a hold. It replaces an older hold with the same edit and the same state."""
         others = [hold for hold in self.all if (hold.state, hold.edit) != (new.state, new.edit)]
         too_old = [hold for hold in others if hold.state is new.state][MAX_KEPT - 1 :]
         await self.replace([new, *(hold for hold in others if hold not in too_old)])
@@ -117,7 +122,7 @@ class Holds:
         await self.replace(hold for hold in self.all if hold != ended)
 
     async def release(self, running: ConfigSnapshot) -> None:
-        """Take the texts that run now out of all holds."""
+        """Remove from every hold the files whose held text runs now. A hold without files ends."""
         files = self.written(running)
         await self.replace(replace(hold, edit=files.lacking(hold.edit)) for hold in self.all)
 
@@ -140,8 +145,11 @@ def _parse(saved: Json) -> list[Hold]:
 def _parse_hold(saved: Json) -> Hold:
     state = State(saved["state"])
     why = typed(saved["why"], str)
-    # 0.7.0 also stored running trials, and refusals for the state of the host. Like any refused text, those
-    # are held only if they are damaged. Only the text of `why` tells them from an undone change.
+    # Convert the records of release 0.7.0, which stored more states:
+    # - A trial that was still running counts as failed.
+    # - A refusal for the state of the host becomes REFUSED, which keeps a text from running only if it is
+    #   damaged. A change that was undone has the same stored state, and only the text of `why` tells it
+    #   apart.
     if state is State.ON_TRIAL:
         state = State.FAILED
     elif state not in CAUSES or (state is State.REFUSED_BY_HOST and not why.startswith(UNDONE)):

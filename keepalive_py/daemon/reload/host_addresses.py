@@ -41,11 +41,13 @@ def _lack_of_ipv6(interface: str) -> str:
         return f"{interface} has no IPv6, which needs an MTU of 1280 or more"
     except OSError:
         return ""
-    dotted = name.replace(".", "/")  # as sysctl(8) wants the name of a VLAN
+    # sysctl(8) separates by dots, so a dot in the name of a VLAN is written as a slash.
+    dotted = name.replace(".", "/")
     return f"IPv6 is off; run `sysctl -w net.ipv6.conf.{dotted}.disable_ipv6=0`" if is_disabled else ""
 
 
 def _unfit_kind(address: Address, interface: str) -> str:
+    """Return why the kernel never accepts this kind of address on the interface, or ""."""
     if address.is_unspecified or (address.is_loopback and interface != "lo"):
         return "the kernel takes no such address there"
     return ""

@@ -44,7 +44,8 @@ class IgnoredSettings(Component):
     async def configure(self, config: Config) -> None:
         self._diagnostics = self._running.loaded.diagnostics
         diagnostics: list[Diagnostic] = []
-        for diagnostic in self._diagnostics:  # one diagnostic may stand for several omitted ones
+        # A closing "and N more" stands for further diagnostics. Use those of its `omitted` in its place.
+        for diagnostic in self._diagnostics:
             diagnostics += diagnostic.omitted or (diagnostic,)
         self._problems = [*self._of_dataplane(config), *merged(_emptied(config))]
         for kind, codes in KINDS.items():
@@ -53,13 +54,15 @@ class IgnoredSettings(Component):
         self._problems += _problems("config_left_out", filter(_is_other_omission, diagnostics))
 
     async def follow_pools(self, change: PoolChange) -> None:
-        if self._running.loaded.diagnostics != self._diagnostics:  # registered servers are parsed
+        # Registered servers are parsed like the files, so a change of pools can bring new diagnostics.
+        if self._running.loaded.diagnostics != self._diagnostics:
             await self.configure(change.config)
 
     def problems(self) -> list[Problem]:
         return self._problems
 
     def _of_dataplane(self, config: Config) -> Iterator[Problem]:
+        """Yield a problem for the first use of each keyword that the dataplane does not implement."""
         for field, (name, support) in LIMITED_KEYWORDS.items():
             if field in self._options:
                 continue
@@ -72,6 +75,9 @@ class IgnoredSettings(Component):
 
 
 def _emptied(config: Config) -> Iterator[Problem]:
+    """Yield a problem for each virtual server without real servers, and each VRRP instance without
+    addresses.
+    """
     for vs in config.empty_services:
         what = "a virtual server has no real servers, so it is not in the table"
         yield Problem("empty_service", what, tracked_name(vs), "", "add a real server, or remove the block")
@@ -88,7 +94,10 @@ def _emptied(config: Config) -> Iterator[Problem]:
 
 
 def _is_other_omission(diagnostic: Diagnostic) -> bool:
-    """Tell whether a part of the file does not run as it is written, and no other problem says so."""
+    """Tell whether a part of the file does not run as it is written, and no other problem says so.
+
+    Other problems cover the codes in LEFT_OUT and KINDS, and the settings that `repaired_settings` finds.
+    """
     code = diagnostic.code
     if code in LEFT_OUT or any(code in codes for codes in KINDS.values()):
         return False
@@ -102,8 +111,10 @@ def _problems(kind: str, diagnostics: Iterable[Diagnostic]) -> Iterator[Problem]
         first.setdefault(diagnostic.summary, diagnostic)
     for diagnostic in islice(first.values(), MAX_PROBLEMS):
         note = diagnostic.notes[0] if diagnostic.notes else ""
+        # By convention a note has the form "effect: advice".
         effect, _, advice = note.partition(": ")
         remedy = advice or diagnostic.label or "correct or remove the line"
+        # An unknown keyword is harmless if no setting is lost and no known keyword is suggested for it.
         is_harmless = diagnostic.code == "unknown-keyword" and not (
             diagnostic.is_loss or diagnostic.replacement
         )

@@ -26,7 +26,8 @@ FAILURE: Final = Problem(
 class LeftOut:
     """The retry loop, which also reports what is left out as problems.
 
-    `replace(before, after)` runs `after` if `before` still runs. It raises KeepaliveError.
+    `replace(before, after)` makes `after` the running configuration, unless a reload has replaced `before`
+    meanwhile. It raises KeepaliveError.
     """
 
     def __init__(
@@ -60,14 +61,17 @@ class LeftOut:
             or _keys(before) < _keys(after)
         )
         if has_gained:
-            # Nothing that works now may be lost in exchange. The first loss is reported.
+            # Nothing that works now may be lost in exchange. Each loop raises at its first item, if it has
+            # one.
             for key in new.keys() - old.keys():
                 raise KeepaliveError(f"this would be lost: {new[key]}")
             for name, file in _keys(before) - _keys(after):
                 raise KeepaliveError(f"vrrp_instance {name} would lose the key {file}")
             await self._replace(before, after)
         elif self._running.loaded is before:
-            return tuple(new[key] for key in old)  # the same problems, with their present reasons
+            # Nothing is back, so `new` has every key of `old`. Report the same problems with their present
+            # reasons.
+            return tuple(new[key] for key in old)
         return self._running.loaded.left_out
 
 

@@ -12,7 +12,8 @@ This module decides the order of the steps, and `Reloader` carries them out.
 A signal, `--watch`, the API and the cluster's rollout each submit a request. Requests are served one after
 the other, and a trial belongs to its request. So a rollback removes only the change that was tried.
 
-In this module `files` is the configuration on the disk. If another one runs, its `instead_of` is `files`.
+In this module `files` is the configuration on the disk. If another one runs, its `instead_of` is `files`. A
+request with `shared` comes from the cluster, and concerns the file that all nodes share (`shared_text`).
 """
 
 from __future__ import annotations
@@ -51,12 +52,18 @@ __all__ = ["LifeCycle"]
 INTERRUPTED: Final = "the daemon has ended during the trial"
 INTERNAL_ERROR: Final = "internal error, see the log"
 LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
+# The reasons that lie in the state of this host, and not in the text of the files.
 HOST_KINDS: Final = {ReasonKind.OBSTACLE, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
+# Stands for the configuration when it could not be read at all.
 NOTHING_READ: Final = LoadedConfig(None, ())
 
 
 class QueuedReload(Reload):
-    """A request in the queue. `last_refusal` is the refusal that its operator can have seen."""
+    """A request in the queue.
+
+    `last_refusal` is the latest refusal at the time of the request, so its operator can have seen it.
+    `has_waited` says that other requests were ahead in the queue.
+    """
 
     def __init__(
         self, request: ReloadRequest, last_refusal: RejectedReload | None, *, has_waited: bool
@@ -67,7 +74,10 @@ class QueuedReload(Reload):
 
 
 class LifeCycle:
-    """The owner of the queue and of the files' state. Setting `signalled` asks for a plain reload."""
+    """The owner of the queue and of the files' state. Setting `signalled` asks for a plain reload.
+
+    At the start call `recall`, then `on_started` once the first configuration runs, and then `run`.
+    """
 
     def __init__(
         self, reloader: Reloader, signalled: asyncio.Event, create_trial: Callable[[], ChangeTrial]
@@ -92,7 +102,11 @@ class LifeCycle:
     # ------------------------------------------------------------ start
 
     async def recall(self) -> None:
-        """At the start, load the holds, and set the state for the choice of `history.load_at_start`."""
+        """Load the holds at the start.
+
+        If `history.load_at_start` has chosen a saved generation instead of the files, set `state` and
+        `rejected`, so that the status explains that choice.
+        """
         loaded = self._running.loaded
         files = loaded.instead_of
         await asyncio.to_thread(self._history.recall, (files or loaded).capture)
@@ -113,6 +127,8 @@ class LifeCycle:
         if files is None:
             await self._holds.replace(())
         elif self.state is State.FAILED:
+            # A daemon that ended during a trial could not mark the tried generation as failed, so do that
+            # now.
             tried = await asyncio.to_thread(self._history.generations.newest)
             if tried is not None and tried.digest == files.capture.digest:
                 await self._history.mark_failed(tried)
@@ -134,6 +150,7 @@ class LifeCycle:
 
     async def _edit_of(self, files: LoadedConfig) -> Edit:
         """Return the files that differ from the running configuration."""
+        # The hold is never added. It is created only for its `edit`, so its state does not matter.
         hold = await self._new_hold(State.REFUSED, files, "")
         return hold.edit
 
@@ -146,8 +163,9 @@ class LifeCycle:
     async def _reasons_of_changed_holds(self, files: LoadedConfig) -> list[Reason]:
         """Return the reasons of all undone edits, even if their files have changed since.
 
-        This is for `keeps_holds`: a program's edit of a held file is no correction, unless it restores the
-        running text.
+        This is for requests with `keeps_holds`, which come from a program that edits the files. Its edit
+        would end the hold on a file without correcting the fault. So the reload is refused unless the files
+        equal the running configuration again.
         """
         undone = [hold for hold in self._holds.all if hold.state is not State.REFUSED]
         if not undone or not await self._edit_of(files):
@@ -155,7 +173,15 @@ class LifeCycle:
         return [Reason(BLOCKING.get(hold.state, ReasonKind.FAILED_TRIAL), hold.summary) for hold in undone]
 
     async def _allowed_holds(self, request: ReloadRequest, files: LoadedConfig) -> list[Hold]:
-        """Return the holds that do not block this request, because it asks for their edit on purpose."""
+        """Return the holds that do not block this request, because it asks for their edit on purpose.
+
+        - No hold blocks a return to a saved generation, or a version of the cluster that is not new.
+        - A new version of the cluster may retry a failed edit that includes the shared file, and may override
+          any hold that covers only the shared file.
+        - A trial may retry a failed edit.
+        - A request with `ends_rollback` may return to rolled-back files, if no file has changed since the
+          rollback.
+        """
         holds = self._holds.on(files.capture)
         if request.generation or request.origin is not VersionOrigin.NEW:
             return holds  # such a request takes from the disk only the texts that it names
@@ -165,7 +191,7 @@ class LifeCycle:
             tried_again = [hold for hold in failed if not names.isdisjoint(hold.edit)]
             return tried_again + [hold for hold in holds if names.issuperset(hold.edit)]
         allowed = [] if request.trial_seconds is None else failed
-        if holds and request.ends_rollback:  # only if no file has changed since
+        if holds and request.ends_rollback:
             edit = await self._edit_of(files)
             if any(hold.state is State.ROLLED_BACK and hold.edit == edit for hold in self._holds.all):
                 allowed += [hold for hold in holds if hold.state is State.ROLLED_BACK]
@@ -176,7 +202,9 @@ class LifeCycle:
         if verdict.is_undone:
             await self._holds.add(await self._new_hold(State.REFUSED_BY_HOST, files, verdict.refusal))
         elif verdict.is_confirmed and ReasonKind.OBSTACLE not in verdict.kinds:
-            await self._holds.release(files.capture)  # only the restart is missing
+            # The operator has accepted the files, and they only need a restart. No hold may keep that start
+            # from running them.
+            await self._holds.release(files.capture)
         elif await asyncio.to_thread(is_damaged, self._reloader.options, self._running.loaded, files):
             await self._holds.add(await self._new_hold(State.REFUSED, files, verdict.refusal))
         if ReasonKind.NEEDS_RESTART in verdict.kinds:
@@ -195,6 +223,7 @@ class LifeCycle:
     def submit(self, request: ReloadRequest) -> Reload:
         """Queue a request. If an equal request waits at the end of the queue, return that one instead."""
         self._submitted.set()
+        # The first request is being served and may have read the files already, so it is never shared.
         if len(self._reloads) > 1 and self._reloads[-1].request == request:
             return self._reloads[-1]
         if self.state is State.ON_TRIAL and self._reloads and not self._reloads[0].stopped.done():
@@ -251,7 +280,11 @@ class LifeCycle:
         return result
 
     async def _install(self, request: ReloadRequest) -> TrialResult | None:
-        """Have the cluster write its file. Return the result if that ends the request."""
+        """For a request of the cluster, have the shared file written.
+
+        Return None if the reload is to follow. Return a result if no reload is needed, or if the write has
+        failed.
+        """
         if request.shared is None:
             return None
         try:
@@ -299,8 +332,12 @@ class LifeCycle:
         return loaded, verdict
 
     def _shown_to(self, reload: QueuedReload, holds: list[Reason]) -> tuple[Reason, ...] | None:
-        """Return the reasons that the request's confirmation accepts, or None for all. A request that has
-        waited accepts no hold, because a trial may have failed meanwhile."""
+        """Return the reasons that the request's confirmation accepts, or None if it accepts all.
+
+        A confirmation accepts the reasons of the refusal that its operator can have seen. Without such a
+        refusal it accepts all, with one exception: if the request has waited in the queue and the files are
+        on hold, it accepts nothing (`()`). A trial may have failed meanwhile, unknown to the operator.
+        """
         if reload.last_refusal is not None:
             return reload.last_refusal.verdict.reasons
         return () if holds and reload.has_waited else None
@@ -337,8 +374,11 @@ class LifeCycle:
         return None
 
     def _may_undo(self, request: ReloadRequest, loaded: LoadedConfig) -> bool:
-        """Return whether a change is undone if the kernel refuses a step. It is not if the operator has
-        confirmed the files that were undone last time, or if the cluster rolls back."""
+        """Return whether to undo this change if the kernel refuses a step.
+
+        That needs `--rollback`. Even then the change stays if the operator has confirmed the same files that
+        were undone last time, or if the cluster rolls back.
+        """
         last = self.rejected
         was_undone = last is not None and last.verdict.is_undone and last.digest == loaded.capture.digest
         is_insisting = (request.is_confirmed and was_undone) or request.origin is VersionOrigin.ROLLBACK
@@ -347,6 +387,7 @@ class LifeCycle:
     async def _accept(self, request: ReloadRequest, loaded: LoadedConfig) -> None:
         """Make `loaded` the accepted configuration: update the holds and the state, and save it."""
         files = loaded.instead_of or loaded
+        # If the files themselves run, all holds end. If something else runs, only the holds on its texts end.
         if files is loaded:
             await self._holds.replace(())
         else:
@@ -369,6 +410,7 @@ class LifeCycle:
         """Apply the files as a trial, watch them for `seconds`, and then accept them or roll back."""
         request = reload.request
         reloader = self._reloader
+        # This hold describes a crash during the trial. A pass ends it, and a failure replaces it.
         on_trial = await self._new_hold(State.FAILED, files, INTERRUPTED)
 
         # Collect the effects that earlier trials of this edit have shown, which the operator may accept.
@@ -384,6 +426,7 @@ class LifeCycle:
         self.holds = []
         trial = await self._begin_trial(request)
         async with reloader.changing():
+            # Without an edit the files already run, so a rollback does not replace them with a generation.
             rollback_target = self._rollback_target(files) if on_trial.edit else self._running.loaded
             to_run = await reloader.with_present_pools(files)
             if undone := await self._apply(request, to_run, verdict):
@@ -406,6 +449,10 @@ class LifeCycle:
         return result
 
     async def _begin_trial(self, request: ReloadRequest) -> ChangeTrial:
+        """Create the trial, and let it record the state before the change.
+
+        For a request of the cluster, exchange with it the services that have their quorum.
+        """
         trial = self._create_trial()
         shared = request.shared
         await trial.begin(() if shared is None else shared.had_quorum)
@@ -414,12 +461,15 @@ class LifeCycle:
         return trial
 
     def _rollback_target(self, files: LoadedConfig) -> LoadedConfig:
-        """Return the running configuration as it runs again after `files` have failed."""
+        """Return the running configuration, labelled as the generation that runs instead of the failed
+        `files`.
+        """
         number = 0 if self._history.current is None else self._history.current.number
         why = "they have failed their trial"
         return replace(self._running.loaded, generation=number, instead_of=files, why=why)
 
     async def _watch(self, verdict: Awaitable[TrialResult], reload: Reload, on_trial: Hold) -> TrialResult:
+        """Return the result of the trial, or that of `stop_trial` if it comes first."""
         watching = asyncio.ensure_future(verdict)
         attending = start_task(self._attend_to_waiting(reload, on_trial), "the reloads behind a trial")
         try:
@@ -443,6 +493,7 @@ class LifeCycle:
                 async with self._reloader.changing():
                     await self._reloader.reread_files()
                     files = await self._reloader.load(ReloadRequest())
+                # The edit is reverted if each of its files has the text from before the edit again.
                 if on_trial.before and not self._holds.written(files.capture).lacking(on_trial.before):
                     reload.stop_trial("an operator has reverted the edit")
 

@@ -4,8 +4,12 @@
 the texts (the capture). `adapted` applies the command line's options. `vet_on_host` then checks what depends
 on this host: keys, Python functions, scripts, interfaces and files.
 
-A very large file takes a second, so a reload calls `load` in `disk.run_reader`. Each file is announced to
-`disk` before it is touched, so that a file which stalls ends the reload.
+A very large file takes a second, so a reload calls `load` in `disk.run_reader`. Each file is named to `disk`
+(`disk.using`) before it is touched. If the access stalls, `disk` can then give up the reload and say which
+file was the cause.
+
+The side file is a second configuration file that is read after the main one (SIDE_FILE, or `--extra-file`). A
+candidate is a new text for one of the files that is not installed yet (`candidate`).
 """
 
 from __future__ import annotations
@@ -56,11 +60,14 @@ if TYPE_CHECKING:
 
 EXIT_CONFIG = 2
 EXIT_NO_CONFIG = 6
-PYTHON_VETTING = "keepalive_py.python_checks.vetting"  # on demand, as its checkers are
+# This module is imported only for a configuration with Python checks, like the checkers themselves.
+PYTHON_VETTING = "keepalive_py.python_checks.vetting"
 SECURITY = "script-security"  # code of the diagnostic about scripts without enable_script_security
 PYTHON_REMEDY = "do without that setting, or restart with a Python and an OpenSSL that have it"
 NO_FILE = {SourceProblem.MISSING, SourceProblem.NULL}
-LEFT_OUT = {  # the problems by the code of the error
+# The errors after which a part of the configuration is left out: their codes, each with the problem to
+# report.
+LEFT_OUT = {
     "hmac-key": Problem("key_missing", "VRRP lacks a key of `auth_hmac`", severity=Urgency.CRITICAL),
     "bfd-password-file": Problem("key_missing", "a BFD session does not run", severity=Urgency.CRITICAL),
     "python-lacks": Problem("python_lacks", "a module or algorithm is missing", severity=Urgency.CRITICAL),
@@ -78,20 +85,29 @@ class LoadedConfig:
 
     config: Config | None
     diagnostics: tuple[Diagnostic, ...]
+
+    # The result of checking the scripts.
     policy: ScriptPolicy = ScriptPolicy(None)
     remarks: tuple[str, ...] = ()
     disabled: tuple[str, ...] = ()  # those remarks that are about checks that do not run
     wrong_account: bool = False  # a missing account is an error for `-t`, as in keepalived
+
+    # What was read. `capture` has the texts.
     files: tuple[str, ...] = ()
     watched: tuple[str, ...] = ()  # files and patterns whose change requires a reload
     begun: int = 0  # start of the reading, in nanoseconds of Unix time
     capture: ConfigSnapshot = ConfigSnapshot("")
+
+    # These three describe a configuration that runs instead of the files.
     generation: int = 0  # number of the saved configuration; 0: that of the files
     instead_of: LoadedConfig | None = None  # the configuration of the files, if another one runs
     why: str = ""  # why another configuration than the files runs
-    lacks_main_file: bool = False  # or the template, or its values
-    lacks_interface: bool = False  # keepalived checks no scripts then
-    known: KnownBlocks | None = None  # virtual servers that the next reading can find again
+
+    lacks_main_file: bool = False  # the main file is missing, or the template, or its values
+    lacks_interface: bool = False  # an interface of VRRP is missing
+    known: KnownBlocks | None = None  # a cache of parsed virtual servers, for the next reading
+
+    # What depends on this host. `left_out.LeftOut` retries from `unvetted`.
     left_out: tuple[Problem, ...] = ()  # the scripts and keys that the host may still provide
     refused_scripts: frozenset[Script] = frozenset()
     unvetted: Loaded | None = None  # the configuration before anything was left out; None if nothing was
@@ -122,6 +138,7 @@ class LoadedConfig:
     @property
     def exit_status_of_test(self) -> int:
         """The exit status of `-t`."""
+        # keepalived checks no scripts if an interface is missing, so their security does not count then.
         if self.lacks_interface:
             others = (diagnostic for diagnostic in self.diagnostics if diagnostic.code != SECURITY)
             return exit_status(others, ExitClass.GENERAL)
@@ -162,9 +179,11 @@ def load(
     known: KnownBlocks | None = None,
     candidate: Candidate | None = None,
 ) -> LoadedConfig:
-    """Load the files, or a saved configuration. Mistakes in them become diagnostics.
+    """Load the files, or the saved configuration `capture`. Mistakes in them become diagnostics.
 
-    `known` is that of the last configuration: virtual servers with the same text stay the same objects."""
+    Pass the last configuration's `known` to reuse unchanged objects: a virtual server with the same text then
+    stays the same object, and a reload can compare by identity.
+    """
     begun = time.time_ns()
     source = source_with(candidate, options) if candidate else None
     loaded, recorded = read_recorded(options, capture, known, source)
@@ -202,7 +221,9 @@ def read_recorded(
         recorder = RecordingSource(source)
     loaded = mapped(parsed(options, recorder, main, extra, known=known), source)
     warnings = list(map(encode_mistake, source.warnings)) if isinstance(source, Rendered) else []
-    if capture is not None:  # the next reload must know which mistakes of the values are old
+    # A saved configuration is not rendered again, so restore the warnings about its template's values. The
+    # next reload needs them to tell old mistakes from new ones.
+    if capture is not None:
         warnings = list(map(list, capture.warnings))
         saved = (TemplateError(*mistake).warning() for mistake in capture.warnings)
         loaded = dataclasses.replace(loaded, diagnostics=(*saved, *loaded.diagnostics))
@@ -258,7 +279,9 @@ def main_directory(options: Options) -> str:
 
 
 def unread_side_file(options: Options, files: Iterable[str]) -> Iterator[str]:
-    """Yield a remark about a side file beside the values, if the template's directory counts instead."""
+    """Yield a remark if a side file lies beside the values file, where it is not read. With a template, the
+    side file is looked for in the template's directory.
+    """
     if options.values is None or options.extra_file is not None:
         return
     path = os.path.join(os.path.dirname(os.path.abspath(options.values)), SIDE_FILE)
@@ -288,7 +311,8 @@ def mapped(loaded: Loaded, source: Source) -> Loaded:
 
 def selected(loaded: Loaded, options: Options) -> Loaded:
     """Remove the parts of the configuration that the command line turns off."""
-    if options.role == "realserver":  # keepalived never reads its file
+    # keepalived never reads the file of a real server, so notes about keywords that it lacks are dropped.
+    if options.role == "realserver":
         diagnostics = tuple(
             diagnostic for diagnostic in loaded.diagnostics if diagnostic.code != "own-keyword"
         )
@@ -325,7 +349,11 @@ def vet_again(before: LoadedConfig) -> LoadedConfig:
 def vet_on_host(
     unvetted: Loaded, retried: frozenset[Script] = frozenset(), running: Config | None = None
 ) -> LoadedConfig:
-    """Check what depends on this host, and leave out the keys, functions and scripts that are unusable."""
+    """Check what depends on this host, and leave out the keys, functions and scripts that are unusable.
+
+    Only `vet_again` passes `retried`, the scripts that were refused before, and `running`, the configuration
+    in use.
+    """
     loaded = unvetted
     if loaded.config is not None and loaded.config.bfd_instances:
         from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords  # imports hashlib
@@ -357,7 +385,10 @@ def missing_files(errors: Iterable[Diagnostic]) -> Iterator[Problem]:
 
 
 def check_python(loaded: Loaded) -> Loaded:
-    """Add an error for each part that this Python cannot run. Its instances wait in state FAULT."""
+    """Add an error for each feature that needs a module or an algorithm which this Python lacks.
+
+    A VRRP instance with such a feature waits in state FAULT.
+    """
     config = loaded.config
     if config is None:
         return loaded
@@ -387,6 +418,7 @@ def check_interfaces(loaded: LoadedConfig) -> LoadedConfig:
     config = loaded.config
     if config is None or config.global_defs.dynamic_interfaces:
         return loaded
+    # "" stands for a setting that names no interface, so it is never missing.
     present = {"", *(name for _, name in socket.if_nameindex())}
     missing = [
         f"Interface {name} ({user}) does not exist"
@@ -418,7 +450,10 @@ def check_references(loaded: LoadedConfig) -> LoadedConfig:
 
 
 def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Reference, ...]:
-    """Return each program once for each account: an unknown account keeps it from running too."""
+    """Return a reference for each pair of a program and its account, and one for `script_user`.
+
+    The account belongs to the name, because an unknown account also keeps a program from running.
+    """
     by_name = {}
     if defs.script_user is not None:
         name = ":".join(filter(None, (defs.script_user, defs.script_group)))
@@ -428,6 +463,7 @@ def script_references(vetting: ScriptChecker, defs: GlobalDefs) -> tuple[Referen
         account = ":".join(filter(None, (script.user, script.group)))
         name = f"{script.argv[0]} as {account}" if account else script.argv[0]
         lack = "" if decision.script or vetting.may_arrive_later(script) else f"cannot run: {decision.reason}"
+        # If several scripts have the same name, one that cannot run wins.
         if lack or name not in by_name:
             by_name[name] = Reference("script", name, "", script.where, lack)
     return tuple(by_name.values())
@@ -487,6 +523,7 @@ def random_number(low: int, high: int) -> int:
 
 
 def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> LoadedConfig:
+    """Decide which scripts may run, and return the configuration without the others."""
     config = loaded.config
     if config is None:
         return LoadedConfig(None, loaded.diagnostics, files=loaded.files, watched=loaded.watched)
@@ -494,6 +531,7 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
     diagnostics = loaded.diagnostics
     vetted = with_sender(vetting.run(config, loaded.known))
     scripts = list(dict.fromkeys(scripts_of(config, loaded.known)))
+    # The warning about `enable_script_security` is dropped if no script is left that could run.
     if not {vetting.status_of(script) for script in scripts} - NO_SCRIPT:
         diagnostics = tuple(diagnostic for diagnostic in diagnostics if diagnostic.code != SECURITY)
     watched = (*loaded.watched, *script_files(scripts))
@@ -518,8 +556,11 @@ def check_scripts(loaded: Loaded, retried: frozenset[Script] = frozenset()) -> L
 
 
 def policy_of(config: Config) -> ScriptPolicy:
-    """Return the policy for scripts. A VRRP node without scripts looks up no account, because that loads the
-    modules of nsswitch.conf(5)."""
+    """Return the policy for scripts.
+
+    Looking up the default account loads the modules of nsswitch.conf(5). A node that runs only VRRP avoids
+    that if a dry run finds no script.
+    """
     if config.vrrp_instances and not config.virtual_servers and config.global_defs.script_user is None:
         dry_run = ScriptChecker(ScriptPolicy(None))
         dry_run.run(config)

@@ -34,6 +34,7 @@ def only_checks(config: Config) -> Config:
         allow_lists=config.allow_lists,
         deny_lists=config.deny_lists,
         virtual_servers=tuple(map(without_clients, config.virtual_servers)),
+        # Without `init_value`, a tracked file is only read, and never created or overwritten.
         track_files={name: replace(file, init_value=None) for name, file in config.track_files.items()},
         empty_services=config.empty_services,
         files=config.files,
@@ -55,6 +56,7 @@ def without_clients(vs: VirtualServer) -> VirtualServer:
 
 
 def sent_directly(check: CheckConfig) -> CheckConfig:
+    """Let a check connect to its real server directly, and not through the virtual service."""
     return replace_fields(check, service_path=None) if hasattr(check, "service_path") else check
 
 

@@ -27,12 +27,16 @@ class OutputFiles:
 
     @contextlib.contextmanager
     def flag_file(self, path: str | None) -> Iterator[None]:
-        """Let this file exist during the body: other programs then do not change the configuration."""
+        """Create the file `path` for the duration of the body, as a sign to other programs that they must not
+        change the configuration now.
+        """
         is_needed = True
 
         def create(path: str) -> None:
             os.close(open_for_writing(path, os.O_CREAT, 0o644))
-            if not is_needed:  # a retry only shows that it works again
+            # A failed creation is retried in the background, perhaps after the body has ended and `is_needed`
+            # has become False. Such a retry only clears the problem, and must not leave the file behind.
+            if not is_needed:
                 os.unlink(path)
 
         if path is None:
@@ -55,6 +59,7 @@ class OutputFiles:
     def on_configured(self, config: Config) -> None:
         """Write the configuration as it was understood to `config_save_dir`, with the time in the name."""
         defs = config.global_defs
+        # Drop the problems and retries of files that the configuration no longer names.
         self._condition.retain(
             filter(None, (defs.config_save_dir, defs.reload_check_config, defs.reload_file))
         )

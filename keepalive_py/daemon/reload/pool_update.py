@@ -49,6 +49,8 @@ class PoolUpdate:
 
     def load(self) -> LoadedConfig | None:
         """Return the configuration with all pools that it accepts; None if nothing changes."""
+        # Without the template's inputs nothing can be rendered again, so only pools in included files can
+        # change.
         if self._options.template is not None and self._running.capture.inputs is None:
             self.refused = dict.fromkeys(self._pools.values, SAVED_TEMPLATE)
         pools = self._changed_pools()
@@ -72,6 +74,9 @@ class PoolUpdate:
         return loaded
 
     def _changed_pools(self) -> set[str]:
+        """Return the names of the pools whose included file or template value differs from the running
+        one.
+        """
         capture = self._running.capture
         values = self._pools.values
         files = self._with_files(capture, self._pools.files).texts
@@ -100,9 +105,12 @@ class PoolUpdate:
         if capture.texts == running.capture.texts:
             return None, ""
         loaded = self._load(self._options, capture, running.known or KnownBlocks())
+        # `--max-removals` guards against mistakes in an edit, and does not apply to registered servers.
         if why := validate_reload(replace(self._options, max_removals=None), running, loaded).refusal:
             return None, why
         included = (path for path in loaded.files if is_pool_file(path, self._state))
+        # Only the pools have changed, so keep what describes the reading and the origin of the running
+        # configuration.
         return replace(
             loaded,
             files=tuple(dict.fromkeys((*running.files, *included))),

@@ -18,12 +18,16 @@ Json = dict[str, Any]
 
 
 def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Verdict) -> Json:
+    """Return the preview of a reload from `running` to `new`. `running` is None if the files could not be
+    read.
+    """
     changes = diff(running.config, new.config) if running and running.config and new.config else ()
     return {
         "digest": new.capture.digest,
         "files": list(map(os.path.abspath, new.files)),
         "diagnostics": [as_json(diagnostic) for diagnostic in new.diagnostics[:MAX_SHOWN]],
         "warnings": new_warnings(running, new)[:MAX_SHOWN],
+        # A reload that only removes too much is shown as waiting for a confirmation, and not as refused.
         "refused": None if verdict.pending else verdict.refusal or None,
         "remedy": verdict.remedy,
         "reasons": [reason.text for reason in verdict.reasons],

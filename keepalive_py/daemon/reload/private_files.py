@@ -1,7 +1,10 @@
 """Files beside the control socket, by which a command and the daemon exchange a configuration.
 
-The command creates one, and a request names only its token. So a configuration and its secrets never pass
-the API, and are as safe as the files of the daemon's user.
+The command creates such a file, and its request names only the file's token: the random end of its name. So a
+configuration and its secrets never pass through the API, and are as safe as the files of the daemon's user.
+
+The command calls `private_file`. The daemon calls `find_private_file` to read the file, or
+`fill_private_file` to answer in it.
 """
 
 from __future__ import annotations
@@ -51,7 +54,9 @@ def fill_private_file(socket: str, token: str, content: bytes) -> None:
     """Write the daemon's answer into an empty file. Raises OSError."""
     descriptor = open_for_writing(find_private_file(socket, token), os.O_NOFOLLOW)
     with os.fdopen(descriptor, "wb") as file:
-        status = os.fstat(descriptor)  # it may have been replaced meanwhile
+        # Check the open file again, because the path may have been replaced since `find_private_file` checked
+        # it.
+        status = os.fstat(descriptor)
         _require_private(status)
         if status.st_size or status.st_nlink != 1:
             raise OSError(errno.EEXIST, "not a new file")

@@ -25,6 +25,7 @@ class RejectedReload:
 
     @classmethod
     def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
+        # Show the ignored settings and the errors. If there are none, show all diagnostics.
         mistakes = [*loaded.losses, *(diagnostic for diagnostic in loaded.errors if not diagnostic.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))
         return cls(time.time(), loaded.capture.digest, diagnostics, verdict)

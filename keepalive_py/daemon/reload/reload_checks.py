@@ -47,10 +47,12 @@ FIXED_SETTINGS: Final[dict[str, Callable[[Config], object]]] = {
     "instance name": attrgetter("global_defs.instance"),
     "IPVS nftables table name": attrgetter("global_defs.nftables_ipvs"),
     "nftables_ipvs_priority": attrgetter("global_defs.nftables_ipvs_priority"),
+    # The counters matter only while there is an nftables table for IPVS.
     "nftables_counters": lambda config: (
         config.global_defs.nftables_ipvs and config.global_defs.nftables_counters
     ),
     "use_pid_dir": attrgetter("global_defs.use_pid_dir"),
+    # Only the last block is compared. The slice also works if there is none.
     "the dpvs block": lambda config: config.extensions.get("dpvs", ())[-1:],
     "whether DPVS runs with VRRP": lambda config: bool(
         config.extensions.get("dpvs") and config.vrrp_instances
@@ -103,14 +105,17 @@ def validate_reload(
 ) -> Verdict:
     """Tell whether `new` may replace `running`. If nothing runs, every loss counts as new.
 
-    `known` are the reasons from holds and components. `shown` are the reasons of the last refusal, which
-    limit what `is_confirmed` accepts; None if there was no refusal. With `is_start` a new process will run
-    the configuration, so any setting can change.
+    - `known` are the reasons that the caller has found: those from holds (`holds`) and from components.
+    - `shown` are the reasons of the last refusal. `is_confirmed` accepts only these, or all if `shown` is
+      None.
+    - With `is_start` a new process will run the configuration, so any setting can change.
     """
     if running is None or running.config is None:
         running = LoadedConfig(Config(), ())
         is_start = True
-    has_run = bool(new.generation)  # a saved configuration ran before, in spite of its errors
+    # A saved generation has run before in spite of its errors, so it is exempt from the rules about mistakes
+    # in the text.
+    has_run = bool(new.generation)
     if new.config is None or (not has_run and start_obstacle(options, new)):
         return Verdict(start_obstacle(options, new), CORRECT, is_final=True)
 
@@ -122,6 +127,9 @@ def validate_reload(
         collected.append(Reason(ReasonKind.REMOVALS, str(pending), pending.digest))
     if not has_run:
         collected += reasons_of(ReasonKind.LOSS, *dict.fromkeys(_losses(running, new)))
+
+    # Sort the reasons by the order of `ReasonKind`. An outage never refuses a reload by itself: it only
+    # changes the remedy below.
     ignored = (ReasonKind.OUTAGE, ReasonKind.BEHAVES_DIFFERENTLY) if has_run else (ReasonKind.OUTAGE,)
     in_order: list[Reason] = []
     for kind in ReasonKind:
@@ -130,6 +138,8 @@ def validate_reload(
     reasons = tuple(in_order)
     if not reasons:
         return Verdict()
+
+    # Decide whether a confirmation overrides the reasons, and otherwise choose the wording of the refusal.
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
     verdict = Verdict(_in_one_line(reasons), reasons=reasons)
     if not verdict.kinds.isdisjoint(FINAL_KINDS):
@@ -185,8 +195,12 @@ def _in_one_line(reasons: Sequence[Reason]) -> str:
 
 
 def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> bool:
-    """Return whether a start must not run refused files. Otherwise it skips their mistakes."""
+    """Return whether refused files are so damaged that a start must not run them.
+
+    A start does run files with lesser mistakes, and skips the faulty lines.
+    """
     assert running.config is not None
+    # Files that give no configuration are damaged, unless the main file was removed to retire the node.
     if files.config is None:
         return not files.lacks_main_file
     return (
@@ -198,8 +212,10 @@ def is_damaged(options: Options, running: LoadedConfig, files: LoadedConfig) -> 
 
 
 def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
-    """Return a line for each message that the running configuration does not have, and the request for a
-    `rule`, which is repeated until it is answered."""
+    """Return a line for each diagnostic and remark that the running configuration does not have.
+
+    The notes of `config.missing_rule`, which ask for a `rule`, are included at every reload until it is set.
+    """
     running = running or LoadedConfig(None, ())
     diagnostics = new_diagnostics(running.diagnostics, new.diagnostics)
     shown = [
@@ -246,6 +262,7 @@ def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
     yield from _new_errors(running, new)
     lost_file = ""
     for path, text in running.capture.texts.items():
+        # The default `text` keeps a file that is no longer read from counting as emptied.
         if not new.capture.texts.get(path, text).strip() and _has_settings(text):
             yield f"{path} is empty (a comment in it would say that this is meant)"
         if new.capture.problems.get(path) is SourceProblem.MISSING:
@@ -253,6 +270,7 @@ def _losses(running: LoadedConfig, new: LoadedConfig) -> Iterator[str]:
     yield from map(_with_hint, losses)
     disabled = set(running.disabled)
     yield from (f"a check would be lost: {remark}" for remark in new.disabled if remark not in disabled)
+    # Something that the host lacks is a loss only if the running configuration does not name it too.
     named = {(reference.kind, reference.name) for reference in running.references}
     for reference in new.references:
         if reference.lack and (reference.kind, reference.name) not in named:

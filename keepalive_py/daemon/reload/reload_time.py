@@ -91,6 +91,7 @@ class ReloadTimeFile(Component):
         self._repeat = repeat
 
     async def _look(self, failure: Problem) -> list[Problem]:
+        """Poll once, and return `failure` with its evidence if the file names no usable time."""
         self.poll()
         return [replace(failure, evidence=self._error)] if self._error else []
 
@@ -122,6 +123,8 @@ class ReloadTimeFile(Component):
             raise
         except OSError as error:
             self._read_version = self.due = None
+            # A missing file only means that no reload is scheduled. A missing directory is reported as an
+            # error.
             has_directory = partial(os.path.isdir, os.path.dirname(path) or ".")
             is_unused = isinstance(error, FileNotFoundError) and disk.call(path, has_directory)
             self._error = "" if is_unused else str(error.strerror)
@@ -135,8 +138,12 @@ class ReloadTimeFile(Component):
             log.info(f"Reload scheduled for {time.ctime(self.due.at)}")
 
     def _reference_time(self, modified: float) -> float:
-        """Return when the file was written, if that was after the last poll: a time that has come since then
-        still counts. The time in an older file may have passed long ago."""
+        """Return the moment after which the time in the file must lie.
+
+        The file's time may have come between the write and this poll, and must still cause a reload. So the
+        reference is the time of the write, but not earlier than the last poll. At the first poll it is the
+        present, because the time in an old file may have passed long ago.
+        """
         now = self._clock()
         return now if self._polled_at is None else min(now, max(modified, self._polled_at))
 

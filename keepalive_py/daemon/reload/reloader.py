@@ -1,6 +1,7 @@
 """The steps of a reload: load a configuration, validate it, apply it, roll it back.
 
-`life_cycle` calls them, and decides their order.
+`life_cycle` calls them, and decides their order. A plain reload is `read`, `verdict`, `apply`, `verify`,
+`save` and `report_complete`.
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ MAX_LOGGED: Final = 20  # changes of a reload in the log
 class Reloader:
     """The owner of the running configuration.
 
-    A node that runs only VRRP has no load balancer. `grow_for` adds it when a configuration needs it, and
-    then calls `use`.
+    A node that runs only VRRP has no load balancer. The callback `grow_for` creates it when a configuration
+    needs it, and then calls `use`.
     """
 
     def __init__(
@@ -73,16 +74,20 @@ class Reloader:
         self.running = running
         self.history = history
         self.load_config = load
+
+        # The state of the last reload, for the status.
         self.applied_at = time.time()
         self.changes: tuple[str, ...] = ()  # of the last reload
         self.verified: bool | None = None  # whether the table was as desired after it; None: not read
         self.is_reloading = False
+
+        # What a reload changes. `use` sets the load balancer and the pools.
         self.lock = asyncio.Lock()  # held by whatever changes the running configuration or the components
         self.components = basic.components()
         self._live_pools: LivePools | None = None
         self._pools: PoolTexts | None = None  # the latest from `offer_pools`; the disk may be older
         self._balancer: LoadBalancer | None = None
-        self._reloads = 0  # without a load balancer, which counts them otherwise
+        self._reloads = 0  # counted here until there is a load balancer, whose statistics take over
         self._grow_for = grow_for
         self._event_log = basic.event_log
         self._watch = basic.watch
@@ -90,7 +95,7 @@ class Reloader:
         self._systemd = systemd
         self._flag_file = flag_file
         self._outputs = OutputFiles()
-        self._log_file = Condition()
+        self._log_file = Condition()  # reports and retries a failure to reopen the log
         self.left_out = LeftOut(running, self._complete)
         self.other_work = ProcessorClock()  # the processor time that is not spent on reloads
 
@@ -103,13 +108,17 @@ class Reloader:
 
     @contextlib.asynccontextmanager
     async def changing(self) -> AsyncIterator[None]:
-        """Hold `lock` for steps of a reload."""
+        """Hold `lock` for steps of a reload, and keep their processor time out of `other_work`."""
         async with self.lock:
             with self.other_work.stopped():
                 yield
 
     async def _complete(self, before: LoadedConfig, after: LoadedConfig) -> None:
-        """Run the same configuration with scripts or keys that it lacked. Raises KeepaliveError."""
+        """Replace `before` with `after`, the same configuration with scripts or keys that were unusable
+        earlier.
+
+        Do nothing if a reload has replaced `before` meanwhile. Raises KeepaliveError.
+        """
         async with self.lock:
             if self.running.loaded is not before or after.config is None:
                 return
@@ -131,7 +140,11 @@ class Reloader:
         await self.save()
 
     async def save(self, keep: int = 0) -> None:
-        """Save the running configuration. While it is on trial, a start needs generation `keep`."""
+        """Save the running configuration, and the list of the services that are ours.
+
+        Generation `keep` is protected from removal. During a trial it is the one that a start would go back
+        to.
+        """
         if self._balancer is not None:
             await self._balancer.save_owned(self.running.config)
         await self.history.save(self.running.loaded, self.applied_at, keep)
@@ -139,7 +152,9 @@ class Reloader:
     async def offer_pools(self, pools: PoolTexts) -> dict[str, str]:
         """Change the pools of the running configuration, and return those that it refuses, with the reason.
 
-        This is no reload: the files and a refusal of them do not count, and it uses no generation."""
+        This is no reload: the files are not read, a refusal of them has no effect here, and no generation is
+        saved.
+        """
         async with self.lock:
             self._pools = pools
             self.is_reloading = True
@@ -159,7 +174,9 @@ class Reloader:
     async def change_pools(self, loaded: LoadedConfig, config: Config) -> None:
         """Run `config`, which is `loaded` with the servers that its pools have now. The caller holds `lock`.
 
-        A template can make more than real servers depend on its pools. Only then is this a reload."""
+        Usually only real servers differ, and just their services are updated. But a template can make other
+        settings depend on its pools. `PoolChange.between` then gives None, and all steps of a reload run.
+        """
         change = PoolChange.between(self.running.config, config)
         if change is None or self._balancer is None:
             await self._log_changes(loaded)
@@ -171,7 +188,9 @@ class Reloader:
         try:
             await self._balancer.change_pools(loaded, change)
         finally:
-            if self.running.config is config:  # otherwise the next change includes this one
+            # If the change has failed before `config` became the running configuration, the next change
+            # includes it, and the components follow then.
+            if self.running.config is config:
                 await self.components.follow_pools(change)
 
     # ------------------------------------------------------------ reload
@@ -196,6 +215,9 @@ class Reloader:
             return await disk.run_reader(lambda: self.with_offered_pools(self._load_texts(request)))
 
     def with_offered_pools(self, loaded: LoadedConfig) -> LoadedConfig:
+        """Return the configuration with the latest servers from `offer_pools`, which may be newer than the
+        disk.
+        """
         if self._pools is None or loaded.config is None or "cluster" not in loaded.config.extensions:
             return loaded
         return with_pools(self.options, loaded, self.load_config, self._pools)
@@ -234,8 +256,8 @@ class Reloader:
     ) -> Verdict:
         """Decide whether a configuration may run; the caller holds `lock`.
 
-        The components' review runs users' code, so they get only a configuration that could run, at least
-        after a confirmation.
+        The components' review runs users' code. So they are asked only if the configuration could run, at
+        least after a confirmation. Without `limits_removals`, `--max-removals` does not apply.
         """
         options = self.options if limits_removals else replace(self.options, max_removals=None)
         evaluate = partial(
@@ -285,13 +307,15 @@ class Reloader:
             self._log_file.do(log_setup.OUTPUTS.reopen, unwritten(path), f"Unable to reopen {path}")
 
     async def _log_changes(self, loaded: LoadedConfig) -> None:
+        """Log what a reload changes, and record the services of both configurations as ours."""
         previous = self.running.written
         config = loaded.config
         assert config is not None
         with loading_config():
             changes = await asyncio.to_thread(diff, previous, config)
         self.changes = _log_changes(changes)
-        # Before the table changes: if this process is killed meanwhile, the next one must know all of them.
+        # Save this before the table changes. If this process is killed meanwhile, the next one must recognize
+        # both the old and the new services as its own.
         if self._balancer is not None:
             await self._balancer.save_owned(previous, config)
 
@@ -318,7 +342,9 @@ class Reloader:
                 self.running.replace(loaded)
                 self._reloads += 1
             self.applied_at = time.time()
-        finally:  # the components hold their verdicts until then
+        # Between `prepare` and `configure` the components keep their last results, so `configure` must follow
+        # even after an error.
+        finally:
             await self.components.configure(self.running.config)
         await self._event_log.write_down()
 

@@ -17,7 +17,9 @@ __all__ = ["Removals", "removals"]
 
 @dataclass(frozen=True, slots=True)
 class Removals:
-    """Removed services and servers, of the present ones."""
+    """How many services and servers would be removed. `of_services` and `of_servers` are the present
+    totals.
+    """
 
     services: int
     of_services: int
@@ -50,10 +52,12 @@ def removals(old: Config, new: Config) -> Removals:
 
 
 def _inventory(config: Config) -> tuple[set[Hashable], set[Hashable]]:
+    """Return one hashable key for each service, and one for each real server."""
     services: set[Hashable] = set()
     servers: set[Hashable] = set()
     for vs in config.virtual_servers:
         name = service_name(vs)
+        # A virtual server without a group is one service, for which None stands in as its only member.
         members = config.groups[vs.group].members if vs.group is not None else (None,)
         services.update((name, member) for member in members)
         servers.update((name, rs.endpoint) for rs in vs.real_servers)

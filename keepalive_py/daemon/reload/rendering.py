@@ -21,13 +21,16 @@ from keepalive_py.system.subprocesses import run_blocking
 __all__ = ["render_limited"]
 
 MEGABYTE: Final = 1 << 20
-CPU_SECONDS: Final = 21  # a loop ends a second earlier by itself, and names its line
+# The limit of CPU time. A template's loop stops by itself after one second less, with an error that names its
+# line, so this limit catches only what that check cannot interrupt.
+CPU_SECONDS: Final = 21
 MEMORY: Final = 400 * MEGABYTE
 # Both limits grow with the size of the file of values, because PyYAML needs that.
 SECONDS_PER_MEGABYTE: Final = 20
 MEMORY_PER_BYTE: Final = 200
 MAX_SLOWDOWN: Final = 20  # wall-clock time allowed for each second of CPU time, for a busy host
 EXIT_MEMORY: Final = 3
+# The child's program. Its arguments are the request and then the daemon's `sys.path`.
 CHILD: Final = f"import sys; sys.path[:] = sys.argv[2:]; import {__name__} as child; child.main()"
 
 
@@ -38,9 +41,11 @@ def render_limited(
     state_directory: str = "",
     inputs: TemplateInputs | None = None,
 ) -> Rendered:
-    """Mistakes of the operator are in `error` of the result. Blocks.
+    """Render a template with its values, within the limits. Blocks.
 
-    `inputs` are those of an earlier result: they are used in place of the files and the state directory."""
+    An operator's mistake raises no exception; it is in `error` of the result. `inputs` come from an earlier
+    result, and are used in place of the files and the state directory.
+    """
     files = (template, values) if values else (template,)
     size = os.path.getsize(values) if values and os.path.isfile(values) else 0
     seconds = CPU_SECONDS + SECONDS_PER_MEGABYTE * size // MEGABYTE
@@ -78,6 +83,7 @@ def main() -> None:
     request = json.loads(sys.argv[1])
     registered = Pools()
     texts: dict[str, str] = {}
+    # Standard output carries only the reply, so anything else that is printed goes to standard error.
     output = sys.stdout
     sys.stdout = sys.stderr
     os.chdir(request["directory"])
@@ -94,6 +100,8 @@ def main() -> None:
         resource.setrlimit(resource.RLIMIT_AS, (request["memory"], hard))
     signal.setitimer(signal.ITIMER_PROF, request["seconds"])  # its signal ends the process
     try:
+        # The renderer uses these texts in place of files, and adds the files that it reads. So `texts` is
+        # complete for the reply afterwards.
         TEXTS.set(texts)
         reply = _encode(rendered(request["template"], request["values"], request["node"], registered))
         reply["inputs"] = [texts, {pool: json.dumps(servers) for pool, servers in registered.items()}]

@@ -31,7 +31,11 @@ class RunningConfig:
 
 
 def _with_empty_pools(config: Config) -> Config:
-    """Return the configuration without the patterns of its pools, which no table must get."""
+    """Return the configuration without the patterns of its DNS pools.
+
+    A pattern is the entry among the real servers that stands for a `dns_pool`. It is no server, and must
+    never reach the table.
+    """
     if not any(vs.has_dns_pools for vs in config.virtual_servers):
         return config
     services = []

@@ -37,7 +37,11 @@ OTHER_EDITS: Final = "the cluster has changed the shared file, and has left out 
 
 
 class SharedText:
-    """The text of a version, beside the `running` configuration. All methods block."""
+    """Combines one version of the shared file with the node's other files. All methods block.
+
+    `running` is the configuration that runs now. A loss is a setting that would not take effect
+    (`reload_checks`).
+    """
 
     def __init__(
         self, shared: SharedFile, options: Options, running: LoadedConfig, history: ConfigHistory, load: Load
@@ -59,19 +63,25 @@ class SharedText:
             return {name for name in names if os.path.realpath(name) == target}
 
     def _is_overwritten_in(self, files: LoadedConfig) -> bool:
-        """Return whether an operator has saved the file between its installation and this reading."""
+        """Return whether an operator has overwritten the shared file after the cluster wrote it."""
         return bool(self.names_in(files)) and not has_text(files.capture, self._path, self._content)
 
     def load(self, files: LoadedConfig) -> LoadedConfig:
-        """Return what is to run; `files` is the configuration on the disk."""
+        """Return the configuration to run. `files` is the configuration on the disk.
+
+        The alternative to `files` is `alone`: the running configuration with only the shared file replaced.
+        """
         names = self.names_in(files, self._running)
         edit = self._holds.written(files.capture).edit_since(self._holds.written(self._running.capture))
         is_overwritten = self._is_overwritten_in(files)
+        # Use the disk if a trial will test it, or if no other file has been edited.
         if (self._gets_trial or names.issuperset(edit)) and not is_overwritten:
             return files
         alone = self._load_alone(files.capture, names)
         if alone.config is not None and alone.capture.digest == files.capture.digest:
             return files
+        # Also use the disk if the version is refused without the edits of the other files, and accepted with
+        # them.
         is_held = any(hold.state in BLOCKING for hold in self._holds.on(files.capture))
         if not is_held and not is_overwritten and not self._fits(alone) and self._fits(files):
             return files
@@ -81,7 +91,11 @@ class SharedText:
         return replace(alone, instead_of=files, why=OTHER_EDITS, watched=watched, begun=files.begun)
 
     def has_run(self, loaded: LoadedConfig) -> bool:
-        """Return whether this node has run the text before, with each loss that `loaded` would bring."""
+        """Return whether this node has run the same shared file before, with the same losses.
+
+        That is so if no reason against going from the running configuration to `loaded` also applies when
+        going from that earlier generation.
+        """
         former = self._last_generation_with(loaded) if loaded.config is not None else None
         if former is None:
             return False
@@ -93,6 +107,7 @@ class SharedText:
         return not verdict.refusal or (not verdict.is_final and self.has_run(loaded))
 
     def _losses(self, before: LoadedConfig, after: LoadedConfig) -> set[Reason]:
+        """Return the reasons against a change from `before` to `after`."""
         return set(validate_reload(self._options, before, after, is_start=True).reasons)
 
     def _last_generation_with(self, loaded: LoadedConfig) -> LoadedConfig | None:
@@ -128,7 +143,11 @@ class SharedText:
         return self._load(options, snapshot, self._running.known or KnownBlocks())
 
     def _with_further_files(self, files: ConfigSnapshot, names: Collection[str]) -> ConfigSnapshot:
-        """Return the running snapshot, plus the files from the disk that only the new text may include."""
+        """Return the running snapshot, plus the files on the disk that it does not have.
+
+        The new text may include files that the running text did not. Where both have a file or a pattern, the
+        running snapshot wins, except that a pattern also gains the shared file itself (`names`).
+        """
         running = self._running.capture
         further = {path: text for path, text in files.texts.items() if path not in running.problems}
         matches = dict(files.matches)

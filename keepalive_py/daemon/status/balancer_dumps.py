@@ -1,6 +1,8 @@
 """The texts of the dump files about the load balancer.
 
-The state belongs to the event loop, so it is read there, in slices. Only plain values go to a thread.
+The state belongs to the event loop, so it is read there, in time slices that let the checks run. Only plain
+values go to a thread. The JSON and the statistics also have each field under its former names
+(`with_former`).
 """
 
 from __future__ import annotations
@@ -41,7 +43,8 @@ class BalancerDumps:
         for service in tuple(self.context.balancer.services):
             rows.append(virtual_server(service, self.context))
             await time_slice.checkpoint()
-        # The status of a component may be its own dictionary.
+        # A component may return its own dictionary as its status, and change it while the thread encodes it.
+        # So the sections are copied.
         state = {**copy.deepcopy(sections(self.context)), "virtual_servers": rows}
         return await asyncio.to_thread(
             lambda: json.dumps(aliases.SNAPSHOT.with_former(state), indent=2) + "\n"

@@ -41,5 +41,5 @@ class SnapshotContext:
         return self.balancer.engine.clock()
 
     def unix_time(self, moment: float) -> float:
-        """Convert a time of the engine's clock."""
+        """Convert a time of the check engine's clock to Unix time."""
         return round(self.balancer.event_log.clock() - (self.now - moment), 3)

@@ -87,6 +87,7 @@ def global_definitions(settings: GlobalDefs) -> Lines:
             yield f" {field.name} = {as_text(value)}"
 
 
+# The fields that `global_definitions` has already written under keepalived's titles.
 NAMED_AS_KEEPALIVED: Final = {
     "net_namespace",
     "net_namespace_ipvs",
@@ -99,6 +100,8 @@ NAMED_AS_KEEPALIVED: Final = {
 
 
 def ipvs_namespace(settings: GlobalDefs) -> str:
+    # None means that IPVS is in the daemon's own namespace, and "" that it is in the host's default
+    # namespace.
     name: str | None = settings.net_namespace_ipvs
     return "(main namespace)" if name is None else name or "(default)"
 
@@ -187,6 +190,7 @@ def virtual_server(service: ServiceState, row: Json) -> Lines:
         yield f"   VirtualHost = '{vs.virtualhost}'"
     yield f"   default forwarding method = {forwarding(vs)}"
     yield from sorry_server(vs, row)
+    # keepalived's layout has this line. It is constant here.
     yield "   alive = 1"
     yield f"   quorum_state_up = {int(row['quorum_up'])}"
     for server, server_row in zip(service.servers, row["real_servers"], strict=True):
@@ -320,6 +324,7 @@ def other_settings(check: CheckConfig) -> Lines:
     known = {field.name for field in dataclasses.fields(NetworkCheckConfig)}
     for field in dataclasses.fields(check):
         value = getattr(check, field.name)
+        # "ours" marks the keywords that keepalived lacks.
         is_own = "keyword" in field.metadata and field.metadata["keyword"].since == "ours"
         if field.name not in known and not (is_own and value == field.default):
             yield f"   {field.name} = {as_text(value)}"

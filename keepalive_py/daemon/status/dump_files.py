@@ -34,8 +34,9 @@ __all__ = ["DumpFiles"]
 
 
 class DumpFiles:
-    """The writer of the dump files. Each dump writes the VRRP file first, because its readers wait only
-    briefly.
+    """The writer of the dump files.
+
+    Each dump writes the VRRP file first, because the programs that read that file wait only briefly for it.
 
     `balancer` returns the load balancer's texts, and starts the load balancer if the node has not needed it
     yet.
@@ -62,7 +63,7 @@ class DumpFiles:
         return paths(self._options, self._running.config.global_defs)
 
     def start(self, write: Callable[[DumpFiles], Awaitable[None]]) -> None:
-        """Start one of the following methods."""
+        """Run a dump in a task. `write` calls one of `data`, `statistics`, `as_json` and `log_vrrp`."""
         task = asyncio.ensure_future(self._run(write))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
@@ -124,7 +125,9 @@ class DumpFiles:
             self._condition.clear(path)
 
     def _write_again(self, paths: object, path: str, content: bytes) -> None:
-        if paths == self.paths:  # otherwise a reload has named other files
+        # `paths` are those at the time of the failed write. If a reload has changed them since, the retry is
+        # dropped.
+        if paths == self.paths:
             disk.call(path, partial(write_atomic, path, content))
 
     def _parent_data(self) -> str:

@@ -16,6 +16,8 @@ __all__ = ["MemoryProblems"]
 
 
 class MemoryProblems(Component):
+    """Reports that no traffic is balanced, with `--checks-only` or `--dataplane memory`."""
+
     name = "memory dataplane"
 
     def __init__(self, options: Options, running: RunningConfig, node: Node) -> None:
@@ -32,6 +34,7 @@ class MemoryProblems(Component):
             yield from merged(self._held_addresses())
 
     def _held_addresses(self) -> Iterator[Problem]:
+        """Yield a problem for each virtual address that attracts clients to this node."""
         what = "the address attracts clients, but no traffic is balanced"
         remedy = "restart the daemon without that option; --checks-only tries a file safely"
         severity = Severity.CRITICAL if self._running.config.virtual_servers else Severity.WARNING

@@ -1,7 +1,12 @@
 """Every virtual server in one short row, for a page that refreshes thousands of them often.
 
-A row has a tenth of what `services` has. Servers are arrays: ADDRESS:PORT, state, weight in the pool (null:
-not in it), active connections (null: unknown), and why it is down. `health.decision` has the states.
+A row has about a tenth of the data that `/v1/services` has. To save space, each real server is an array:
+
+1. ADDRESS:PORT
+2. its state, as in `health.decision`
+3. its weight in the pool; null if it is not in the pool
+4. its active connections; null if they are unknown
+5. why it is down
 """
 
 from __future__ import annotations
@@ -78,7 +83,8 @@ def why(last: Verdict | None) -> str:
             return reason.value
         case Unknown(reason=reason):
             return f"not known: {reason.value}"
-        case Passed():  # fewer times than `rise`
+        # The check is still down, because it has passed fewer times in a row than `rise` requires.
+        case Passed():
             return "recovering"
         case _:
             return "not checked yet"

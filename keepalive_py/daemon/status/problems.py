@@ -64,15 +64,19 @@ class BalancerProblems(Component):
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy)
             elif not is_served(service):
                 what = "no server gets connections, so clients are refused"
+                # A service that was never in use and has no server up probably has no clients yet, so it is
+                # only a warning.
                 has_clients = service.was_in_use or any(server.alive for server in service.servers)
                 severity = Severity.CRITICAL if has_clients else Severity.WARNING
                 yield Problem("no_server", what, vs_name(service.vs), "", remedy, severity)
 
     def _checks_without_result(self) -> Iterator[Problem]:
+        # A shortcut: if no check has ever had an unknown result, the services need not be searched.
         if not self._balancer.engine.statistics.unknown:
             return
         what = "a check cannot run, so a failure of the server goes unnoticed"
         remedy = "correct the check, or fix this node: keepalive-ctl checks"
+        # Other parts have reported some causes already. Checks with such a cause are skipped below.
         reported = {
             problem.evidence for problem in registry.current().held() if problem.kind == "check_cannot_run"
         }
@@ -91,8 +95,10 @@ class BalancerProblems(Component):
                     yield Problem("check_cannot_run", what, where, evidence, remedy)
 
     def _restricted_checks(self) -> Iterator[Problem]:
-        """In a restricted daemon, yield the MISC_CHECK scripts that fail on all servers. A script that passes
-        on one server has the rights that it needs."""
+        """Yield the MISC_CHECK scripts that fail on all servers, if the hardening of our systemd unit applies
+        to scripts and so may be the cause. A script that passes on one server has the rights that it
+        needs.
+        """
         if not is_restricted():
             return
         failed = {}  # exit statuses, by the label of the script
@@ -146,6 +152,7 @@ class BalancerProblems(Component):
                 yield Problem("config_missing", what, path, remedy=remedy)
 
     def _configuration(self) -> Iterator[Problem]:
+        """Yield the problems of the last reload, and of files on hold: files that a start must not run."""
         rejected = self._life_cycle.rejected
         holds = self._life_cycle.holds
         remedy = "correct the files and reload, or run them with `keepalive-ctl reload --confirm`"
@@ -170,13 +177,18 @@ class BalancerProblems(Component):
 def _has_vanished(path: str) -> bool:
     try:
         disk.call(path, lambda: os.stat(path))
-    except OSError as error:  # a disk that stalls is a problem of its own
+    # Only a missing file counts. A disk that stalls is reported elsewhere, and a configuration that was read
+    # from a pipe is not expected to remain.
+    except OSError as error:
         return error.errno in (errno.ENOENT, errno.ENOTDIR) and path not in FileSystem.piped
     return False
 
 
 def _refused_steps(refusals: Sequence[StepError]) -> Iterator[Problem]:
-    """Yield the refusals, without those that only follow from the refusal of their service."""
+    """Yield a problem for each step that the dataplane has refused.
+
+    If a service could not be added, the steps for its servers fail with ESRCH. Those are left out.
+    """
     absent = {service_of(refusal.step) for refusal in refusals if isinstance(refusal.step, AddService)}
     for refusal in refusals:
         service = service_of(refusal.step)

@@ -18,7 +18,10 @@ __all__ = ["find_removed"]
 
 
 async def find_removed(balancer: LoadBalancer, new: Config) -> list[dict[str, Any]]:
-    """Return JSON values, the services with most connections first. A count is None if it is unknown."""
+    """Return the running services that `new` lacks as JSON values, those with most connections first.
+
+    A count of connections is None if it is unknown.
+    """
     names = await asyncio.to_thread(_names_of_removed, balancer.running.written, new)
     if not names:
         return []

@@ -29,7 +29,8 @@ from keepalive_py.net import Address, Endpoint, Protocol, parse_address
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.fwmarks import NO_MARKS, FwmarkAllocation
 
-# As `services` and `config diff` print it: with its members, or with its protocol.
+# The name of a group as the commands `services` and `config diff` print it. The protocol, or the members in
+# parentheses, may follow.
 GROUP: Final = re.compile(r"(?:virtual_server )?group (\S+)(?: (TCP|UDP|SCTP)| \(.*\))?")
 
 
@@ -41,12 +42,13 @@ class ParsedName:
     address: Address | None = None
     port: int | None = None
     protocol: Protocol | None = None
-    in_table: str = ""  # as the table writes it
-    group: str = ""
+    in_table: str = ""  # the name in the spelling of the table, such as "TCP 192.0.2.1:80"
+    group: str = ""  # the name of a group, if the text can be one
 
 
 @lru_cache(maxsize=256)
 def parse_name(text: str) -> ParsedName:
+    """Split a name. A text that is no address, with or without a port, may be the name of a group."""
     text = text.strip()
     if group := GROUP.fullmatch(text):
         return ParsedName(text, protocol=Protocol.__members__.get(group[2]), group=group[1])
@@ -88,7 +90,10 @@ def is_service(
 
 
 def _is_member(vs: VirtualServer, wanted: ParsedName, config: Config, marks: FwmarkAllocation) -> bool:
-    """An address alone does not select a group, which has other addresses too."""
+    """Tell whether `wanted` names a member of the virtual server's group, or one of its firewall marks.
+
+    An address without a port does not select a group, because the group has other addresses too.
+    """
     if wanted.in_table.startswith("FWM "):
         keys = (slot.service.key for slot in slots(vs, config, marks))
         return any(wanted.in_table in spellings(str(key)) for key in keys if key.fwmark)

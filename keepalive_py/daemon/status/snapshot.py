@@ -1,9 +1,11 @@
 """The state of the daemon as plain values: the source for the API, the command line, metrics, dumps and the
 page.
 
-Virtual servers are described one at a time, so that a reader can let the event loop do other work in between;
-each is as it is at that moment. Fields that end in `at` are Unix times; other times have their unit in the
-name (`age_seconds`).
+Virtual servers are described one at a time, so that the caller can let the event loop do other work in
+between. A snapshot is therefore not atomic: each virtual server is shown as it is when its turn comes.
+
+Fields that end in `at` are Unix times; other times have their unit in the name (`age_seconds`). A slot is one
+of the IPVS services of a virtual server; a virtual server with a group has several.
 """
 
 from __future__ import annotations
@@ -116,6 +118,7 @@ def node_fields(context: SnapshotContext, problems: Iterable[Problem]) -> shapes
 
 
 def numbers(context: SnapshotContext) -> Json:
+    """Return the daemon's counters, which are also the content of the statistics dump."""
     balancer = context.balancer
     return {
         **process_fields(context),
@@ -201,6 +204,7 @@ def measured_service(
         "limits": limits_of(vs, context),
         "sorry_server": sorry_server(service),
         "counters": service_counters(vs_slots, context),
+        # With `servers` False this list is empty.
         "real_servers": [
             real_server(service, server, context, vs_slots) for server in service.servers if servers
         ],
@@ -212,7 +216,9 @@ def limits_of(vs: VirtualServer, context: SnapshotContext) -> Mapping[str, Any]:
 
 
 def pool_of(service: ServiceState) -> shapes.Pool:
-    """Return whether it has its quorum, which servers are to serve, and whether any does."""
+    """Return whether the service has its quorum, which tier of servers is to serve, and whether any server
+    does.
+    """
     return {"quorum_up": service.quorum_up, "tier": tier_of(service).value, "served": is_served(service)}
 
 
@@ -239,7 +245,7 @@ def guards_of(service: ServiceState) -> shapes.Guards:
 
 
 def location(vs: VirtualServer, config: Config) -> shapes.Location:
-    """Return its address and port, or its firewall mark, or its group with the members."""
+    """Return the virtual server's address and port, or its firewall mark, or its group with the members."""
     if vs.endpoint is not None:
         return {"address": str(vs.endpoint.address), "port": vs.endpoint.port}
     if vs.fwmark is not None:
@@ -291,6 +297,7 @@ def real_server(
         "penalty": round(damping.penalty(server, service.vs.damping_half_life, context.now), 2),
         "failed_checks": server.failed,
         "checks_left_out": rs.checks_left_out,
+        # The weight at four stages: after the checks, in the file, before an override, and in the table.
         "weight": server.weight,
         "configured_weight": rs.weight,
         "pool_weight": pool_weight,
@@ -306,7 +313,7 @@ def real_server(
 
 
 def clients_of(server: ServerState, context: SnapshotContext) -> shapes.Clients:
-    """Return the handshakes as of the last reading, and the ejection."""
+    """Return the clients' handshakes with the server as of the observer's last reading, and its ejection."""
     totals = context.components.get(Observer).totals
     ejection = server.ejection
     return {
@@ -337,6 +344,7 @@ def check(checker: CheckerState, context: SnapshotContext) -> shapes.Check:
         "successes": checker.successes,
         "rise": config.rise,
         "delay_loop": config.delay_loop,
+        # An HTTP check has one part for each URL; other checks have one part.
         "parts": len(getattr(config, "urls", ())) or 1,
         "requested_weight": checker.requested_weight,
         "last": verdict(checker.last),
@@ -378,7 +386,11 @@ def verdict(last: Verdict | None) -> shapes.Verdict | None:
 
 
 def slots_of(vs: VirtualServer, context: SnapshotContext) -> tuple[Slot, ...]:
-    """Return its IPVS services; () if there are no counters, or too many services."""
+    """Return the IPVS services whose counters are added up for a virtual server.
+
+    The result is (), so that no counters are shown, if none were read or there are more than MAX_SLOTS
+    services.
+    """
     if not context.counters:
         return ()
     vs_slots = tuple(islice(slots(vs, context.config, context.balancer.desired.fwmarks), MAX_SLOTS + 1))
@@ -393,7 +405,10 @@ def service_counters(vs_slots: Iterable[Slot], context: SnapshotContext) -> Json
 def server_counters(
     rs: RealServer | SorryServer, vs_slots: Iterable[Slot], context: SnapshotContext
 ) -> Json | None:
-    """Return the sums over the IPVS services of its virtual server; None if it is in none of them."""
+    """Return a server's counters, summed over `vs_slots`; None if it is in none of these services.
+
+    The counts of open connections are None if the dataplane does not report them.
+    """
     counters: list[Counters] = []
     is_known = True
     for slot in vs_slots:
@@ -438,7 +453,7 @@ def probe_statistics(statistics: Statistics) -> Json:
 
 
 def by_bound(histogram: Histogram) -> Json:
-    """Return the number of values up to each bound and above the one before."""
+    """Return the count of each bucket by its upper bound. The counts are not cumulative."""
     bounds = [*(f"{bound:g}" for bound in histogram.bounds), "inf"]
     return dict(zip(bounds, histogram.counts, strict=True))
 

@@ -26,7 +26,9 @@ def problems_of(
 
 
 def _of_addresses(problems: Sequence[Problem], addresses: Collection[str]) -> Iterator[Problem]:
-    """Leave out the evidence, which may name another team's services on the same address."""
+    """Yield the problems of the team's addresses. Their evidence is left out, because it may name another
+    team's services on the same address.
+    """
     own_locations = {f"VIP {address}" for address in addresses}
     for problem in problems:
         if problem.kind in ADDRESS_KINDS:
@@ -37,9 +39,12 @@ def _of_addresses(problems: Sequence[Problem], addresses: Collection[str]) -> It
 def _own_parts(problems: Sequence[Problem], is_own: Callable[[str], bool]) -> Iterator[Problem]:
     """Yield one problem for each of the team's locations.
 
-    A merged problem has the evidence of its first location, which may be another team's, so the other
-    locations get no evidence. The last problem of a kind may also have the texts of that location, so then
-    they get only the kind.
+    The team must get no text that describes another team's location:
+
+    - The first location of a merged problem gets the whole problem, because the evidence is about it.
+    - The other locations get the problem without the evidence.
+    - The last problem of a kind (number MAX_OF_A_KIND) also takes in the locations of all further problems.
+      Its texts then fit only its first location, so the others get just the kind.
     """
     count_by_kind = Counter[str]()
     for problem in problems:

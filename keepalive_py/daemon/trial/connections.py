@@ -30,18 +30,21 @@ T = TypeVar("T")
 class ConnectionReader:
     """A reader of the connection table of one dataplane, `ipvs` or `nftables`, for repeated readings.
 
-    A table that takes too long is read only in part. The kernel lists entries in the order of their hash, and
-    later readings end earlier than the first. So no old connection drifts into them and looks new."""
+    A table that takes too long is read only in part. Later readings then stop after fewer entries than the
+    first. The kernel lists entries in the order of their hash, so they cover a part of what the first reading
+    saw. Otherwise an old connection that the first reading missed could appear later, and be taken for a new
+    one.
+    """
 
     def __init__(self, dataplane: str) -> None:
         self.is_partial = False
         self._dataplane = dataplane
         self._max_entries: int | None = None  # set once a reading has taken too long
-        # By path, in the present reading. None: its connections are not wanted.
+        # A cache for the present reading: the member of each path, or None if its connections are not wanted.
         self._members: dict[object, Member | None] = {}
 
     def skip(self, session: Session) -> None:
-        """Leave the other connections between its service and its server out of the present reading."""
+        """Skip all further connections of this session's member in the present reading."""
         self._members[path_of(session)] = None
 
     def read(
@@ -51,8 +54,9 @@ class ConnectionReader:
 
         This blocks, and must run in the network namespace of the table. Raises KeepaliveError, OSError.
 
-        `synced_too` includes the copies of `lvs_sync_daemon`. They tell a backup who its clients would be,
-        but not whether it could serve them."""
+        `synced_too` includes the connections that `lvs_sync_daemon` has copied from the master. They tell a
+        backup who its clients would be, but not whether it could serve them.
+        """
         members = self._members = {}
 
         def find_member(flow: conntrack.Flow | Session) -> Member | None:
@@ -80,7 +84,8 @@ class ConnectionReader:
                 if not member:
                     continue
                 session = kernel.session_of(flow, entry)
-                if not kernel.is_copy(entry, session, longest_copy):  # replicated from another node
+                # A connection that was replicated from another node is no evidence about this node.
+                if not kernel.is_copy(entry, session, longest_copy):
                     yield member, session
 
     def _within_limits(self, entries: Iterable[T]) -> Iterator[T]:

@@ -49,7 +49,11 @@ class ServiceCounts:
     async def read(
         self, services: ConfiguredServices, lowered_limits: Mapping[ServiceKey, Collection[str]]
     ) -> dict[ServiceKey, Counts]:
-        """Return the counts since the first call. `lowered_limits` has keywords for each service to read."""
+        """Return the counts of each service since the first call that included it.
+
+        The keys of `lowered_limits` are the services to read. Its values are the keywords of the limits that
+        the edit has lowered, if any.
+        """
         if not lowered_limits:
             return {}
         needs_servers = any("uthreshold" in keywords for keywords in lowered_limits.values())
@@ -76,6 +80,10 @@ class ServiceCounts:
         keywords: Collection[str],
         counters: Mapping[ServiceKey, ServiceCounters],
     ) -> Counts:
+        """Return the absolute counters of a virtual server, summed over its services.
+
+        `seconds` is the present time here. `Counts.since` turns it into a duration.
+        """
         vs = services.config.virtual_servers[block]
         keys = (slot.service.key for slot in slots(vs, services.config, self._balancer.desired.fwmarks))
         own = {key: counters[key] for key in keys if key in counters}
@@ -90,6 +98,7 @@ class ServiceCounts:
         )
 
     def _is_full(self, key: ServiceKey, counters: ServiceCounters) -> bool:
+        """Return whether every server with a weight has reached its `uthreshold`."""
         entry = self._balancer.writer.mirror.present.get(key)
         pool = [server for server in entry.destinations.values() if server.weight] if entry else []
         counts = counters.destinations
@@ -102,4 +111,6 @@ class ServiceCounts:
         try:
             return await self._balancer.writer.dataplane.counters(servers=servers)
         except (KeepaliveError, OSError):
-            return {}  # the trial waits for the counts of a limit, and then names it as not verified
+            # Without counts, the trial waits until its time is over, and then reports the limit as not
+            # verified.
+            return {}

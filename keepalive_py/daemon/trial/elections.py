@@ -22,22 +22,30 @@ from keepalive_py.net import Address
 __all__ = ["Elections"]
 
 ASK_INTERVAL: Final = 0.5  # s
-MIN_ROUNDS: Final = 3  # in a row with a second owner; during a handover there is one for a moment
+# Rounds in a row for which an address must have a second owner to count. During a normal handover it has one
+# for a moment.
+MIN_ROUNDS: Final = 3
 MAX_ASKED: Final = 8  # addresses of an instance
 START_TIME: Final = 2.0  # s until a changed instance runs
 THIS_NODE: Final = "this node"
 
 
 class Elections:
-    """Compares the owners of the addresses with those before the change."""
+    """Detects a second master, by comparing the owners of the addresses with those before the change.
+
+    An owner is a host that answers for an address. Call `recall` before the change, and `choose` after it.
+    Then run `keep_asking` in a task, and read `views`.
+    """
 
     def __init__(self) -> None:
+        # The owners of each address before the change and now: MAC addresses, or THIS_NODE.
         self._before: dict[Address, set[str]] = {}
         self._owners: dict[Address, set[str]] = {}
-        self._instances: dict[Address, str] = {}  # the watched addresses
-        self._split_rounds = Counter[Address]()
-        self._decided_at = 0.0  # the age of the trial at which each backup would have taken over
-        self._asked_at = 0.0
+        self._instances: dict[Address, str] = {}  # the watched addresses, each with its instance
+        self._split_rounds = Counter[Address]()  # rounds in a row with an additional owner
+        # Both times are seconds since the trial began.
+        self._decided_at = 0.0  # by then each backup that hears no master has taken over
+        self._asked_at = 0.0  # the last round of questions
 
     async def recall(self, config: Config) -> None:
         """Note the owners of the addresses before the change."""
@@ -70,6 +78,9 @@ class Elections:
         return {address: self._election(address) for address in self._instances}
 
     def _has_new_owner(self, address: Address) -> bool:
+        """Return whether this node shares the address with other hosts, and it has more owners than
+        before.
+        """
         owners = self._owners[address]
         return THIS_NODE in owners and len(owners) > max(1, len(self._before.get(address, ())))
 
@@ -85,7 +96,10 @@ class Elections:
 
 
 def find_owners(addresses: Collection[Address]) -> dict[Address, set[str]]:
-    """Return the hosts that have each address. One that cannot be asked for is left out. Blocks."""
+    """Return the hosts that have each address. Blocks.
+
+    An address is left out if this host cannot ask for it, because it has no other address in that subnet.
+    """
     try:
         with contextlib.closing(Host()) as host, contextlib.closing(Prober()) as prober:
             questions = []
@@ -115,6 +129,7 @@ def _instances_by_address(config: Config) -> dict[Address, str]:
 
 
 def _takeover_time(config: Config, name: str) -> float:
+    """Return the seconds after a change by which a backup of this instance would have become master."""
     instance = config.vrrp_instances.get(name)
     if instance is None:
         return 0.0

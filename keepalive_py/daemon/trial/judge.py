@@ -8,10 +8,17 @@ about one subject. A critical finding is a failure, and any other is reported as
 a problem are its locations, such as services. A *retained* server stays in service although its pool no
 longer lists it.
 
-A rollback cures only what the change has caused. So a fault that was there before does not count. Neither
-does that of a service which the edit cannot affect, or one server that fails while others work with the same
-settings. If the evidence is wrong, a good change has to be tried again, or allowed by `expected_problem`.
-Clients can fake a stuck handshake, so one that completes at the same server refutes any number of them.
+A rollback cures only what the change has caused. So these faults do not count:
+
+- a fault that was there before;
+- a fault of a service that the edit cannot affect;
+- one server that fails while others work with the same settings.
+
+If the evidence is wrong, a good change has to be tried again, or allowed by `expected_problem`.
+
+A handshake is *stuck* if it stays half open. Clients can fake that, so one completed handshake at the same
+server refutes any number of stuck ones. A *probe* is a test connection from the node to a real server. The
+*blind spot* is the reason why handshakes and probes are unknown. `views` explains the fields.
 """
 
 from __future__ import annotations
@@ -39,7 +46,8 @@ RIVAL_TIME: Final = 25.0  # s in which VRRP itself notices a second master by it
 MIN_DROPPED: Final = 5  # attempts to connect; fewer may be those of one client
 LIMIT_TIME: Final = 2.0  # s over which a limit is judged at least, so that one burst does not decide
 MAX_NAMED: Final = 10  # places in one line
-# The services and their servers show these more exactly: the problems do not know what the file has changed.
+# Kinds of the node's problems that `_of_problems` ignores. The rules for services judge the same faults more
+# exactly, because they know what the edit has changed.
 JUDGED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
 
 
@@ -92,7 +100,10 @@ def _names_by_location(services: Mapping[ServiceKey, ServiceView]) -> dict[str, 
 
 
 def _with_names(problem: Problem, names: Mapping[str, set[str]]) -> Problem:
-    """Spell out its places for people. `all_places` stays as `expected_problem` takes it."""
+    """Return the problem with the names of the services added to its text `where`.
+
+    `all_places` keeps the plain locations, because `expected_problem` is matched against them.
+    """
     places = sorted(
         problem.all_places, key=lambda location: (not problem.has_first_place(location), location)
     )
@@ -129,6 +140,11 @@ def _find_changes(before: NodeView, after: NodeView) -> Iterator[Problem]:
 
 
 def _needs_time(before: NodeView, after: NodeView) -> bool:
+    """Return whether a verdict is still open, so that the trial must go on.
+
+    It waits for name servers and etcd, for new checks and listed servers, for the counts of a lowered limit,
+    for elections, and for VRRP instances that are starting.
+    """
     if any(failure is None or after.age < ANSWER_TIME for failure in after.unanswered.values()):
         return True
     for key, service in after.services.items():
@@ -149,8 +165,12 @@ def _needs_time(before: NodeView, after: NodeView) -> bool:
 
 
 def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """The time is over. A verdict that heads for an outage fails, because nobody would undo that later. A
-    check that is merely slow has shown no fault, and the same edit could never pass."""
+    """Judge the services whose verdict is still open when the trial's time is over.
+
+    A service that is heading for an outage fails the trial, because nobody would undo the change later. A
+    check that is merely slow is only reported: it has shown no fault, and otherwise the same edit could never
+    pass.
+    """
     served = {key.endpoint.address for key, old in before.services.items() if key.endpoint and old.is_up}
     undecided = {address for address, held in after.addresses.items() if held.is_undecided} & served
     waited = f"no verdict after {after.age:.0f} s"
@@ -214,7 +234,11 @@ def _of_service(
 
 
 def _awaits_first_checks(service: ServiceView, view: NodeView) -> bool:
-    """A pool that is replaced under `alpha`, or by one from DNS, begins without its quorum."""
+    """Return whether it is too early to judge a service that is down.
+
+    A pool that is replaced under `alpha`, or by servers from DNS, begins without its quorum. It gets
+    LISTING_TIME for its first checks.
+    """
     if service.is_up or service.is_checked or view.age >= LISTING_TIME:
         return False
     return not service.servers or any(server.awaits_check for server in service.servers.values())
@@ -239,7 +263,9 @@ def _describe_connections(count: int) -> str:
 
 
 def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """To drop a peak is what a limit is for. To drop most clients is a mistake."""
+    """Judge the limits that the edit has lowered. Dropping a peak is their purpose and is only reported;
+    dropping most clients is a failure.
+    """
     if not service.lowered_limits:
         return
     counts = service.counts
@@ -276,15 +302,20 @@ def _of_edited_pool(key: ServiceKey, old: ServiceView, new: ServiceView) -> Iter
 
 
 def _has_served(key: ServiceKey, service: ServiceView) -> bool:
-    """IPVS does not show whether a flow of UDP was answered, but it counts the answers that pass it."""
+    """Return whether a client was seen to get an answer from the service.
+
+    IPVS does not show whether a UDP flow was answered, so the count of outgoing packets is used for UDP.
+    """
     if key.protocol is Protocol.UDP and service.counts.admitted and service.counts.packets_out:
         return True
     return any(server.completed for server in service.servers.values())
 
 
 def _has_gone_down(key: ServiceKey, before: NodeView, after: NodeView) -> bool:
-    """Return whether the service has lost its quorum since the change. That counts even if it is up again,
-    because its address follows a moment later."""
+    """Return whether the service has lost its quorum at some time since the change.
+
+    That counts even if it is up again, because the state of its address lags a moment behind.
+    """
     was_down = after.services[key].was_down or not after.services[key].is_up
     return was_down and key in before.services and before.services[key].is_up
 
@@ -301,8 +332,11 @@ def _newly_depends_on_retained(old: ServiceView | None, new: ServiceView) -> boo
 
 
 def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """The former servers hide a wrong pool from its clients, but only until their next deployment. A listed
-    server without a verdict may still take over."""
+    """Fail a service that works only through retained servers, if all its listed servers are down.
+
+    The retained servers hide a wrong pool from the clients, but only until their next deployment. A listed
+    server whose check has no verdict yet may still take over, so it prevents the failure.
+    """
     listed = [server for server in service.servers.values() if server.is_listed and not server.is_idle_backup]
     if all(server.check_failure for server in listed):
         what = "works only through former servers that its pool no longer lists"
@@ -311,7 +345,10 @@ def _of_listed_servers(key: ServiceKey, service: ServiceView) -> Iterator[Proble
 
 
 def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, ServerView]:
-    """Return for each server what it was before. One that has only got another port is the same server."""
+    """Return the view from before the change for each server that existed then.
+
+    A server that has only got another port counts as the same server.
+    """
     if old is None:
         return {}
     removed = {
@@ -326,8 +363,11 @@ def _predecessors(old: ServiceView | None, new: ServiceView) -> dict[Endpoint, S
 
 
 def _without_old_probe_failures(old: Mapping[Endpoint, ServerView], new: ServiceView) -> ServiceView:
-    """A probe that failed in the same way before says nothing about the change. A server can drop probes and
-    still serve clients, and none of them may come during the trial."""
+    """Return the service without the probe failures that its servers already had before the change.
+
+    Such a failure says nothing about the change. A server can drop probes and still serve clients, and
+    perhaps no client comes during the trial to prove that.
+    """
     servers = dict(new.servers)
     for endpoint, former in old.items():
         failure = servers[endpoint].probe_failure
@@ -355,7 +395,9 @@ def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> P
 
 
 def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """To deny a few clients is what a list is for. To deny most of them is a mistake."""
+    """Judge changed access lists. Denying a few recent clients is their purpose and is only reported; denying
+    most of them is a failure.
+    """
     if service.has_new_access_list and not service.clients:
         yield _unverified("its access lists have changed, and no recent client is known to try them", key)
     if not service.denied:
@@ -368,7 +410,9 @@ def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]
 
 
 def _of_checks(key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView) -> Iterator[Problem]:
-    """A server that is down costs no client while the quorum holds, so this is only reported."""
+    """Report the servers that new or changed checks have taken down. That is no failure, because it costs no
+    client while the quorum holds.
+    """
     for endpoint, server in new.servers.items():
         former = old.get(endpoint)
         is_checked_anew = former is None or (not former.check_failure and former.checks != server.checks)
@@ -379,8 +423,11 @@ def _of_checks(key: ServiceKey, old: Mapping[Endpoint, ServerView], new: Service
 
 
 def _evidence(server: ServerView) -> Evidence:
-    """Rank the signs: clients count more than probes, and a completed handshake more than stuck ones."""
-    # A probe of FULLNAT travels exactly as a client's packet does, and tries the local addresses one by one.
+    """Return what is known about the path to a server. The first sign that applies decides: clients count
+    more than probes, and a completed handshake more than stuck ones.
+    """
+    # The exception is a failed probe of FULLNAT. It travels exactly as a client's packet does, and tries the
+    # local addresses one by one, so it outweighs a completed handshake.
     if server.probe_failure is not None and server.path.forwarding is Forwarding.FNAT:
         return Evidence.FAILS
     if server.is_ejected:
@@ -400,8 +447,12 @@ def _of_new_servers(
     *,
     had_clients: bool,
 ) -> Iterator[Problem]:
-    """A new server gets clients until its health check has used up its retries, and so on each node. One that
-    joins a pool of `old_pools` does not come from the file, so a rollback would not remove it."""
+    """Fail the trial if a server that the file adds gets clients and does not work.
+
+    Such a server would get clients until its health check has used up its retries, and that would repeat on
+    each node. A server that joins one of the `old_pools` (the DNS or etcd pools from before the change) does
+    not count: it does not come from the file, so a rollback would not remove it.
+    """
     for endpoint, server in new.servers.items():
         is_added_by_file = endpoint not in old and server.source not in old_pools
         gets_clients = server.was_in_pool if had_clients else server.is_in_pool
@@ -419,8 +470,15 @@ def _of_new_servers(
 def _of_kept_servers(
     key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView
 ) -> Iterator[Problem]:
-    """Servers whose path has changed in the same way are each other's control: if one of them works, the
-    others fail for reasons of their own."""
+    """Judge the servers that existed before the change, and were not failing then.
+
+    They are grouped by their old and new path. The servers of a group serve as a control for each other:
+
+    - If the path has changed, the group is broken if a server fails and none works. If one works, the others
+      fail for reasons of their own.
+    - If the path is the same, the group is broken only if two servers fail (or its only one), and no server
+      of the whole service works.
+    """
     groups: dict[tuple[ServerPath, ServerPath], list[Endpoint]] = {}
     for endpoint, server in new.servers.items():
         former = old.get(endpoint)
@@ -461,9 +519,13 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
 
 
 def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """The removal of a service is usually intended. But a typo in its address, port or protocol also looks
-    like a removal."""
-    added: dict[object, list[ServiceKey]] = {}  # by name, and by each server
+    """Judge the services that the edit removes.
+
+    A removal is usually intended, and is only reported. But a typo in the address, port or protocol also
+    looks like a removal. So it is a failure if the service has clients, and a new service looks like its
+    successor.
+    """
+    added: dict[object, list[ServiceKey]] = {}  # the new services, by their name and by their `_traits`
     for key, service in after.services.items():
         if key not in before.services:
             added.setdefault(service.name, []).append(key)
@@ -487,7 +549,7 @@ def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]
 def _find_successor(
     key: ServiceKey, service: ServiceView, added: Mapping[object, list[ServiceKey]]
 ) -> ServiceKey | None:
-    """Return the new service that has its name, or most of its servers."""
+    """Return the new service that has the removed service's name, or more than half of its servers."""
     if service.name and service.name in added:
         return added[service.name][0]
     shared = Counter[ServiceKey]()
@@ -500,17 +562,24 @@ def _find_successor(
 
 
 def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator[object]:
-    """Yield what a server keeps through a typo in the first line of its service."""
+    """Yield the keys by which a server is recognized after a typo in the first line of its service."""
     yield endpoint
+    # With DR and TUN the server's port follows that of the service, so a typo in the port changes the
+    # endpoint too. The two addresses still identify the server.
     if key.endpoint is not None and server.path.forwarding in (Forwarding.DR, Forwarding.TUN):
-        yield key.endpoint.address, endpoint.address  # its port follows that of the service
+        yield key.endpoint.address, endpoint.address
 
 
 # ---------------------------------------------------------------- addresses
 
 
 def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """Report the virtual addresses that the node has lost. An `obstacle` is what blocks an address."""
+    """Report the virtual addresses that the node has lost.
+
+    An address's `obstacle` says why this node could not serve it. `is_exclusive` means that one node serves
+    it at a time, as with VRRP; the other addresses are announced by BGP.
+    """
+    # The services of each address: all of them, and those in which a server has a weight.
     on_address: dict[Address, list[ServiceKey]] = {}
     in_use: dict[Address, list[ServiceKey]] = {}
     for key, service in after.services.items():
@@ -524,6 +593,8 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
         for key, service in after.services.items()
         if key.endpoint is not None and key not in after.unaffected and _awaits_first_checks(service, after)
     }
+
+    # The addresses that the node managed before the change.
     for address, old in before.addresses.items():
         new = after.addresses.get(address)
         where = f"VIP {address}"
@@ -555,6 +626,8 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             yield _critical(Problem("address_lost", what, where, new.obstacle, remedy))
         elif new.state is not AddressState.SERVING and _has_changed_service(after, in_use.get(address, [])):
             yield _unverified("gets no clients on this node", where, f"its state is {new.state.value}")
+
+    # The addresses that the announcer manages only since the change, and now withholds.
     for address, new in after.addresses.items():
         if address not in before.addresses and new.obstacle and not new.is_exclusive:
             keys = [key for key in in_use.get(address, []) if key in before.services]
@@ -562,6 +635,8 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
                 what = "had a working service, and the announcer now withholds it"
                 remedy = "fix that cause, or set `rule any` in bgp_announcer"
                 yield _critical(Problem("address_lost", what, f"VIP {address}", new.obstacle, remedy))
+
+    # The new addresses of services that nothing brings to this node, although it manages other addresses.
     if before.addresses:
         known = {key.endpoint.address for key in before.services if key.endpoint is not None}
         for address in in_use:
@@ -585,6 +660,8 @@ def _of_elections(before: NodeView, after: NodeView) -> Iterator[Problem]:
 
 
 def _may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) -> bool:
+    """Return whether this node has become master of an address for which it cannot ask other hosts."""
+
     def is_master(view: NodeView) -> bool:
         return address in view.addresses and view.addresses[address].state is AddressState.SERVING
 
@@ -592,7 +669,11 @@ def _may_have_unseen_rival(address: Address, before: NodeView, after: NodeView) 
 
 
 def _is_lost_by_unaffected_service(keys: Collection[ServiceKey], before: NodeView, after: NodeView) -> bool:
-    """`keys` are the services of one address."""
+    """Return whether an address was lost for a reason outside the edit. `keys` are its services.
+
+    That is so if the edit concerns none of them and removes no service. It is also so if all its edited
+    services are up, and one of its services has lost its quorum.
+    """
     are_all_unaffected = bool(keys) and all(key in after.unaffected for key in keys)
     if are_all_unaffected and before.services.keys() <= after.services.keys():
         return True
@@ -605,7 +686,10 @@ def _has_changed_service(view: NodeView, keys: Iterable[ServiceKey]) -> bool:
 
 
 def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
-    """A backup counts too: after the same change on its master, no node would be left."""
+    """Return whether this node could serve a VRRP address before the change, and is now unfit to.
+
+    That counts on a backup too: after the same change on the master, no node would be left.
+    """
     could_serve = old is not None and old.state in (AddressState.SERVING, AddressState.STANDBY)
     return could_serve and new.is_exclusive and new.state is AddressState.UNFIT
 
@@ -614,6 +698,7 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 
 
 def _of_sources(after: NodeView) -> Iterator[Problem]:
+    """Judge the changed name servers and members of etcd that have not answered (`sources`)."""
     for location, failure in after.unanswered.items():
         if failure is not None and (after.age >= ANSWER_TIME or after.is_overdue):
             yield _critical(failure)
@@ -635,7 +720,9 @@ def _of_problems(before: NodeView, after: NodeView) -> Iterator[Problem]:
 
 def _new_critical_problems(before: Iterable[Problem], after: Iterable[Problem]) -> Iterator[Problem]:
     known_places: set[tuple[str, str]] = set()
-    known_evidence = set()  # a location can be a line of the file, which moves
+    # A location can be a line of the file, which an edit moves. So a problem also counts as old if its kind,
+    # its evidence and its number of locations are the same.
+    known_evidence = set()
     for problem in before:
         if problem.severity is Severity.CRITICAL:
             known_places.update((problem.kind, location) for location in problem.all_places)

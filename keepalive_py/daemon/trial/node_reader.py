@@ -28,9 +28,14 @@ __all__ = ["Changes", "ServiceReader", "compare"]
 
 
 class Changes(NamedTuple):
-    """What follows from the two configurations alone. `affected` are the servers to probe, the most urgent
-    first. `denied` has, by service, the recent clients that its new access lists deny. The last two have
-    keywords for each changed service."""
+    """What follows from comparing the two configurations.
+
+    - `services` are new or changed, and `access_lists` are those of them whose lists have changed.
+    - `affected` are the servers to probe, the most urgent first.
+    - `denied` has, by service, the recent clients that its new access lists deny.
+    - `lowered_limits` has, by service, the keywords of the limits that the edit has lowered.
+    - `untestable` has, by service, the changed keywords whose effect a trial cannot see.
+    """
 
     services: Collection[ServiceKey] = ()
     access_lists: Collection[ServiceKey] = ()
@@ -78,9 +83,10 @@ def _denied_clients(
 
 
 class ServiceReader:
-    """Joins the configured services with their health and their traffic, in one phase of a trial.
+    """Joins the configured services with their health and their traffic, either before or after the change.
 
-    `clients` are those from before the change."""
+    `clients` are the addresses of each service's clients from before the change.
+    """
 
     def __init__(self, traffic: Traffic, clients: Mapping[ServiceKey, Collection[Address]]) -> None:
         self._traffic = traffic
@@ -96,7 +102,11 @@ class ServiceReader:
         unchecked: Collection[ServiceState],
         counts: Mapping[ServiceKey, Counts],
     ) -> dict[ServiceKey, ServiceView]:
-        """`states` belong to the configuration of `configured`, and no reload may run meanwhile."""
+        """Return the view of each service.
+
+        `states` must belong to the configuration of `configured`, so no reload may run meanwhile. `unchecked`
+        are the virtual servers whose checks have no verdict yet.
+        """
         views = {}
         time_slice = TimeSlice()
         for key, blocks in configured.blocks.items():
@@ -165,6 +175,7 @@ def _is_about_to_fail(state: ServiceState) -> bool:
 
 
 def _is_retried(state: ServerState) -> bool:
+    """Return whether a check of the server has failed, but is still up because it has retries left."""
     return any(
         checker.up and checker.failures and isinstance(checker.last, Failed) for checker in state.checkers
     )

@@ -15,7 +15,10 @@ __all__ = ["PendingChecks"]
 
 class PendingChecks:
     """Runs new and changed checks at once, because with a long `delay_loop` their results would come after
-    the trial. A check is pending until it has run, and is not in the middle of its retries."""
+    the trial.
+
+    Such a check is pending until it has a verdict: it has run, and is not in the middle of its retries.
+    """
 
     def __init__(self, balancer: LoadBalancer) -> None:
         self._balancer = balancer
@@ -27,7 +30,7 @@ class PendingChecks:
         return {checker: checker.config for checker in self._balancer.probes.subscriptions}
 
     async def start(self, earlier: Mapping[CheckerState, CheckConfig]) -> None:
-        """Run the checks that have never run, or had other settings `earlier`."""
+        """Run the checks that have never run, or whose settings differ from those in `earlier`."""
         engine = self._balancer.engine
         self._pending = []
         self._started_at = engine.clock()
@@ -55,5 +58,6 @@ class PendingChecks:
         if last_run is None or last_run.ended < self._started_at:
             return True
         if last_run.passed is None:
-            return False  # it cannot run on this node, which the status reports
+            # The check cannot run on this node, so waiting is useless. The status reports that.
+            return False
         return not checker.has_run or (checker.up and checker.failures > 0)

@@ -21,7 +21,8 @@ from keepalive_py.sessions.owners import Member, Owners
 
 __all__ = ["ConfiguredServer", "ConfiguredServices", "find_unaffected"]
 
-# By field, the keywords of a virtual server that can harm a client after its handshake has completed.
+# The settings of a virtual server that can harm a client after its handshake has completed, so that a trial
+# cannot test them. The keys are field names, and the values the keywords in the file.
 UNTESTABLE: Final = {
     "persistence_timeout": "persistence_timeout",
     "persistence_netmask": "persistence_granularity",
@@ -43,8 +44,12 @@ class ConfiguredServer(NamedTuple):
 
 
 class ConfiguredServices:
-    """The services of a configuration by their key. A group has one for each of its addresses, and several
-    virtual servers (`blocks`) can share one."""
+    """The services of a configuration by their key.
+
+    A virtual server with a group has one service for each address, and several virtual servers can share a
+    service. A block is the index of a virtual server in the configuration, and `blocks` has those of each
+    service. A `Member` is a service's key together with the endpoint of one of its servers.
+    """
 
     def __init__(self, config: Config) -> None:
         self.config = config
@@ -80,7 +85,9 @@ class ConfiguredServices:
         return next(iter(self._owners.members(session)), None)
 
     def with_own_members(self, written: Config) -> Config:
-        """Return a configuration that was just read, with the present servers in place of each `dns_pool`."""
+        """Return `written`, a configuration that was just read, with each `dns_pool` replaced by the servers
+        that the pool has in this configuration.
+        """
         members: dict[str, dict[Endpoint, PoolMember]] = {}
         for vs in self.config.virtual_servers:
             for rs in vs.real_servers:
@@ -89,7 +96,7 @@ class ConfiguredServices:
         return fill_pools(written, lambda _, pool: members.get(source_of(pool), {}).values())
 
     def access_lists(self, key: ServiceKey) -> list[object]:
-        """Return the lists of a service, to compare them."""
+        """Return the allow and deny lists of a service, in a form that is only good for comparing."""
         lists: list[object] = []
         for block in self.blocks.get(key, ()):
             vs = self.config.virtual_servers[block]
@@ -101,11 +108,16 @@ class ConfiguredServices:
         return {(key, endpoint) for key in keys for endpoint in self.servers[key]}
 
     def limiting_block(self, key: ServiceKey) -> int:
-        """Of several virtual servers for one service, the first with a limit decides."""
+        """Return the block whose limits apply to a service: the first that has a limit, or else the first."""
         blocks = self.blocks[key]
         return next((block for block in blocks if self.config.virtual_servers[block].has_limits), blocks[0])
 
     def _limits(self, key: ServiceKey) -> dict[str, float]:
+        """Return the limits of a service by keyword. No limit is infinity, so that adding one counts as
+        lowering it.
+
+        The limit `uthreshold` is the sum over the primary servers that have a weight.
+        """
         blocks = self.config.virtual_servers
         vs = blocks[self.limiting_block(key)]
         servers = (rs for block in self.blocks[key] for rs in blocks[block].primaries if rs.weight)
@@ -139,8 +151,12 @@ class ConfiguredServices:
         return {key for key in self.blocks if self._settings(key) != old._settings(key)}
 
     def affected_since(self, old: ConfiguredServices) -> Iterator[Member]:
-        """Yield the servers whose path may have changed, the likeliest first: those that are new or have
-        another path, then their neighbours, then all others if the rest of the file has changed."""
+        """Yield the servers whose path may have changed, the likeliest first:
+
+        1. the servers that are new or have another path;
+        2. the other servers of changed services;
+        3. all remaining servers, if something other than services has changed in the file.
+        """
         changed = self.changed_since(old)
         neighbours = []
         others = []
@@ -162,8 +178,12 @@ def find_unaffected(before: Config, after: Config) -> set[ServiceKey]:
     """Return the services on which an edit has no effect. Both configurations are as written, so that a pool
     that follows DNS meanwhile does not look edited.
 
-    Global settings can affect any service. So can a new address of the node, which may be that of a server or
-    a router. Without any edit, the operator means to try the node as a whole."""
+    No service counts as unaffected in these cases:
+
+    - Global settings or local addresses have changed.
+    - There is a new virtual address, which may be the address of a server or a router.
+    - Nothing is edited. The operator then means to try the node as a whole.
+    """
     has_same_addresses = before.local_address_groups == after.local_address_groups
     if before == after or not has_same_addresses or _without_services(before) != _without_services(after):
         return set()

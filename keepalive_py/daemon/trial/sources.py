@@ -1,7 +1,8 @@
 """Ask the name servers and the members of etcd that an edit has changed.
 
-The node keeps its servers and overrides while these are silent, and uses the next one of a list. So no client
-shows such a mistake before the next deployment or failure, when all nodes have it.
+A mistake in such an address does no harm at first: the node keeps its servers and overrides while a source is
+silent, and falls back to the next source of a list. Clients would notice it only at the next deployment or
+failure, when all nodes already have the mistake. So a trial asks each changed source directly.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ HOST_SERVERS: Final = "the name servers of the host"
 
 LookUp = Callable[[Question], Awaitable[Answer]]
 OpenGateway = Callable[[Cluster], Gateway]
-Ask = Callable[[], Awaitable[Problem | None]]  # None: it has answered
+Ask = Callable[[], Awaitable[Problem | None]]  # returns None if the source has answered
 
 
 class ChangedSources:
@@ -52,6 +53,8 @@ class ChangedSources:
         for question, former in _changed_questions(before, after):
             servers = " ".join(map(str, question.nameservers))
             location = f"nameserver {servers}" if servers else HOST_SERVERS
+            # One question is asked of each name server. Prefer a name that was asked before, because the
+            # former name servers can then confirm a denial.
             if former is not None or location not in self._asks:
                 self._asks[location] = partial(self._ask_name_server, location, question, former)
         for block in _changed_connections(cluster_of(before.extensions), cluster_of(after.extensions)):
@@ -71,7 +74,10 @@ class ChangedSources:
     async def _ask_name_server(
         self, location: str, question: Question, former: Question | None
     ) -> Problem | None:
-        """That the name does not exist is an answer too, unless the former name servers have it."""
+        """Return the problem of a name server, or None if it answers.
+
+        "No such name" counts as an answer, unless the former name servers do have the name.
+        """
         try:
             await self._look_up(question)
         except LookupFailed as failure:
@@ -108,16 +114,22 @@ def _questions(config: Config) -> list[Question]:
 
 
 def _name_of(question: Question) -> Question:
+    """Return the question without its name servers, as a key for the name that it asks for."""
     return question._replace(nameservers=())
 
 
 def _lists_of_one(question: Question) -> list[tuple[Endpoint, ...]]:
-    """Return each name server as a list of its own. The empty list stands for those of the host."""
+    """Return one tuple for each name server of the question, so that each can be asked alone.
+
+    The empty tuple stands for the name servers of the host.
+    """
     return [(server,) for server in question.nameservers] or [()]
 
 
 def _changed_questions(before: Config, after: Config) -> Iterator[tuple[Question, Question | None]]:
-    """Yield a question for each name server that has to answer, and how that name was asked before."""
+    """Yield a question for each name server that has to answer, each with the question by which the same name
+    was asked before the change, or None.
+    """
     old = _questions(before)
     by_name = {_name_of(question): question for question in old}
     in_use = {servers for question in old for servers in _lists_of_one(question)}
@@ -126,16 +138,24 @@ def _changed_questions(before: Config, after: Config) -> Iterator[tuple[Question
         if question in unchanged:
             continue
         former = by_name.get(_name_of(question))
+        # A name that was asked before is tested on each server that is new for it. A new name is tested only
+        # on servers that are new to the whole configuration.
         known = _lists_of_one(former) if former else [(), *in_use]
         added = [servers for servers in _lists_of_one(question) if servers not in known]
         if former and not added:
-            added = [question.nameservers]  # it may have lost the only one that worked
+            # The question has changed without gaining a server. It may have lost the only one that worked, so
+            # ask the remaining list as a whole.
+            added = [question.nameservers]
         for servers in added:
             yield question._replace(nameservers=servers), former
 
 
 def _changed_connections(before: Cluster | None, after: Cluster | None) -> list[Cluster]:
-    """Return a block for each new endpoint. After another change of the connection, any one may answer."""
+    """Return the `cluster` blocks with which etcd must answer.
+
+    Each new endpoint gets a block of its own, so that it has to answer itself. If only other settings of the
+    connection have changed, the result is the whole block, and any endpoint may answer.
+    """
     if after is None:
         return []
     known = before.endpoints if before else ()

@@ -32,10 +32,11 @@ from keepalive_py.system.pacing import Budget, Pace
 
 __all__ = ["Traffic"]
 
-MAX_CLIENTS: Final = 2000  # of one service, with which its access lists are tried
-ANSWER_RATIO: Final = 10  # answered flows of UDP for each other one, from which an answer is expected
+MAX_CLIENTS: Final = 2000  # recent clients of one service on which its new access lists are tested
+# A UDP service is expected to answer its clients if it has this many answered flows for each unanswered one.
+ANSWER_RATIO: Final = 10
 MIN_PAUSE: Final = 0.2  # s between two readings
-READING: Final = Budget(1 / 3)
+READING: Final = Budget(1 / 3)  # the share of the time that the readings may take
 
 T = TypeVar("T")
 
@@ -43,17 +44,25 @@ T = TypeVar("T")
 class Traffic:
     """The evidence of one phase of a trial: before the change, or after it.
 
-    What cannot be read stays unknown, and `blind_spot` says why. `answering` are the services of UDP that
-    answered their clients before the change. A flow of theirs without an answer counts as stuck."""
+    Before the change, call `recall` once. After it, call `count` and `pause` in a loop. `probe` serves both
+    phases.
+
+    What cannot be read stays unknown, and `blind_spot` says why. `answering` are the UDP services that
+    answered their clients before the change. Only in these does an unanswered flow count as stuck.
+    """
 
     def __init__(self, dataplane: str, answering: Collection[ServiceKey] = ()) -> None:
         self.answering = answering
+
+        # The evidence. Only `recall` fills `clients` and `connections`.
         self.completed = Counter[Member]()
         self.stuck = Counter[Member]()
         self.probes: dict[Member, ProbeResult] = {}
         self.clients: dict[ServiceKey, set[Address]] = {}
         self.connections = Counter[Member]()
         self.readings = 0
+
+        # The means of reading it.
         self.is_visible = dataplane in KERNEL_DATAPLANES
         self.blind_spot = ""
         if not self.is_visible:
@@ -62,18 +71,23 @@ class Traffic:
         self._reader = ConnectionReader(dataplane)
         self._expired_syns = ExpiredSyns()
         self._pace = Pace(READING, share=READING.share, interval=MIN_PAUSE)
-        # Connections by their hash, because there can be very many:
-        self._older: set[int] | None = None
+
+        # Connections are stored by their hash, because there can be very many.
+        self._older: set[int] | None = None  # those at the first `count`, which are no evidence
         self._half_open_since: dict[int, float] = {}
 
     async def recall(self, services: ConfiguredServices, remembered: Handshakes) -> None:
-        """Take the past from the kernel's table, and from what the diagnosis has `remembered`."""
+        """Collect the evidence from before the change: the connections in the kernel's table, and the recent
+        handshakes that the diagnosis has `remembered`.
+        """
         clients: dict[Member, list[bytes]] = {}
         flows = {"ANSWERED": Counter[ServiceKey](), "UNANSWERED": Counter[ServiceKey]()}
 
         def read() -> None:
             members = services.members(services.blocks)
             for member, session in self._reader.read(services, members, synced_too=True):
+                # A connection in an unproven state, such as half open, does not show that the server has
+                # served it.
                 if session.state not in UNPROVEN:
                     addresses = clients.setdefault(member, [])
                     addresses.append(session.client)
@@ -110,8 +124,11 @@ class Traffic:
         return self._older is not None
 
     async def count(self, services: ConfiguredServices, members: Collection[Member]) -> None:
-        """Count the handshakes with these servers. The first call only notes the older connections, so it
-        needs each server that a later one may have."""
+        """Count the handshakes with these servers.
+
+        The first call only records the existing connections, so that later calls can ignore them. It must
+        therefore get every server that a later call may get.
+        """
         if self._older is None:
             connections = self._reader.read(services, members)
             self._older = await self._read(
@@ -133,7 +150,10 @@ class Traffic:
     def _count_new(
         self, services: ConfiguredServices, members: Collection[Member], older: set[int]
     ) -> tuple[Counter[Member], Counter[Member]]:
-        """Return the completed handshakes and the stuck ones."""
+        """Return the completed and the stuck handshakes of connections that are not in `older`.
+
+        One completed handshake proves a server, so its further connections are skipped.
+        """
         completed = Counter[Member]()
         new = []
         with contextlib.closing(self._reader.read(services, members)) as connections:
@@ -152,6 +172,7 @@ class Traffic:
         now = time.monotonic()
         stuck = Counter[Member]()
         half_open_since = {}
+        # `add_to` adds the unanswered SYNs that the kernel has dropped from its table since earlier readings.
         for session in self._expired_syns.add_to(new, now):
             if session.state not in HALF_OPEN and session.state != "UNANSWERED":
                 continue
@@ -184,6 +205,9 @@ class Traffic:
         return result
 
     async def _on_host(self, services: ConfiguredServices, work: Callable[[], T], action: str) -> T | None:
+        """Run `work` in a thread, in the table's network namespace. Return None if it is impossible or
+        fails.
+        """
         if not self.is_visible or not services.blocks:
             return None
         try:

@@ -41,12 +41,14 @@ from keepalive_py.system.tasks import cancel_and_wait, start_task
 __all__ = ["NodeTrial", "TrialParts"]
 
 POLL_INTERVAL: Final = 0.2  # s
-LOOKING: Final = Budget(0.25)
-MAX_PAUSE: Final = 2.0  # s; clients may be failing meanwhile
+LOOKING: Final = Budget(0.25)  # the share of the time that the looks may take
+MAX_PAUSE: Final = 2.0  # s between two looks at most, because clients may be failing meanwhile
 COUNT_INTERVAL: Final = 1.0  # s
 MAX_FIRST_CHECK_TIME: Final = 10.0  # s for which a node that has just started waits for its health checks
 MAX_OVERTIME: Final = 60.0  # s that new health checks and probes may take beyond the time of the trial
-MIN_READINGS: Final = 3  # of the connections: the older ones, the new ones, and whether those are stuck
+# Readings of the connections that a trial needs: one for the old connections, one for the new ones, and one
+# to see whether those are stuck.
+MIN_READINGS: Final = 3
 ROUTING_TIME: Final = 2.0  # s until the routers have followed an announcement
 MAX_PROBED: Final = 512  # real servers in one trial
 MAX_REPORTED: Final = 10  # lines of each sort
@@ -54,7 +56,11 @@ MAX_REPORTED: Final = 10  # lines of each sort
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TrialParts:
-    """The parts of the daemon that a trial reads. `forget_withdrawals` gets the time at which it began."""
+    """The parts of the daemon that a trial uses.
+
+    After a rollback, `forget_withdrawals` gets the time at which the trial began. It lets the announcer bring
+    back the addresses that were withdrawn since then, without the usual delay.
+    """
 
     reloader: Reloader
     balancer: LoadBalancer
@@ -91,7 +97,8 @@ class NodeTrial:
         self._unaffected: set[ServiceKey] = set()
         self._after = NodeView()
         self._counted: dict[ServiceKey, Counts] = {}
-        self._unserved_at: dict[Address, float] = {}  # the last age at which an address was not served
+        # For each address that this node did not serve: the trial's age when that was last seen.
+        self._unserved_at: dict[Address, float] = {}
 
     async def begin(self, had_quorum: Collection[str] = ()) -> None:
         await self._wait_for_first_checks()
@@ -101,12 +108,14 @@ class NodeTrial:
             self._services = self._old_services
             self._old_checks = self._checks.settings()
             await self._old_traffic.recall(self._old_services, self._parts.handshakes())
+            # If the connections could not all be read, use the dataplane's counters where they are higher.
             if self._old_traffic.blind_spot:
                 self._old_traffic.connections |= Counter(await self._counts.read_connections())
             await self._elections.recall(self._old_written)
             await self._old_traffic.probe(self._old_services, await self._find_affected_servers())
             reader = ServiceReader(self._old_traffic, self._old_traffic.clients)
             self._before = await self._read_node(reader, self._old_traffic, age=0.0)
+        # If an interrupted trial is repeated, the services that worked before its first attempt count as up.
         services = {
             key: replace(service, is_up=True) if str(key) in had_quorum else service
             for key, service in self._before.services.items()
@@ -117,7 +126,11 @@ class NodeTrial:
         return sorted(str(key) for key, service in self._before.services.items() if service.is_up)
 
     async def _wait_for_first_checks(self) -> None:
-        """Servers begin as up. Until their checks have run, an old fault would look like a new one."""
+        """Wait until every check has a verdict, at most MAX_FIRST_CHECK_TIME.
+
+        After a start, servers count as up until they are checked. An old fault would then look like a new
+        one.
+        """
         loop = asyncio.get_running_loop()
         end = loop.time() + MAX_FIRST_CHECK_TIME
         await self._checks.start(self._checks.settings())
@@ -127,7 +140,10 @@ class NodeTrial:
             await asyncio.sleep(POLL_INTERVAL)
 
     async def _find_affected_servers(self) -> list[Member]:
-        """Return the running servers that will be probed after the change, to know their faults of today."""
+        """Return the running servers that will be probed after the change.
+
+        They are probed before it too, so that an old fault is not blamed on the change.
+        """
         if not self._old_traffic.is_visible:
             return []
         try:
@@ -156,7 +172,10 @@ class NodeTrial:
             while True:
                 look_began = loop.time()
                 probing = [task for task in probing if not task.done()]
+                # These conditions are sampled before the look, so that a complete trial has judged all the
+                # evidence.
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
+                # The readers start after the first look, so `not readers` is true only for that look.
                 after = await self._look(reader, traffic, look_began - began, starts_checks=not readers)
                 after = replace(after, expected_problems=(*after.expected_problems, *accepted))
                 after = replace(after, is_overdue=after.age >= seconds + MAX_OVERTIME)
@@ -182,8 +201,11 @@ class NodeTrial:
             await cancel_and_wait([*probing, *readers])
 
     def _start_readers(self, traffic: Traffic) -> list[asyncio.Task[None]]:
-        """Start the tasks that collect evidence. On a busy node each reading takes a while, for which no
-        other verdict and no change of a pool may wait."""
+        """Start the tasks that collect evidence.
+
+        On a busy node each reading takes a while. They run as tasks, so that they delay neither other
+        verdicts nor changes of pools.
+        """
         return [
             start_task(self._keep_reading_connections(traffic), "the connections of a trial"),
             start_task(self._keep_reading_counts(), "the counts of a trial"),
@@ -205,6 +227,9 @@ class NodeTrial:
     async def _look(
         self, reader: ServiceReader, traffic: Traffic, age: float, *, starts_checks: bool
     ) -> NodeView:
+        """Return the node as it is now. `starts_checks` marks the first look, which also prepares the
+        trial.
+        """
         async with self._reloader.lock:
             if starts_checks:
                 written = self._reloader.running.written
@@ -212,14 +237,18 @@ class NodeTrial:
                 self._elections.choose(self._old_written, written)
                 self._sources.choose(self._old_written, written)
             config = self._reloader.running.config
-            if config is not self._services.config:  # the change itself, or a registered server
+            # The running configuration is another object after the change itself, and after each change of a
+            # pool.
+            if config is not self._services.config:
                 services = await asyncio.to_thread(ConfiguredServices, config)
                 self._changes = await asyncio.to_thread(
                     compare, self._old_services, services, self._old_traffic.clients, self._unaffected
                 )
                 self._services = services
             if starts_checks:
-                await self._read_node(reader, traffic, age)  # notes who is in the pool before any verdict
+                # Record which servers are in the pool before the new checks can take them out
+                # (`was_in_pool`).
+                await self._read_node(reader, traffic, age)
                 await self._checks.start(self._old_checks)
             return await self._read_node(reader, traffic, age)
 
@@ -241,8 +270,11 @@ class NodeTrial:
         )
 
     def _find_newly_routed(self, after: NodeView, probed: Collection[Member]) -> set[Member]:
-        """Return the servers to probe again, because this node has begun to serve their address. Until then,
-        the answers to its local addresses may rightly go to another node."""
+        """Return the servers to probe again, because this node has served their address for ROUTING_TIME.
+
+        Until then the answers to its local addresses may rightly go to another node, so an earlier probe may
+        have failed without a fault.
+        """
         for address, held in after.addresses.items():
             if held.state is not AddressState.SERVING:
                 self._unserved_at[address] = after.age
@@ -252,7 +284,11 @@ class NodeTrial:
         return {(key, server) for key, server in probed if key.endpoint and key.endpoint.address in routed}
 
     def _servers_to_probe(self, after: NodeView, probed: Collection[Member]) -> list[Member]:
-        """Probe each server once, when it may get clients: one that waits for its check need not be ready."""
+        """Return the servers that are due for their probe.
+
+        Each is probed once, as soon as it may get clients. A server that still waits for its check need not
+        be ready.
+        """
         if not self._old_traffic.is_visible:
             return []
         return [
@@ -278,7 +314,11 @@ class NodeTrial:
 
 
 def _servers_to_count(view: NodeView, *, has_begun: bool) -> set[Member]:
-    """One completed handshake proves a server, so a busy service is soon read no more."""
+    """Return the servers whose handshakes the next reading counts.
+
+    The first reading covers all affected servers. Later ones cover only those that may get clients and have
+    completed no handshake: one proves a server, so a busy service soon needs no more reading.
+    """
     members = set()
     for key, service in view.services.items():
         if key in view.unaffected:
@@ -291,7 +331,8 @@ def _servers_to_count(view: NodeView, *, has_begun: bool) -> set[Member]:
 
 
 def _best_of_each(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddress]:
-    """Of an address that BGP and VRRP both hold, keep the state with most traffic."""
+    """Return each address once. If both BGP and VRRP manage it, keep the state with most traffic."""
+    # `AddressState` lists the states from most traffic to least, and the last entry wins in the dict.
     order = list(AddressState)
     worst_first = sorted(addresses, key=lambda held: order.index(held.state), reverse=True)
     return {held.address: held for held in worst_first}
@@ -311,7 +352,7 @@ def _result_of(judgement: Judgement, *limits: str) -> TrialResult:
 
 
 def _expecting_line(problem: Problem) -> str:
-    """Return the line of the configuration that lets this failure pass."""
+    """Return the `expected_problem` line that would make a trial accept this failure."""
     places = sorted(problem.all_places - {""})
     named = [f'"{location}"' for location in places] if len(places) <= MAX_REPORTED else []
     return f"`{' '.join(('expected_problem', problem.kind, *named))}`"

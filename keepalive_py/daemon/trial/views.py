@@ -1,4 +1,8 @@
-"""What a trial knows about the node at one moment. Pure."""
+"""What a trial knows about the node at one moment. Pure.
+
+A trial is a reload that is watched, and rolled back if it does harm. `node_reader` builds these views before
+and after the change, and `judge` compares them.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +38,7 @@ class Counts(NamedTuple):
     packets_in: int = 0
     packets_out: int = 0
     dropped: int = 0  # attempts to connect, by a limit that the edit has lowered
-    is_full: bool = False  # the edit has lowered a `uthreshold`, and each server is at its own
+    is_full: bool = False  # the edit has lowered a `uthreshold`, and each server has reached its threshold
 
     def since(self, first: Counts) -> Counts:
         return self._replace(
@@ -51,8 +55,8 @@ class Election(NamedTuple):
 
     instance: str
     is_open: bool = False  # a second master may still appear
-    is_asked: bool = True  # the hosts on its link were asked who has it
-    rivals: tuple[str, ...] = ()  # the MAC addresses of those that have it beside this node
+    is_asked: bool = True  # the hosts on the link could be asked who has the address
+    rivals: tuple[str, ...] = ()  # the MAC addresses of other hosts that have the address too
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -67,7 +71,7 @@ class ServerView:
     is_in_pool: bool = True  # it may get new connections
     was_in_pool: bool = True  # at some moment since the change
     is_idle_backup: bool = False  # it gets no clients while the primary servers work
-    is_listed: bool = True  # False if its pool has dropped it, although it may still stand in
+    is_listed: bool = True  # False if DNS or etcd has dropped it, although it may still serve
     is_ejected: bool = False  # by `observe_clients`
     connections: int = 0  # before the change
     completed: int = 0  # handshakes of clients; after the change, only those that began since
@@ -90,7 +94,7 @@ class ServiceView:
     is_checked: bool = True  # its new health checks have a verdict
     is_about_to_fail: bool = False  # it is up only because failing checks have retries left
     counts: Counts = Counts()  # since the change
-    lowered_limits: Collection[str] = ()  # their keywords
+    lowered_limits: Collection[str] = ()  # the keywords of the limits that the edit has lowered
     untestable: Collection[str] = ()  # changed keywords whose effect no handshake shows
     clients: frozenset[Address] = frozenset()  # that were served shortly before the change
     denied: Mapping[Address, str] = field(default_factory=dict)  # those of them that an access list denies
@@ -106,7 +110,7 @@ class NodeView:
     """The whole node, before a change or `age` seconds after it."""
 
     services: Mapping[ServiceKey, ServiceView] = field(default_factory=dict)
-    unaffected: Collection[ServiceKey] = ()  # by the edit
+    unaffected: Collection[ServiceKey] = ()  # the services on which the edit has no effect
     addresses: Mapping[Address, HeldAddress] = field(default_factory=dict)
     elections: Mapping[Address, Election] = field(default_factory=dict)
     # The changed name servers and members of etcd that have not answered yet, with their last failure.
