@@ -122,6 +122,9 @@ class Configurations(Protocol):
     """The running configuration, the saved ones, and reloads.
 
     `reload_state` and `status` return at once. The other methods may wait for the disk or for a reload.
+
+    A generation is a saved configuration. A trial is a reload that is watched, and rolled back if it does
+    harm. Files on hold are files that a start must not run (`daemon.reload.holds`).
     """
 
     def reload_state(self) -> ReloadState:
@@ -137,10 +140,12 @@ class Configurations(Protocol):
         """Return a generation and its files; None if it is not saved."""
 
     async def preview(self, candidate: str = "") -> Json:
-        """Return the changes that a reload would make."""
+        """Return the changes that a reload would make. `candidate` is the token of a file that is not
+        installed yet, and is to be treated as if it were (`daemon.reload.candidate`).
+        """
 
     async def preview_text(self, path: str, content: bytes) -> Json:
-        """Return the same as if the file had this content."""
+        """Return what `preview` would return if the file at `path` had this content."""
 
     def submit(self, request: ReloadRequest) -> Reload:
         """Have a request served after the earlier ones."""
@@ -149,15 +154,18 @@ class Configurations(Protocol):
         """Have the running trial and the waiting ones fail at once."""
 
     async def apply(self, *, confirm: bool, keep_rollback: bool = False, keep_holds: bool = False) -> Json:
-        """Reload, and return the new status and whether the reload has finished."""
+        """Reload, and return the new status and whether the reload has finished.
+
+        `resources.config` describes the flags.
+        """
 
     async def try_files(
         self, seconds: float, *, confirm: bool, accept: bool = False, keep_rollback: bool = False
     ) -> Json:
-        """Reload, and go back if clients are worse off within so many seconds. Returns as `apply` does."""
+        """Reload, and roll back if clients are worse off within `seconds`. The result is that of `apply`."""
 
     async def refusal_of_files(self) -> str:
-        """Return why a trial would not apply the files now, or "". Damaged ones are put on hold."""
+        """Return why a trial would not apply the files now, or "". Damaged files are put on hold."""
 
     async def runs_text(self, path: str, content: bytes) -> bool:
         """Return whether the running configuration has read this content from the file. Raises OSError."""

@@ -33,12 +33,17 @@ MAX_ENTRIES: Final = 4096
 MAX_CHANGES: Final = 8  # for each server
 
 Json = dict[str, Any]
+# The placeholder for the fields of an entry whose event has not been rendered yet.
 UNRENDERED: Final[shapes.Event] = {"at": 0, "kind": "", "reason": "", "text": ""}
-MAX_ID_DIGITS: Final = 20  # `int` refuses thousands of them
+MAX_ID_DIGITS: Final = 20  # of an id from a client; `int` raises for thousands of digits
 
 
 class Entry:
-    """An event, or the fields of one; `at` is Unix time."""
+    """One entry of the log; `at` is Unix time.
+
+    `source` is a health event, which is rendered to JSON values when it is first read, or such values
+    already.
+    """
 
     __slots__ = ("_event", "_fields", "_json", "at", "number")
 
@@ -80,8 +85,10 @@ class Entry:
         return self._json
 
     def selected(self, kinds: Collection[str]) -> Entry | None:
-        """Return the entry if it has one of these kinds, or none is given. A reader that asks by the former
-        name of a kind gets it under that name."""
+        """Return the entry if it has one of these kinds, or if `kinds` is empty; otherwise None.
+
+        A reader that asks by the former name of a kind gets a copy of the entry under that name.
+        """
         if not kinds or self.kind in kinds:
             return self
         former = FORMER_KINDS.get(self.kind)
@@ -108,9 +115,12 @@ class EventLog:
         self.ring: deque[Entry] = deque(maxlen=size)
         self.number = 0  # of the latest entry
         self.counts: Counter[tuple[str, str]] = Counter()  # by kind and reason
+        # The latest entries of each server, by the names of its virtual server and of itself.
         self.changes: dict[tuple[str, str], tuple[Entry, ...]] = {}
         self.readers = 0  # streams that follow the log
-        self.name_of: Callable[[str], str | None] = lambda service: None  # returns the `name` of a service
+        # Returns the `name` setting of a virtual server, given its text in the log. The load balancer
+        # replaces it.
+        self.name_of: Callable[[str], str | None] = lambda service: None
         self._added = asyncio.Event()
 
     def add(self, events: Iterable[Event]) -> None:
@@ -118,7 +128,9 @@ class EventLog:
         for event in events:
             if isinstance(event, CheckReported):  # only triggers a mail
                 continue
-            if is_health_of_leaver(event):  # alerts and webhooks would take it for a fault
+            # A server that is leaving its pool is expected to stop, but alerts and webhooks would take that
+            # for a fault.
+            if is_health_of_leaver(event):
                 continue
             self.counts[kind(type(event).__name__), event.reason.value] += 1
             entry = self._append(at, event)
@@ -160,7 +172,7 @@ class EventLog:
         entries = chain(self.ring, chain.from_iterable(self.changes.values()))
         time_slice = TimeSlice()
         for entry in [entry for entry in entries if not entry.is_rendered]:
-            _ = entry.fields
+            _ = entry.fields  # reading the property renders the entry
             await time_slice.checkpoint()
 
     # Readers.
@@ -169,7 +181,9 @@ class EventLog:
         return f"{self.boot}-{number}"
 
     def number_of(self, identity: str) -> int:
-        """Return the number of an id; 0, which comes before the oldest entry, for one of another boot."""
+        """Return the number in an id. For an id of another boot, or an invalid one, return 0, so that the
+        reader gets all entries.
+        """
         boot, _, number = identity.rpartition("-")
         is_number = number.isdecimal() and len(number) <= MAX_ID_DIGITS
         return int(number) if boot == self.boot and is_number else 0

@@ -154,10 +154,15 @@ GAUGES: Final = ("active_connections", "inactive_connections", "persistent_conne
 
 
 class Exposition:
-    """Collects rows by family, in the order of `FAMILIES`. A KeyError is a family without a description.
+    """Collects the rows of the metrics by family, in the order of `FAMILIES`.
 
-    The format keeps the rows of a family together, so none can be sent before the last server was read. With
-    100,000 servers they have 135 MB; `compress` keeps them in a thirtieth of that until they are sent."""
+    Call `add` and `histogram`, `compress` now and then, and `chunks` at the end. A name that is not in
+    `FAMILIES` raises KeyError.
+
+    The format keeps the rows of a family together, so no row can be sent before the last server was read.
+    With 100,000 servers the rows have 135 MB; `compress` keeps them in a thirtieth of that until they are
+    sent.
+    """
 
     def __init__(self) -> None:
         self.rows: dict[str, list[str]] = {name: [] for name in FAMILIES}
@@ -182,9 +187,10 @@ class Exposition:
         rows.append(f"{PREFIX}{name}_sum{braces} {number(total)}\n{PREFIX}{name}_count{braces} {count}\n")
 
     def is_new(self, labels: str) -> bool:
-        """Check that these labels were not used yet, and remember them."""
+        """Return whether these labels are used for the first time, and remember them."""
         count = len(self._seen)
-        self._seen.add(hash(labels))  # the texts would take three times the memory
+        # Only hashes are stored, because the texts would take three times the memory.
+        self._seen.add(hash(labels))
         return len(self._seen) > count
 
     def compress(self) -> None:
@@ -351,7 +357,9 @@ def vrrp_metrics(out: Exposition, instances: Iterable[Json]) -> None:
         out.add("vrrp_state", 1, f"{labels},{labelled(state=instance['state'].lower())}")
         if not counters:  # its first status has not arrived
             continue
-        # Prometheus renames the label `instance`, and the nodes of a pair have only the addresses in common.
+        # The next three metrics are compared between the nodes of a pair. They use `vrrp_instance`, because
+        # Prometheus renames a label `instance`. They also have the lowest address, because the nodes have
+        # only the addresses in common.
         shared = labelled(
             vrrp_instance=instance["instance"], vip=min(instance["addresses"], key=ip_address, default="")
         )
@@ -401,6 +409,7 @@ def module_metrics(out: Exposition, modules: Iterable[Json]) -> None:
         labels = labelled(module=module["name"])
         version = (module["loaded"] or {}).get("version", "")
         out.add("module_loaded", module["loaded"] is not None, f"{labels},{labelled(version=version)}")
+        # `standing` says whether the module has passed its test: "yes", another word for no, or "unknown".
         if module["standing"] != "unknown":
             out.add("module_works", module["standing"] == "yes", labels)
         for result in module["verification"] or ():
@@ -445,7 +454,9 @@ def service_metrics(out: Exposition, row: shapes.MeasuredService) -> None:
 
 
 def server_metrics(out: Exposition, server: shapes.Server, labels: str) -> None:
-    has_left = server["state"] == "leaving"  # it is expected to stop, which must not raise an alert
+    # A server that is leaving its pool is expected to stop. It gets no `server_up` and `check_up`, so that it
+    # raises no alert.
+    has_left = server["state"] == "leaving"
     if not has_left:
         out.add("server_up", server["alive"], labels)
     if server["effective_weight"] is not None:
@@ -476,6 +487,7 @@ def server_metrics(out: Exposition, server: shapes.Server, labels: str) -> None:
 
 @cache
 def check_labels(kind: str, index: int) -> str:
+    """Return the labels of a check, also under the names that earlier releases used."""
     values = {"check": kind, "index": index}
     return labelled(**values, **{former: values[present] for former, present in CHECK_LABELS.items()})
 

@@ -136,14 +136,19 @@ def schema_of(shape: Any, schemas: dict[str, Json]) -> Json:
 
 
 def responses(resource: Resource, schemas: dict[str, Json]) -> Json:
+    """Describe the responses: the success, the declared errors, and the errors that the HTTP layer can
+    add.
+    """
     errors = {400, 500, *resource.errors}
     if resource.role is not Role.NOBODY:
         errors |= {401, 403}
     if resource.body is not None:
         errors |= {408, 413}
+    # A response from the shared cache is rate-limited.
     if resource.is_shared:
         errors.add(503)
     content = {resource.type: {"schema": {"type": "string"}}}
+    # A resource with another media type can also answer in JSON, as the events do without `follow`.
     if resource.type == JSON_TYPE or is_typeddict(resource.shape):
         content[JSON_TYPE] = {"schema": schema_of(resource.shape, schemas)}
     success: Json = {"description": resource.answer, "content": content}

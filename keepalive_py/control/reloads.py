@@ -20,20 +20,26 @@ Effect = tuple[str, str]  # the kind and the location of something that has fail
 
 
 class VersionOrigin(enum.Enum):
-    """What the cluster knows about a text of its shared file."""
+    """Where a text of the cluster's shared file comes from, which decides how strictly it is validated."""
 
-    NEW = enum.auto()  # it is validated like any edit
-    ACCEPTED = enum.auto()  # the other nodes run it: only a setting that this node would ignore refuses it
-    ROLLBACK = enum.auto()  # a rollback: the settings that this node ignored in it before do not count
+    # A new version. It is validated like any edit.
+    NEW = enum.auto()
+    # The other nodes already run it. It is refused only for a setting that this node would ignore.
+    ACCEPTED = enum.auto()
+    # The cluster returns to it. Settings that this node already ignored when it last ran the text do not
+    # refuse it.
+    ROLLBACK = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
 class SharedFile:
     """A text that the cluster wants in the shared file.
 
-    The file is written only when its request is served, so that no other reload reads it. `install` writes
-    it, returns whether a reload is needed, and raises OSError. `recall_quorum` is called with the services
-    that work before a trial. When an interrupted trial is repeated, they are passed back as `had_quorum`.
+    The file is written only when its request is served, so that no other reload reads it.
+
+    - `install` writes the file, and returns whether a reload is needed. It raises OSError.
+    - `recall_quorum` is called before a trial with the services that work, so that the cluster can save them.
+    - `had_quorum` has these saved services when an interrupted trial is repeated.
     """
 
     path: str
@@ -48,12 +54,12 @@ class SharedFile:
 class ReloadRequest:
     """What a reload is to do. Without arguments it is the reload of SIGHUP."""
 
-    generation: int = 0  # run this one instead of the files
+    generation: int = 0  # run the saved configuration with this number instead of the files
     shared: SharedFile | None = None
     is_confirmed: bool = False  # accept the reasons of the last refusal
     ends_rollback: bool = False  # return to the files, if none has changed since an operator's rollback
     keeps_holds: bool = False  # refuse any edit that follows a rollback or an undone change
-    trial_seconds: float | None = None
+    trial_seconds: float | None = None  # None: a reload without a trial
     accepted: tuple[Effect, ...] = ()  # effects that do not fail the trial
     accepts_shown: bool = False  # also accept the effects for which these files failed a trial on this node
 
@@ -63,8 +69,11 @@ class ReloadRequest:
 
 
 class TrialResult(NamedTuple):
-    """The end of a request or of its trial. `failure` has the causes, and is "" if the configuration runs.
-    `unverified` says what the trial could not show. `effects` are those that an operator may accept."""
+    """The result of a request, with or without a trial.
+
+    `failure` has the causes, and is "" if the configuration runs. `unverified` says what the trial could not
+    show. `effects` are the failures that an operator may accept in the next trial.
+    """
 
     failure: str = ""
     unverified: tuple[str, ...] = ()
@@ -87,7 +96,9 @@ class Reload:
         return await asyncio.shield(self.outcome)
 
     def stop_trial(self, reason: str) -> None:
-        """Have its trial fail, unless that has a verdict already."""
+        """Make the request's trial fail, unless it has a verdict already. A reload without a trial is
+        unaffected.
+        """
         if self.request.trial_seconds is not None and not self.stopped.done():
             self.stopped.set_result(TrialResult(failure=reason))
 
@@ -102,7 +113,7 @@ class ChangeTrial(Protocol):
         """Return the services that worked at the beginning."""
 
     async def watch(self, seconds: float, accepted: Collection[Effect] = ()) -> TrialResult:
-        """Return at the first failure, or when clients have been no worse off for so long."""
+        """Return at the first failure, or when clients have been no worse off for `seconds`."""
 
     async def undo(self, go_back: Callable[[], Awaitable[None]]) -> None:
         """Call `go_back`, and end what the change has left behind, such as failed checks."""

@@ -18,7 +18,7 @@ from keepalive_py.system import log
 
 
 class ControlService(Component):
-    """Owns the TCP listener and the webhooks."""
+    """Owns the TCP listener and the webhooks. `host` is the daemon, as the handlers of the API see it."""
 
     name = "control"
 
@@ -27,7 +27,7 @@ class ControlService(Component):
         self.tcp = TcpListener(host, internal_error)
         self.webhooks = Webhooks(post)
         self._block: ControlApi | None = None
-        self._remarks: set[str] = set()  # about the tokens; each is logged once
+        self._remarks: set[str] = set()  # the warnings about tokens that are logged already
 
     async def prepare(self, config: Config) -> None:
         """Webhooks begin before the table and the checks, so that they get the first events."""

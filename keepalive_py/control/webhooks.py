@@ -4,8 +4,8 @@
 
 A webhook has no queue of its own: like every reader of the event log it remembers a position, and sends the
 entries after it, many in one request if there are many. A failed request is retried at growing intervals for
-`retry` seconds. Events are lost after that, or when the webhook is more than `queue` events behind; they are
-counted and logged. The failure is a problem until a request succeeds.
+`retry` seconds. Events are lost after that, or when the webhook is more than `queue` events behind. Lost
+events are counted and logged. After a failed request, the status shows a problem until a request succeeds.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ class Hook:
         self.post = post
         self.block = block
         self.event_log = event_log
-        self.position = event_log.number
+        self.position = event_log.number  # the last entry that was taken; older events are not sent
         self.deliveries = Deliveries()
         self.condition = Condition()
         self.task = start_loop(self.run, f"webhook {block.name}")
@@ -91,6 +91,8 @@ class Hook:
     def next_entries(self) -> list[Entry]:
         """Return the events of the next request and move the position behind them."""
         entries, missed = self.event_log.after(self.position)
+        # Of a backlog longer than `queue`, the oldest entries are dropped. Only those that this webhook
+        # selects count as lost. The `missed` entries have left the ring, so all of them count.
         too_many = max(0, len(entries) - self.block.queue)
         skipped = sum(map(self.accepts, entries[:too_many]))
         self.lose(missed + skipped, f"more than {self.block.queue} are waiting")
@@ -170,13 +172,16 @@ def origin_of(url: str) -> str:
 
 
 def failure_text(error: Exception) -> str:
-    """Return the text of a network error. Other errors of aiohttp may quote the URL or a header."""
+    """Return a text for the error that is safe to log.
+
+    Only a network error is quoted. Other errors of aiohttp may contain the URL or a header, and so a secret.
+    """
     text = str(error) if isinstance(error, OSError) else ""
     return text or type(error).__name__
 
 
 async def post(session: ClientSession, url: str, body: bytes) -> None:
-    """Raises DeliveryRejected, OSError, and errors of aiohttp."""
+    """Send one request. Raises DeliveryRejected, DeliveryPostponed, other OSErrors, and errors of aiohttp."""
     async with session.post(url, data=body, allow_redirects=False) as response:
         if 200 <= response.status < 300:
             return
@@ -209,7 +214,10 @@ def headers_of(block: Webhook) -> dict[str, str]:
 
 
 class Webhooks:
-    """The webhooks of the running configuration. One whose block did not change keeps its position."""
+    """The webhooks of the running configuration.
+
+    A webhook whose block is unchanged by a reload keeps running, and so keeps its position in the event log.
+    """
 
     def __init__(self, post: Post = post) -> None:
         self.post = post
@@ -228,6 +236,7 @@ class Webhooks:
         hooks = list(self.hooks.values())
         self.hooks = {}
         deadline = asyncio.get_running_loop().time() + timeout
+        # A webhook that is already failing is not waited for.
         while any(hook.position < hook.event_log.number and not hook.condition.problems for hook in hooks):
             if asyncio.get_running_loop().time() > deadline:
                 break

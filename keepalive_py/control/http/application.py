@@ -80,6 +80,8 @@ class HttpApplication:
             try:
                 route = self.router.find(request.method, request.raw_path)
                 caller = self.identify(request)
+                # Rate limiting: wait until the caller has processor time left, and charge the request to it
+                # (`lanes`).
                 account = self.account_of(caller)
                 await account.admit()
                 check_role(route.resource, caller, self.token_hint)
@@ -99,7 +101,8 @@ class HttpApplication:
                 )
             except ConnectionError:  # the client has left and will not read this
                 return error_response(bad_request("gone", "the connection was closed"))
-            except Exception as error:  # the boundary: a bug costs one response
+            # A bug in a handler must cost only this one response.
+            except Exception as error:
                 self.internal_error(f"{request.method} {request.path}", error)
                 return error_response(ApiError(500, "internal", "internal error, see the log of the daemon"))
             finally:
@@ -112,7 +115,11 @@ class HttpApplication:
 
 
 class Api(HttpApplication):
-    """The control API: calls the handlers of the resources. `host` is the daemon, as the handlers see it."""
+    """The control API, which calls the handlers of the resources.
+
+    `host` is the daemon, as the handlers see it. The agent on a real server uses this class with None as
+    `host`.
+    """
 
     def __init__(
         self,
@@ -151,7 +158,10 @@ class Api(HttpApplication):
         return await write_response(request, response)
 
     async def _handle(self, resource: Resource, call: Call) -> Response:
-        """Call the handler, or return a shared response. Changes make shared responses invalid."""
+        """Call the handler, or return a response that callers share through `response_cache`.
+
+        Any request other than GET may have changed the state, so it clears that cache, even if it fails.
+        """
         if not resource.is_shared:
             try:
                 return aliased(resource, await resource.handler(call))
@@ -204,7 +214,7 @@ class Api(HttpApplication):
 
 
 def aliased(resource: Resource, response: Response) -> Response:
-    """Add the former names of fields. An encoded response has them already."""
+    """Add the names that earlier releases used for the fields. An encoded response has them already."""
     both: Response = aliases.shape_of(resource.path).with_former(response)
     return both
 
@@ -229,7 +239,9 @@ async def write_response(
 async def read_body(request: web.Request, resource: Resource) -> dict[str, Any]:
     """Return the checked fields of the body. Raises ApiError, and aiohttp's error for one that is too large.
 
-    If the resource takes none, fail without reading it: callers without a token could hold connections."""
+    If the resource takes no body, fail without reading it. Otherwise callers without a token could tie up
+    connections by sending a body slowly.
+    """
     if resource.body is None:
         if request.body_exists:
             raise bad_request("unexpected-body", f"{resource.method} {resource.path} takes no body")

@@ -50,10 +50,12 @@ class Caller:
     services: frozenset[str] | None = None
 
     def __post_init__(self) -> None:
+        # The class is frozen, so the escaped name has to be set this way.
         object.__setattr__(self, "name", printable(self.name))
 
     @property
     def operates_node(self) -> bool:
+        """Whether the caller is an operator of the whole node, and not only of some services."""
         return self.role is Role.OPERATOR and self.services is None
 
 

@@ -37,8 +37,11 @@ class ConnectionPhase(enum.Enum):
 
 
 class ConnectionLimiter:
-    """Holds the connections of one listener. `create_protocol` makes aiohttp's part of each; with `tls` a
-    connection begins with a handshake."""
+    """The connections of one listener.
+
+    The owner sets two attributes. `create_protocol` creates aiohttp's protocol for a connection. If `tls` is
+    set, each new connection begins with a TLS handshake.
+    """
 
     def __init__(self) -> None:
         self.create_protocol: Callable[[], asyncio.Protocol] = asyncio.Protocol
@@ -67,11 +70,15 @@ class ConnectionLimiter:
         return True
 
     def _has_room(self) -> bool:
+        """Return whether there is room for a connection. If necessary, make room by aborting an idle one."""
         return len(self.connections) < self.max_connections or self._evict(self.connections.values())
 
     def _has_room_for(self, source: bytes) -> bool:
-        """Check that one source has less than a quarter of the connections. Clients of a unix socket have no
-        such limit."""
+        """Return whether a source may open another connection. If necessary, abort an idle one of that
+        source.
+
+        A source may have a quarter of all connections. Clients of a unix socket have no such limit.
+        """
         if not source:
             return True
         same = [other for other in self.connections.values() if other.source == source]
@@ -97,7 +104,9 @@ class ConnectionLimiter:
         transport.abort()
 
     def replace_transport(self, before: asyncio.BaseTransport, after: asyncio.BaseTransport) -> bool:
-        """Track a connection by its transport inside TLS. Return False if it was evicted before."""
+        """After the TLS handshake, track a connection by its new transport. Return False if the connection
+        was aborted meanwhile.
+        """
         connection = self.connections.pop(before, None)
         if connection is not None:
             self.connections[after] = connection
@@ -127,6 +136,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, limiter: ConnectionLimiter) -> None:
         self.limiter = limiter
         self.loop = asyncio.get_running_loop()
+        # aiohttp's protocol. It is None until the TLS handshake is over.
         self.inner: asyncio.Protocol | None = None
         self.transport: asyncio.BaseTransport | None = None
         self.source = b""
@@ -184,7 +194,8 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         if self.inner is None:
-            self.early_data += data  # arrived with the end of the handshake, before start_tls() returned
+            # The data has arrived with the end of the TLS handshake, before `start_tls` has returned.
+            self.early_data += data
         else:
             if self.phase is ConnectionPhase.ANSWERED:
                 self.set_phase(ConnectionPhase.WAITING, HEAD_TIMEOUT)
@@ -209,8 +220,11 @@ class Connection(asyncio.Protocol):
 
 
 def source_of(peer: object) -> bytes:
-    """Return what connections are counted by: the IPv4 address, or the /64 network of an IPv6 address, of
-    which one host may have all addresses; b"" for a unix socket."""
+    """Return the key by which a client's connections are counted.
+
+    That is its IPv4 address, or its /64 network for IPv6, because one host may use all addresses of that
+    network. For a unix socket it is b"".
+    """
     if not isinstance(peer, tuple):
         return b""
     address = ip_address(peer[0])

@@ -18,6 +18,7 @@ TYPES: Final[Mapping[str, tuple[type, ...]]] = {
 }
 MAX_STRING_LENGTH: Final = 1024  # characters
 MAX_NUMBER: Final = 2**63 - 1
+# "" is true, so that a parameter without a value, as in `?force`, turns the option on.
 BOOLEANS: Final = {"true": True, "1": True, "": True, "false": False, "0": False}
 
 
@@ -54,6 +55,7 @@ class Field:
 
     def checked(self, value: object) -> object:
         """Return the value, with unprintable characters escaped. Raises ApiError."""
+        # In Python a bool is also an int, so the second test keeps `true` from passing as a number.
         if not isinstance(value, TYPES[self.type]) or isinstance(value, bool) != (self.type == "boolean"):
             raise self.error(f"must be a JSON {self.type}, not {json_type(value)}")
         if isinstance(value, str):
@@ -105,7 +107,7 @@ def json_type(value: object) -> str:
 
 
 def checked_body(fields: Sequence[Field], body: object) -> dict[str, Any]:
-    """Raises ApiError."""
+    """Return the values of a JSON body, with the defaults of absent fields. Raises ApiError."""
     if not isinstance(body, dict):
         raise bad_request("bad-body", f"the body must be a JSON object, not {json_type(body)}")
     known = {field.name: field for field in fields}
@@ -114,7 +116,7 @@ def checked_body(fields: Sequence[Field], body: object) -> dict[str, Any]:
 
 
 def checked_query(fields: Sequence[Field], query: Sequence[tuple[str, str]]) -> dict[str, Any]:
-    """Raises ApiError."""
+    """Return the values of a query string, with the defaults of absent fields. Raises ApiError."""
     known = {field.name: field for field in fields}
     check_known("parameter", [name for name, _ in query], known)
     values: dict[str, Any] = {}

@@ -1,8 +1,9 @@
 """Identify callers by their tokens, and slow down those that guess (RFC 6750, section 2.1).
 
 A valid token is accepted at once from every address, so no attacker can lock out its owner. Only the
-response to an unknown token is delayed. Meanwhile the connection counts as idle: `connection_limits` limits
-how many one address has, and aborts them when there is no room for another client.
+response to an unknown token is delayed, by `application`. During that delay the connection counts as idle. So
+`connection_limits` limits how many such connections one address has, and aborts them when there is no room
+for another client.
 """
 
 from __future__ import annotations
@@ -33,7 +34,11 @@ class UnknownToken(ApiError):
 
 
 class TokenAuthenticator:
-    """Logs the first unknown token at once and further ones once a minute, by peer address."""
+    """Identifies callers by their tokens.
+
+    It logs the first unknown token at once. Further ones are counted by peer address, and logged once a
+    minute.
+    """
 
     def __init__(self, tokens: Tokens, warn: LogFunction) -> None:
         self.tokens = tokens
@@ -74,7 +79,7 @@ class TokenAuthenticator:
         self._timer = asyncio.get_running_loop().call_later(REPORT_INTERVAL, self._report)
 
     def close(self) -> None:
-        """Report the tokens since the last report."""
+        """Log the unknown tokens that were counted since the last report, and stop the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._report()

@@ -15,7 +15,10 @@ Rows = Iterable[Mapping[str, Any]]
 
 
 async def encode_rows(head: Mapping[str, object], name: str, rows: Rows) -> list[bytes]:
-    """Return `{…head, "name": [rows]}` in chunks, with the former names of fields."""
+    """Return a JSON object in chunks: the fields of `head`, and `rows` as a list under the key `name`.
+
+    Fields that were renamed also appear under the names that earlier releases used.
+    """
     shape = aliases.LISTS.get(name, aliases.UNCHANGED)
     row_shape = shape.inner.get(name, aliases.UNCHANGED)
     start = encode_json(shape.with_former(head))[:-1]  # without the closing brace

@@ -51,7 +51,11 @@ class Lane:
         self._paused_until = -math.inf  # in the loop's time
 
     def charge(self, seconds: float) -> None:
-        """Account for `seconds` of CPU time by extending the pause. Earlier idle time shortens the pause."""
+        """Account for `seconds` of CPU time by extending the pause by `seconds / share`.
+
+        The pause may begin in the past, by as much idle time as the reserve allows. For example, with a share
+        of 0.1 and a reserve of 1 s, a lane that was idle for 10 s can use 1 s of CPU time without a pause.
+        """
         earliest = asyncio.get_running_loop().time() - self._reserve / self._pace.share
         self._paused_until = max(self._paused_until, earliest) + self._pace.after(seconds)
 
@@ -104,8 +108,9 @@ class Account:
     def pay_for(self, work: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
         """Await `work`, and charge the processor time of its own steps.
 
-        The time from its start to its end would include the checks that run meanwhile. A client that reads
-        slowly could then use up the share of all tokens."""
+        Charging the whole time from its start to its end would include the checks that run meanwhile. A
+        client that reads slowly could then use up the share of all tokens.
+        """
         # This loop does what `await work` would do, and measures each step between two suspensions.
         resume: Callable[[Any], Any] = work.send
         value: Any = None

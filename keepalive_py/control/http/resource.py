@@ -22,8 +22,11 @@ JSON_TYPE: Final = "application/json"
 
 @dataclass(slots=True)
 class Call:
-    """A request that was checked against its resource. The names in `header` are in lower case; `transport`
-    is None if the connection was closed."""
+    """A request that was checked against its resource.
+
+    `host` is the daemon. `path` has the parameters in the path. The names in `header` are in lower case.
+    `transport` is None if the connection was closed.
+    """
 
     host: Backend
     caller: Caller
@@ -76,11 +79,13 @@ class Resource:
     - `answer` describes the response, `type` is its media type, and `shape` the type of its JSON (see
       `shapes`).
     - `query` and `body` declare the fields of the request. If `body` is None, the request has no body.
+    - `errors` are the HTTP statuses that the handler can raise, for the OpenAPI document.
     - `instant`: the handler takes at most two milliseconds for any number of servers.
     - `fresh`: an operator gets no response that was computed before the request.
 
     Unless the resource is `instant`, responses to GET are shared between callers and rate-limited for readers
-    (see `response_cache`). Their handlers see only the scope of the caller.
+    (see `response_cache`). So the handler of such a resource does not see who the caller is, only to which
+    services the caller is limited.
     """
 
     method: str

@@ -1,12 +1,17 @@
 """Share the responses of the API between callers, and limit the processor time that readers use.
 
-Every GET goes through here unless its resource is `instant`. Requests that arrive while the same response is
-being computed share it. It is kept afterwards, for longer if it took longer. For readers one response is
-computed at a time, and each caller has a share of one processor: after a response that took t seconds, its
-next one starts t / `CALLER_SHARE` seconds later, apart from a small reserve. Operators never wait for
-readers.
+Every GET goes through here unless its resource is `instant`. A reader is any caller but an operator of the
+whole node.
 
-The rest of each request of a token is charged to the same shares, see `ResponseCache.account_of`.
+- Requests that arrive while the same response is being computed share it.
+- A response is cached afterwards, for longer if it took longer to compute.
+- For all readers together, one response is computed at a time.
+- Each reader has a share of one processor. After a response that took t seconds, its next one starts t /
+  `CALLER_SHARE` seconds later, apart from a small reserve.
+- Operators never wait for readers.
+
+These limits are `Lane` objects, which work like token buckets (`lanes`). The work of a request outside the
+computation, such as sending the response, is charged to the same shares: see `ResponseCache.account_of`.
 """
 
 from __future__ import annotations
@@ -29,7 +34,7 @@ __all__ = ["ResponseCache"]
 
 CALLER_SHARE: Final = 0.1  # of one processor, for the responses to one read-only token
 READERS_SHARE: Final = 0.25  # of one processor, for the responses to all readers
-REQUESTS_SHARE: Final = 0.15  # the part of that which the requests themselves may take
+REQUESTS_SHARE: Final = 0.15  # of one processor: the part of READERS_SHARE for work outside computations
 RESERVE: Final = 1.0  # seconds of processor time that can be saved up
 REQUESTS_RESERVE: Final = 0.25  # the same for the requests themselves
 MIN_COST: Final = 0.002  # seconds of processor time below which a response is not kept
@@ -63,9 +68,11 @@ class ResponseCache:
     async def get(
         self, key: Hashable, caller: Caller, compute: Compute, *, fresh: bool = False
     ) -> RawResponse:
-        """Return the response for `key`, from `compute` if there is none. With `fresh`, an operator gets one
-        that was started after this call. Raises ApiError if too many readers wait, and what `compute`
-        raises."""
+        """Return the cached response for `key`, or call `compute`.
+
+        With `fresh`, an operator gets a response whose computation started after this call. Raises ApiError
+        if the wait for the rate limit is too long, and whatever `compute` raises.
+        """
         after = self._started if fresh and caller.operates_node else 0
         entry = self._find(key, after)
         if entry is None:
@@ -74,16 +81,20 @@ class ResponseCache:
                     entry = await self._start_in_turn(key, caller, compute, after)
             except TimeoutError:
                 raise over_limit(caller) from None
+        # Unlike `await task`, this does not cancel the shared computation if this caller is cancelled.
         await asyncio.wait((entry.task,))
-        async with self._sending:  # a hundred responses in one iteration of the loop would delay checks
+        # Let the waiting callers continue one in each iteration of the loop. A hundred responses in one
+        # iteration would delay the checks.
+        async with self._sending:
             await asyncio.sleep(0)
         return entry.task.result()
 
     def account_of(self, caller: Caller) -> Account:
         """Return the account for the requests of a caller. Operators and callers without a token pay nothing.
 
-        Requests count towards the shares of the computed responses, but wait only for other requests. So an
-        expensive response delays neither a team's drain nor a response that is kept."""
+        A request is charged to the lanes of computed responses too, but waits only in the lanes of requests.
+        So an expensive computation delays neither a team's drain nor a response from the cache.
+        """
         if caller.operates_node or caller.role is Role.NOBODY:
             return Account(caller, (), ())
         own = self._lane(f"requests of {caller.name}", CALLER_SHARE, REQUESTS_RESERVE)
@@ -126,6 +137,7 @@ class ResponseCache:
         async with own.lock:
             if self._find(key, after) is None:
                 await own.wait_for_credit()
+            # The computation waits in `readers`, and is charged to both `readers` and `own`.
             return await self._start_next(readers, key, compute, after, readers, own)
 
     async def _start_next(
@@ -133,6 +145,7 @@ class ResponseCache:
     ) -> Entry:
         """Wait for credit in `lane`, and start the computation unless another request has started it."""
         async with lane.lock:
+            # Look twice: another request may start the same computation while this one waits.
             if self._find(key, after) is None:
                 await lane.wait_for_credit()
             entry = self._find(key, after)
@@ -151,9 +164,11 @@ class ResponseCache:
     async def _compute(
         self, key: Hashable, number: int, compute: Compute, charged: tuple[Lane, ...]
     ) -> RawResponse:
-        """Compute a response and charge its processor time. That is measured for the whole process, to
-        include threads; it also includes the checks that ran meanwhile, so readers slow down on a busy
-        processor."""
+        """Compute a response, charge its processor time to the lanes, and cache it.
+
+        The time is measured for the whole process, to include threads. It also includes the checks that ran
+        meanwhile, so readers slow down on a busy processor.
+        """
         began = self._processor_time()
         lifetime = 0.0
         try:
@@ -169,7 +184,9 @@ class ResponseCache:
             self._keep(key, lifetime)
 
     def _keep(self, key: Hashable, seconds: float) -> None:
-        """Keep the response of the current task, unless the cache was cleared since it started."""
+        """Cache the response of the current task for `seconds`, unless the cache was cleared since it
+        started.
+        """
         entry = self._entries.get(key)
         if entry is None or entry.task is not asyncio.current_task():
             return

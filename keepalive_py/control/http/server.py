@@ -19,8 +19,9 @@ from keepalive_py.control.http.errors import ApiError, ErrorFunction
 from keepalive_py.control.resources import RESOURCES as RESOURCES
 from keepalive_py.net import Endpoint, Family
 
-# Connections that the kernel accepts before the daemon does. Beyond it, clients try again after one and three
-# seconds, so a burst of silent connections delays the others. With a longer queue they would wait in it.
+# The queue of connections that the kernel has accepted and the daemon has not. When it is full, clients retry
+# after one and three seconds, so a burst of silent connections delays the others. With a longer queue they
+# would wait in the queue instead.
 BACKLOG: Final = 512
 KEEPALIVE_TIMEOUT: Final = 15.0  # seconds between two requests of a connection
 MAX_LINE_LENGTH: Final = 8190  # bytes of the request line, and of one header field
@@ -66,8 +67,9 @@ async def serve(application: HttpApplication, channel: socket.socket) -> Server:
     limiter = application.limiter
     limiter.create_protocol = runner.server
     try:
-        # asyncio calls accept() up to `backlog` times in a row. Without descriptors each call fails, is
-        # logged and retried a second later, which soon means thousands a second. So asyncio gets 1.
+        # asyncio calls accept() up to `backlog` times in a row. When no file descriptor is free, each call
+        # fails, is logged and is retried a second later, which soon means thousands of calls a second. So
+        # asyncio gets a backlog of 1, and the real length of the queue is set afterwards.
         listener = await asyncio.get_running_loop().create_server(
             lambda: Connection(limiter), sock=channel, backlog=1
         )

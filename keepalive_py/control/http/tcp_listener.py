@@ -1,7 +1,8 @@
 """The API on TCP, with TLS and tokens, as the configuration's `control` block says.
 
-Tokens and certificate are read again at each reload, also at a refused one. If either cannot be used, the
-listener continues with the previous one, so that an error at a reload locks no operator out.
+Tokens and certificate are read again at each reload, also at a refused one. If the new tokens or the new
+certificate cannot be used, the listener keeps the previous ones, so that an error at a reload locks no
+operator out.
 """
 
 from __future__ import annotations
@@ -71,8 +72,8 @@ class TcpListener:
         self.authenticator = TokenAuthenticator(Tokens([]), log.event)
         self.condition = Condition()
         self._lock = asyncio.Lock()
-        self._deferred = Deferred()
-        self._configured: TokensFile | None = None
+        self._deferred = Deferred()  # postpones the listener until the kernel has random numbers for OpenSSL
+        self._configured: TokensFile | None = None  # the tokens file as the last start or reload found it
 
     async def find_new_mistakes(self, block: ControlApi) -> list[str]:
         """Return why an edit of the tokens would not take effect. A file that was just as broken at the last
@@ -81,7 +82,8 @@ class TcpListener:
         if not file.mistake or file == self._configured:
             return []
         if file.is_missing and self.server is None:
-            return []  # no old token stays valid, and the reload itself names a missing file
+            # Nothing listens yet, so no old token stays valid. The reload's own checks report a missing file.
+            return []
         return [f"the tokens cannot be read, so a removed one would stay valid: {file.mistake}"]
 
     async def configure(self, block: ControlApi | None) -> None:
@@ -93,12 +95,17 @@ class TcpListener:
             await self._deferred.run(lambda: self._apply_with_retries(block))
 
     async def reread(self, block: ControlApi) -> None:
-        """Read tokens and certificate again. `find_new_mistakes` still reports a mistake in them as new."""
+        """Read tokens and certificate again, after a refused reload.
+
+        `_configured` is not updated, so `find_new_mistakes` still reports a mistake in the tokens as new.
+        """
         await self._deferred.run(lambda: self._apply_with_retries(block))
 
     async def _apply_with_retries(self, block: ControlApi) -> None:
         """Apply `block`. While that fails, `condition` reports a problem and retries."""
-        async with self._lock:  # a cancelled change could leave a socket open
+        # Cancel the earlier retries, but wait for a running attempt first: cancelling it could leave a socket
+        # open.
+        async with self._lock:
             await self.condition.pause()
         failure = Problem(
             "control_not_served", f"Cannot serve the control API on {block.listen}", remedy=REMEDY
@@ -135,6 +142,7 @@ class TcpListener:
             authenticator = TokenAuthenticator(tokens, log.event)
             api = Api(self.host, server.RESOURCES, authenticator.identify, self.internal_error)
             configure_limits(api.limiter, block, context)
+            # Open the new listener before closing the old one, so that a failure leaves the old one running.
             started = await server.serve_tcp(api, block.listen)
             await self._stop()
             self.server = started

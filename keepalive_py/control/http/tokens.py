@@ -58,8 +58,10 @@ class Tokens:
         self.tokens = tokens
 
     def find(self, text: str) -> Caller | None:
-        """Return the caller of a token. The time does not depend on which token matches, or how much of
-        it."""
+        """Return the caller of a token, or None.
+
+        The loop never ends early, so that its time does not reveal which token matches, or how much of it.
+        """
         digest = digest_of(text)
         caller: Caller | None = None
         for token in self.tokens:
@@ -135,6 +137,7 @@ def refuse_two_scopes(path: str, by_line: Mapping[int, Token]) -> None:
 
 def parse_token(path: str, number: int, words: list[str]) -> Token:
     """Raises BadTokens."""
+    # The loop raises at the first such character, if there is one.
     for _, character in misleading_characters(" ".join(words[1:])):
         raise BadTokens(f"{path}:{number}: remove the character {character}")
     services = None
@@ -146,7 +149,8 @@ def parse_token(path: str, number: int, words: list[str]) -> Token:
             f"only {SERVICES_PREFIX}NAME,NAME may follow"
         )
     name, role, token = words[:3]
-    if token.startswith(SERVICES_PREFIX):  # it would be a token that is easy to guess, and has no limit
+    # Otherwise `services=...` would be taken for the token, which would be easy to guess and have no limit.
+    if token.startswith(SERVICES_PREFIX):
         raise BadTokens(f"{path}:{number}: the token is missing before {SERVICES_PREFIX}")
     if role not in ROLES:
         raise BadTokens(f"{path}:{number}: `{role}` is not a role, use {' or '.join(ROLES)}")
@@ -157,7 +161,8 @@ def parse_services(path: str, number: int, words: list[str]) -> frozenset[str]:
     """Read `services=NAME,NAME`, with or without blanks at the commas. Raises BadTokens."""
     names = [name.strip() for name in " ".join(words).removeprefix(SERVICES_PREFIX).split(",")]
     for position, name in enumerate(names, 1):
-        if not NAME.fullmatch(name):  # it is not quoted, since it may be a token in the wrong place
+        # The message does not quote the word, because it may be a token in the wrong place.
+        if not NAME.fullmatch(name):
             raise BadTokens(
                 f"{path}:{number}: service {position} is not a name: use {NAME_RULE}; commas separate names"
             )

@@ -1,6 +1,7 @@
 """The control socket. It exists from the start of the daemon and is served from the first connection on.
 
-Until the daemon and aiohttp are ready for that, clients wait in the backlog of the socket.
+Until the daemon and aiohttp are ready for that, clients wait in the backlog of the socket. `host` is a
+callback that returns the daemon's side of the API (`Backend`).
 """
 
 from __future__ import annotations
@@ -78,7 +79,7 @@ class ControlSocket:
         self.server: Server | None = None
         self._inode: tuple[int, int] | None = None  # device and number of the file
         self._starting: asyncio.Task[None] | None = None
-        self._reading = False
+        self._reading = False  # whether the event loop watches the socket for the first client
         self._opening = Condition()  # creating the socket
         self._admitting = Condition()  # giving the group access
         self._serving = Condition()  # starting the HTTP server
@@ -90,7 +91,8 @@ class ControlSocket:
         self._opening.do(lambda: self._open(path), failure, f"Cannot create control socket {path}")
 
     def _open(self, path: str) -> None:
-        # Only test the disk in a thread: `listen` changes the umask, so it must not run later in one.
+        # First test in a thread that the disk answers. `listen` itself must run on the event loop: it changes
+        # the umask of the whole process, which a stalled thread could do at any later time.
         disk.call(path, lambda: disk.touch(path))
         self.channel = listen(path)
         status = os.stat(path)
@@ -132,6 +134,7 @@ class ControlSocket:
             from keepalive_py.control.http.server import serve_unix
 
             self.server = await serve_unix(self.channel, host, self.internal_error)
+        # The daemon cannot answer now. Tell this client why, and try again with the next client.
         except KeepaliveError as error:
             if await refuse(self.channel, unavailable(str(error))):
                 self._wait_for_client()
@@ -139,7 +142,8 @@ class ControlSocket:
                 self._serve_later(str(error))
         except OSError as error:  # usually no file descriptors are left
             self._serve_later(error.strerror or str(error))
-        except Exception as error:  # the boundary: balancing does not need the API
+        # A bug here must not end the daemon, which balances without the API.
+        except Exception as error:
             self.internal_error("the control server", error)
             self._serve_later("internal error")
         else:
@@ -175,7 +179,9 @@ class ControlSocket:
 
 
 def is_present(path: str) -> bool:
-    """A socket on a disk that does not answer counts as present: it could not be created again either."""
+    """Return whether the socket's file exists. On a disk that does not answer it counts as present, because
+    it could not be created again either.
+    """
     try:
         return disk.call(path, lambda: os.path.lexists(path))
     except disk.DiskStalled:
@@ -200,7 +206,8 @@ async def refuse(channel: socket.socket, error: ApiError) -> bool:
         client.setblocking(False)
         async with asyncio.timeout(REFUSAL_TIMEOUT):
             await loop.sock_sendall(client, response.encode())
-            while await loop.sock_recv(client, 4096):  # closing before the request is read would reset it
+            # Read until the client closes. Closing with an unread request would reset the connection.
+            while await loop.sock_recv(client, 4096):
                 pass
     return True
 
@@ -230,6 +237,7 @@ def admit_group(path: str, name: str) -> None:
     except KeyError:
         raise KeepaliveError("there is no such group") from None
     directory = os.path.dirname(os.path.abspath(path))
+    # Open the directory to the group only if it has the mode that `make_directory` gives it.
     if stat.S_IMODE(os.stat(directory).st_mode) == PRIVATE_DIRECTORY:
         os.chown(directory, -1, number)
         os.chmod(directory, 0o710)

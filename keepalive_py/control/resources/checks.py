@@ -1,4 +1,4 @@
-"""`POST /v1/checks/run`."""
+"""`POST /v1/checks/run`: run the health checks of some servers at once."""
 
 from __future__ import annotations
 

@@ -56,6 +56,7 @@ def version_number(call: Call) -> int:
 async def content(call: Call) -> Response:
     number = version_number(call)
     file = decode_text(await call.host.cluster_versions().content(number))
+    # `redact` takes texts by their path. This one text needs no path.
     return {"version": number, "text": redact({"": file})[""]}
 
 

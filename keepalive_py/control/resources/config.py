@@ -1,4 +1,8 @@
-"""`/v1/config…`: the running configuration, the effect of a reload, saved configurations."""
+"""`/v1/config…`: the running configuration, the effect of a reload, saved configurations.
+
+A saved configuration is a generation. A hold keeps a start from running an edit that was damaged, undone or
+rolled back (`daemon.reload.holds`).
+"""
 
 from __future__ import annotations
 

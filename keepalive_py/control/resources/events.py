@@ -14,8 +14,8 @@ from keepalive_py.control.http.fields import Field
 from keepalive_py.control.http.resource import Call, RawResponse, Resource, Response, Stream
 
 KEEPALIVE_INTERVAL: Final = 15.0  # seconds without an event after which a comment is sent
-MAX_READERS: Final = 64
-RESERVED_READERS: Final = 16  # of them, for callers that are not limited to some services
+MAX_READERS: Final = 64  # streams at a time
+RESERVED_READERS: Final = 16  # of these streams are kept free for callers without a limit to some services
 BATCH_SIZE: Final = 64  # entries encoded before other tasks run
 EVENT_STREAM: Final = "text/event-stream"
 
@@ -58,6 +58,7 @@ async def events(call: Call) -> Response:
 
 async def document(log: EventLog, entries: Sequence[Entry]) -> bytes:
     """Encode entries as one JSON object. It can have a megabyte, so its parts are copied only once."""
+    # A template for the start of an entry, in which `%d` takes the entry's number.
     head = b'{"id":"' + log.boot.encode() + b'-%d",'
     parts = [b'{"events":[']
     async for batch in batches(entries):
@@ -82,10 +83,13 @@ def select(entries: Iterable[Entry], kind: str, names: frozenset[str] | None = N
 async def stream(
     log: EventLog, number: int, kind: str, names: frozenset[str] | None = None
 ) -> AsyncGenerator[bytes, None]:
-    """Send the events after entry `number`. A client that is slower than the ring learns how many it
-    missed."""
+    """Yield the events after entry `number` as server-sent events, without end.
+
+    If the client is so slow that events have left the log's ring, it gets an event `lost` with their number.
+    """
     log.readers += 1
     try:
+        # This tells the client to reconnect after 2000 ms if the stream breaks.
         yield b"retry: 2000\n\n"
         while True:
             entries, missed = log.after(number)
@@ -96,6 +100,8 @@ async def stream(
             async for batch in batches(entries):
                 selected = select(batch, kind, names)
                 messages = [message(log.id_of(entry.number), entry.kind, entry.json) for entry in selected]
+                # A line that begins with a colon is a comment. It is sent if the filter has left nothing of
+                # the batch.
                 yield b"".join(messages) or b": \n\n"
             try:
                 await asyncio.wait_for(log.wait_after(number), KEEPALIVE_INTERVAL)

@@ -31,6 +31,8 @@ SHAPES: Final = {
 
 
 def listing(name: str, summary: str, answer: str, *query: Field, scope: Scope | None = None) -> Resource:
+    """Declare the resource `GET /v1/NAME` for one list."""
+
     async def handle(call: Call) -> Response:
         return RawResponse(await call.host.listing(name, call.query))
 

@@ -100,7 +100,8 @@ OVERRIDES: Final = (
         role=Role.READER,
         scope=Scope.SERVICES,
         shape=shapes.Overrides,
-        fresh=True,  # SNMP and the cluster change overrides without a request
+        # SNMP and the cluster change overrides without a request, which would clear the response cache.
+        fresh=True,
         handler=show,
     ),
     Resource(

@@ -47,7 +47,7 @@ async def caller(call: Call) -> Response:
 
 
 async def openapi(_call: Call) -> Response:
-    from keepalive_py.control.resources import RESOURCES  # which includes this one
+    from keepalive_py.control.resources import RESOURCES  # imported here, because it imports this module
 
     return document(RESOURCES)
 
