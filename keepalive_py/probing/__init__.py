@@ -22,14 +22,15 @@ probe needs no task, future, timer or log line.
     engine.attach(asyncio.get_running_loop())
     subscription = engine.add(check, report, first_in=1.0 + phase(identity, check.warmup))
 
-- `report(verdict, started, ended)` gets each verdict and returns the seconds until the next run, counted from
-  the end of this one (MISC_CHECK: from its start). Runs of a check never overlap.
-- Checks with the same `Checker.sharing_key` share a probe, which runs at the earliest due time. Subscriptions
-  that are due within a tenth of their interval get the verdict as well, a success within half of it.
-  `share=False` disables this.
-- Jobs beyond the limits wait in the order of their due times. `statistics.late` shows how long.
-- A round of the engine ends after 5 ms, whatever its checks cost, and the event loop does its other work.
-  Too many checks start late; retries and `repeat` go first.
+- `report(verdict, started, ended)` is the callback that gets each verdict. It returns the seconds until the
+  next run, counted from the end of this run (MISC_CHECK: from its start). Runs of a check never overlap.
+- Checks with the same `Checker.sharing_key` share one *job*, which runs when the first of them is due.
+  Another check gets the verdict as well if it is due within a tenth of its interval, or within half of its
+  interval if the verdict is a success. `share=False` disables sharing.
+- While the `Limits` on sockets or child processes are reached, jobs wait in the order of their due times.
+  `statistics.late` shows for how long.
+- The engine returns to the event loop after 5 ms, however much work is left. On an overloaded node, checks
+  therefore start late. Retries and the extra runs of `Engine.repeat` start before routine checks.
 - `on_error(reason, text)` gets errors of this host, each at most once a minute; the verdict is then Unknown.
   For a bug in a checker the text is its traceback.
 - `resolve(script)` returns the user of a script. Whether a script may run is decided by the caller.

@@ -2,9 +2,10 @@
 
 Checkers request these with the operation `Calculate`, so that they do not block the event loop.
 
-A calculation has a `penalty` if its check has exceeded its time limit before. It waits for all calculations
-without a penalty, and the thread pauses after it. So servers with costly pages take at most
-`PENALTY_CPU_SHARE` of one CPU together, and other checks wait for one such calculation at most.
+A calculation has a `penalty` if its check has exceeded its time limit before, or searches a very large page.
+It starts only when no calculation without a penalty is waiting. Afterwards, calculations with a penalty are
+paused for a while. So servers with costly pages take at most `PENALTY_CPU_SHARE` of one CPU together, and
+other checks wait for one such calculation at most.
 """
 
 from __future__ import annotations
@@ -32,7 +33,11 @@ MAX_WAITING: Final = 100  # calculations; each may hold a page of 1 MB
 
 
 class Calculation:
-    """A queued call. `on_result` gets its result or exception on the event loop; None: cancelled."""
+    """A queued call.
+
+    The callback `on_result` gets the result or the exception, on the event loop. The callback is None if the
+    calculation was cancelled. Calculations run in `order`: by penalty, and then first come, first served.
+    """
 
     __slots__ = ("on_result", "order", "request", "result")
 
@@ -65,7 +70,8 @@ class Calculator:
     def submit(self, request: Calculate, on_result: Callable[[Any], None]) -> Calculation:
         """Queue a calculation. Raises OSError if the thread cannot be started.
 
-        If too many wait, the last in order gets a LocalProbeError as its result.
+        If the queue is full, the calculation that would run last is dropped, with a LocalProbeError as
+        result.
         """
         if self._eventfd < 0:
             self._start()
@@ -123,6 +129,7 @@ class Calculator:
                 calculation.result = error
             now = time.monotonic()
             if calculation.request.penalty:
+                # With a share of 0.25, the pause is three times as long as the calculation.
                 pause_until = now + (now - began) * (1 / PENALTY_CPU_SHARE - 1)
             with self._changed:
                 self._finish(calculation)
@@ -135,7 +142,10 @@ class Calculator:
             os.eventfd_write(self._eventfd, 1)
 
     def _next(self, pause_until: float) -> Calculation | None:
-        """Wait for the next calculation. Returns None when the engine is closed."""
+        """Wait for the next calculation. Returns None when the engine is closed.
+
+        A calculation with a penalty does not start before `pause_until`. Cancelled calculations are dropped.
+        """
         with self._changed:
             while not self._closed:
                 while self._waiting and self._waiting[0].on_result is None:

@@ -6,10 +6,15 @@ reap the children of other libraries.
 Starting a child reads the script's file, and a file system can hang. So the start runs in a thread of
 `system.disk`. The event loop waits for that thread only briefly; then `LateStart` takes over.
 
-Python starts a child with vfork(2), which takes 0.2 ms. To change the user it would have to fork(2), which
-copies the page tables: 6 ms in a daemon of 150 MB, in which no probe runs. So chroot(1) of GNU coreutils
-changes the user and stays in `/`: setgroups(2), setgid(2), setuid(2), execvp(3). (setpriv(1) keeps
-capabilities until it has executed the program.) If chroot itself fails, the ended process still has its name.
+How a script gets its user:
+
+- Python starts a child with vfork(2), which takes 0.2 ms. To change the user it would have to fork(2), which
+  copies the page tables. That takes 6 ms in a daemon of 150 MB, and no check can run meanwhile.
+- So chroot(1) of GNU coreutils serves as a *wrapper* that changes the user. It keeps `/` as the root, and
+  calls setgroups(2), setgid(2), setuid(2) and execvp(3). setpriv(1) is not used, because it keeps its
+  capabilities until it has executed the program.
+- A script may exit with the same status as a failed wrapper. The process name tells them apart: if the script
+  was never executed, the ended process is still called `chroot`.
 """
 
 from __future__ import annotations
@@ -45,11 +50,12 @@ __all__ = ["Child", "Credentials", "Launcher", "Outcome", "Resolver", "Started",
 # Seconds from one step to the next after the timeout: SIGTERM, SIGKILL, and SIGKILL again.
 KILL_SEQUENCE: Final = (2.0, 2.0, 10.0)
 CLOSE_TIMEOUT: Final = 1.0  # seconds, after SIGTERM and after SIGKILL
-FREQUENT_TIME: Final = 0.5  # seconds in which a frequent program runs twice
+FREQUENT_TIME: Final = 0.5  # seconds; a program that is launched twice within this time counts as frequent
 SHELL: Final = "/bin/sh"
 USER_NEEDS: Final = "for which the daemon needs CAP_SETUID and CAP_SETGID"
 WRAPPER: Final = "chroot"
 WRAPPER_FAILED, CANNOT_EXECUTE, NOT_FOUND = 125, 126, 127  # exit statuses of chroot(1)
+# Errors of execve(2) that are caused by the script's file or arguments. All others are errors of this host.
 EXEC_ERRORS: Final = frozenset(
     (
         errno.ENOENT,
@@ -93,8 +99,11 @@ def by_account(script: Script) -> Credentials | None:
 
 @dataclass(frozen=True, slots=True)
 class Spawned:
-    """A new process. `target` is the script that it runs: the requested one, or the new target of its
-    link."""
+    """A new process.
+
+    `target` is the script that it runs. That is the requested script, unless the script is configured through
+    a symbolic link whose old target is gone: then it is the link's new target.
+    """
 
     process: Process
     target: Script
@@ -108,15 +117,16 @@ class Started(Protocol):
 
 
 class Launcher:
-    """Starts children. `running` are those that have not been reaped."""
+    """Starts children. `running` has the children that have not been reaped."""
 
     def __init__(self, reactor: Reactor, resolve: Resolver = by_account) -> None:
         self._reactor = reactor
         self._resolve = resolve
         self._environment = script_environment()
-        # Returns the script at the new target of its link, if it may run.
+        # A hook that `notify.launcher` sets. It resolves the symbolic link of a script again, and returns the
+        # script at the new target, or None if that may not run.
         self.follow_link: Callable[[Script], Script | None] = lambda script: None
-        self._recent: set[str] = set()  # programs that were launched
+        self._recent: set[str] = set()  # the programs launched in the period that ends at `_recent_until`
         self._recent_until = 0.0
         self.kill_sequence = KILL_SEQUENCE
         self.running: set[Child] = set()
@@ -139,7 +149,11 @@ class Launcher:
         late: LateStart | None = None
 
         def spawn() -> Spawned:
-            disk.touch(program)  # before Python 3.11.5, vfork(2) keeps all threads waiting
+            # Read the file first. Before Python 3.11.5, all threads wait during vfork(2), so a file system
+            # that hangs in execve(2) would freeze the daemon.
+            disk.touch(program)
+            # This closure runs in the disk thread. `late` is assigned below if the start is slow. When the
+            # caller has given up meanwhile, the script must not start any more.
             if late is not None and late.is_abandoned:
                 raise LocalProbeError(Reason.LOCAL_ERROR, f"reading {program} took too long")
             is_moved = script.link and not os.path.exists(program)
@@ -341,7 +355,11 @@ class Child:
             self.expire(self._reactor.clock())
 
     def expire(self, now: float) -> None:
-        """Send the next signal of the kill sequence."""
+        """Send the next signal of the kill sequence: first SIGTERM, then SIGKILL until the child ends.
+
+        A child that has survived the first SIGKILL counts as stuck. Its outcome is reported without waiting
+        for its end, which may never come.
+        """
         self._is_timed_out = True
         self.kill(signal.SIGTERM if self._kills == 0 else signal.SIGKILL)
         delays = self._launcher.kill_sequence
@@ -385,16 +403,20 @@ class Child:
         return ""
 
     def _reap(self) -> Outcome:
-        """Return how the child ended. `Popen.wait` would report success for a child that was reaped
-        elsewhere, or automatically because SIGCHLD is ignored."""
+        """Reap the child and return how it ended.
+
+        `Popen.wait` is not used: it would report success for a child that was reaped elsewhere, or
+        automatically because SIGCHLD is ignored.
+        """
         name = self._name_if_wrapper_failed()
         try:
-            # Not by pidfd, which waitid(2) knows from Linux 5.4. The ended child keeps its pid until it is
-            # reaped here. WNOHANG: if it was reaped elsewhere, another child may have got the pid.
+            # Wait by pid, because waitid(2) accepts a pidfd only from Linux 5.4. WNOHANG prevents a hang: if
+            # the child was reaped elsewhere, its pid may now belong to another child that is still running.
             result = os.waitid(os.P_PID, self._process.pid, os.WEXITED | os.WNOHANG)
         except ChildProcessError:
             result = None
         if result is None:
+            # The status is lost. Any `returncode` keeps `Popen` from waiting for this pid again.
             self._process.returncode = 0
             return local_error(errno.ECHILD, "exit status of a child")
         status = self._process.returncode = result.si_status
@@ -414,6 +436,7 @@ class Child:
         if name == WRAPPER and status == WRAPPER_FAILED:
             return LocalProbeError(Reason.LOCAL_ERROR, f"chroot could not change the user, {USER_NEEDS}")
         if status and self.link_target and not disk.call(program, partial(os.path.exists, program)):
-            # Its interpreter may not have found it, or the files beside it.
+            # The link's target was removed during the run. The interpreter may have failed to find the script
+            # or the files beside it, so the exit status says nothing about the server.
             return LocalProbeError(Reason.LOCAL_ERROR, f"{self.link_target} was removed while it ran")
         return Exit(status=status, timed_out=self._is_timed_out)

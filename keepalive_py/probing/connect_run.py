@@ -81,23 +81,25 @@ class ConnectRun:
             self._on_finished(verdict_type(error.reason, error.detail))
 
     def expire(self, now: float) -> None:
+        """Handle the timeout. getpeername(2) succeeds only on a connected socket."""
         assert self._socket is not None
         try:
             self._socket.getpeername()
         except OSError:
             is_full = OWN_DROPS.may_explain_timeout(self._request, self._socket.getsockname())
             verdict: Verdict = Unknown(Reason.LOCAL_ERROR, CONNTRACK_FULL) if is_full else TIMED_OUT
-        else:  # connected: the completion is still queued behind others
+        else:  # connected in time, but the ring has not delivered the completion yet
             verdict = PASSED
         self.abort()
         self._on_finished(verdict)
 
     def abort(self) -> None:
-        """End without a verdict."""
+        """End without a verdict. The ring closes the socket when the kernel has cancelled the connect."""
         self._wheel.take(self)
         if self._socket is not None:
             self._socket = None
             self._ring.cancel(self._chain)
 
     def endpoints(self) -> tuple[Endpoint | None, SockAddr]:
+        """Return the target and the local address of the socket, which is () between runs."""
         return self._request.target, () if self._socket is None else self._socket.getsockname()

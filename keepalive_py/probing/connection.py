@@ -28,12 +28,14 @@ DATAGRAM_EDGES: Final = select.EPOLLIN | select.EPOLLET  # a new socket has room
 
 
 class Connection:
-    """A TCP connection or a connected UDP socket. An operation that returns PENDING is to be repeated at
-    the next call of `on_progress`.
+    """A TCP connection or a connected UDP socket.
 
-    The socket is registered once, edge-triggered and for both directions, which saves all epoll_ctl(2)
-    but one. In return the object remembers the state that the kernel reported: `readable`, `writable`,
-    `closed` (by the peer, or by an error).
+    An operation that cannot finish yet returns PENDING. The callback `on_progress` is called at each event of
+    the socket, and the caller then repeats the operation.
+
+    The socket is registered once, edge-triggered and for both directions, which saves all epoll_ctl(2) calls
+    but one. The kernel then reports each change only once, so the object remembers the state: `readable`,
+    `writable`, and `closed` (by the peer, or by an error).
     """
 
     __slots__ = (
@@ -103,7 +105,7 @@ class Connection:
             self._reactor.epoll.modify(self._fd, select.EPOLLET if is_muted else edges)
 
     def wait(self) -> Any:
-        """Return PENDING. `on_ready` gets the next event."""
+        """Return PENDING. `RingConnection` overrides this to register its socket with epoll first."""
         return PENDING
 
     def finish_connect(self) -> Any:
@@ -116,10 +118,9 @@ class Connection:
         return self.flush() if self.unsent else None
 
     def time_to_connect(self) -> float | None:
-        """Return the seconds that a connect took whose completion is not reported yet; None if it is not
-        open.
+        """Return the seconds that the connect took, if its success is not reported yet. Otherwise None.
 
-        Only a `RingConnection` can be in that state.
+        That happens only to a `RingConnection`, whose first completion comes with the reply.
         """
         return None
 
@@ -134,7 +135,7 @@ class Connection:
         return self.flush()
 
     def flush(self) -> Any:
-        """Send the rest. An empty datagram is sent by `send` only."""
+        """Send what is left in `unsent`. It sends even if that is empty, so that a datagram can be empty."""
         while True:
             try:
                 sent = self._socket.send(self.unsent)
@@ -160,12 +161,19 @@ class Connection:
         except OSError as error:
             raise classify_errno(error.errno or 0, "receive") from None
         if self._is_stream and len(data) < self.limit:
-            self.readable = self.closed  # epoll(7): a short read has emptied the stream
+            # A short read has emptied the stream (epoll(7)), so the next recv(2) can be saved. But if the
+            # peer has closed, no further event will come, and the next call has to read the end of the
+            # stream.
+            self.readable = self.closed
         return data
 
 
 class RingConnection(Connection):
-    """A connection that io_uring opens. epoll takes over when more is needed than the first reply."""
+    """A connection that io_uring opens.
+
+    The ring connects, sends the request and waits for the reply, and then calls `on_completion` once. The
+    socket is registered with epoll only if a later operation has to wait.
+    """
 
     __slots__ = ("_chain", "_error", "_is_registered", "_started", "_unread")
 
@@ -174,10 +182,10 @@ class RingConnection(Connection):
     ) -> None:
         super().__init__(reactor, sock, kind, on_progress)
         self._chain = 0  # the ring's number for the pending operations; 0: none are pending
-        self._error = 0
+        self._error = 0  # the errno of the completion
         self._is_registered = False
-        self._started = 0.0
-        self._unread: bytes | None = None
+        self._started = 0.0  # when the connect began
+        self._unread: bytes | None = None  # a reply read by an `ExchangeRun`; `receive` returns it first
 
     def take_over(self, chain: int, started: float, reply: bytes | None) -> None:
         """Continue the request of an `ExchangeRun`.
@@ -209,7 +217,7 @@ class RingConnection(Connection):
         assert self._reactor.ring is not None
         self._started = self._reactor.clock()
         self._chain = self._reactor.ring.connect(self, self._socket, address, request)
-        self.readable = bool(request)
+        self.readable = bool(request)  # with a request, the completion means that the reply has arrived
         return PENDING
 
     def on_completion(self, number: int) -> None:
@@ -228,7 +236,8 @@ class RingConnection(Connection):
         state, milliseconds = TCP_INFO.unpack(info)
         if state == TCP_SYN_SENT:
             return None
-        # `milliseconds` have passed since the last ACK was received.
+        # `milliseconds` have passed since the last ACK was received. That ACK is taken as the end of the
+        # connect.
         return max(0.0, self._reactor.clock() - milliseconds / 1000 - self._started)
 
     def wait(self) -> Any:

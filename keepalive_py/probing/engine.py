@@ -42,10 +42,11 @@ __all__ = ["Engine", "OnError"]
 # Failures without a reply. Their detail cannot contain a secret that the server has echoed.
 WITHOUT_REPLY: Final = (Reason.REFUSED, *HOST_IS_GONE)
 ROUND_TIME: Final = 0.005  # s after which the other tasks of the event loop get their turn
-MAX_STARTS: Final = 64  # probes started in one cycle; the first of them waits 1 ms for the others
+MAX_STARTS: Final = 64  # probes started in one cycle; starting so many delays the first by about 1 ms
 CHILD_COST: Final = 64  # a child process counts as this many starts, because starting it takes long
-# Intervals of a second or more end at a multiple of 50 ms, and from two seconds on at one of 100 ms. With
-# 1,000 checks a second one wake-up of the process then serves 100 instead of 10, for a third less CPU time.
+# Due times are rounded, so that many checks share one wake-up of the process: to 50 ms for intervals of a
+# second or more, and to 100 ms from two seconds on. With 1,000 checks a second, a wake-up then serves 100
+# checks instead of 10, which saves a third of the CPU time.
 SHORT_STEP: Final = 0.050
 LONG_STEP: Final = 0.100
 ERROR_LOG_INTERVAL: Final = 60.0  # seconds
@@ -75,8 +76,9 @@ class ErrorReporter:
 class Engine:
     """Runs the checks. The docstring of the package has the contract.
 
-    `ring` opens TCP connections; None: epoll does. `ssl_files`: the client certificate of TLS probes without
-    one of their own. `after_round` is called when a batch of verdicts has been reported.
+    - `ring`: the io_uring that opens TCP connections. With None, epoll is used for everything.
+    - `ssl_files`: the default client certificate, for TLS checks that configure none.
+    - `after_round`: a callback at the end of each round, when a batch of verdicts has been reported.
     """
 
     def __init__(
@@ -98,7 +100,9 @@ class Engine:
         self.statistics = Statistics()
         self.ssl_files: SslFiles | None = None
         self.start_call: StartCall | None = None  # set by `python_checks`
-        # Gets the verdict of a check with a `service_path`, and when it started. Set by the relay.
+        # A hook that may replace the verdict of a check with a `service_path` (a check that goes to the
+        # virtual address of a DR or TUN server). `observer.relay` sets it, to discard a verdict whose packets
+        # have not taken that path.
         self.review: Callable[[Any, Verdict, float], Verdict] = lambda check, verdict, started: verdict
         self.after_round: Callable[[], None] = lambda: None
         self._registry = registry
@@ -106,7 +110,9 @@ class Engine:
         self._errors = ErrorReporter(on_error, clock)
         self.report_bug = self._errors.report_bug
         self._share = share
-        self._shared_jobs: dict[int, Job] = {}  # by the hash of their key, which itself can take 400 bytes
+        # The shared jobs by the hash of their sharing key. The key is not stored, since it can take 400
+        # bytes.
+        self._shared_jobs: dict[int, Job] = {}
         self._subscriptions: set[Subscription] = set()
         self._unfinished_cycle: Iterator[None] | None = None
 
@@ -132,6 +138,7 @@ class Engine:
         for subscription in list(self._subscriptions):
             self.remove(subscription)
         await self.launcher.close(self.run_once)
+        # Close only the cached properties that were used: reading the others would create them.
         for name in vars(self).keys() & {"pings", "half_open", "calculator"}:
             getattr(self, name).close()
         self.reactor.close()
@@ -141,7 +148,7 @@ class Engine:
     def add(self, check: CheckConfig, report: Report, *, first_in: float, owner: str = "") -> Subscription:
         """Run `check`, for the first time in `first_in` seconds. Raises KeyError for an unknown kind.
 
-        `owner` is the service among whose children the check counts."""
+        `owner` names the service against whose limit of child processes the check counts."""
         checker = self._registry[check.KIND]
         if checker.probe is None:
             raise ValueError(f"{check.KIND} has no probe")
@@ -196,15 +203,18 @@ class Engine:
     def repeat(self, subscription: Subscription, *, has_failed: bool) -> None:
         """Add an extra run of a check, ahead of routine checks.
 
-        If a run is in progress, the extra run follows only if that run fails. Otherwise it starts at once if
-        the last run `has_failed`. No verdict is lost, and a failure of the extra run does not delay the next
-        regular one.
+        - If a run is in progress, the extra run follows only if that run fails.
+        - If no run is in progress and the check `has_failed`, the extra run starts at once.
+        - Otherwise nothing happens.
+
+        No verdict is lost, and a failure of the extra run does not delay the next regular run.
         """
         job = subscription.job
         now = self.clock()
         if job is None or subscription.suspended:
             return
-        if job.running and subscription.due <= now:  # otherwise it runs for another subscription
+        # A shared job may be running for another subscription only. Then this subscription is not yet due.
+        if job.running and subscription.due <= now:
             subscription.due_after_failure = now
         elif has_failed:
             subscription.due_after_failure = min(subscription.due, subscription.due_after_failure)
@@ -230,7 +240,7 @@ class Engine:
         self._reschedule(job)
 
     def _reschedule(self, job: Job) -> None:
-        """Schedule a job that lost a subscription. Abort its probe if that was the last."""
+        """Schedule a job after a subscription was removed or suspended. Abort it if none is active."""
         if all(subscription.suspended for subscription in job.subscriptions):
             job.queued = False
             if job.running:
@@ -244,7 +254,7 @@ class Engine:
         job.schedule()
 
     def running_endpoints(self) -> list[tuple[Endpoint | None, SockAddr]]:
-        """Return target and local address of each running probe, () for one without a socket."""
+        """Return the target and local address of each running probe. Without a socket the address is ()."""
         jobs = {subscription.job for subscription in self._subscriptions}
         return [job.probe_run.endpoints() for job in jobs if job is not None and job.running]
 
@@ -262,7 +272,9 @@ class Engine:
             for _ in cycle:
                 if clock() >= ends:
                     self._unfinished_cycle = cycle
-                    self.reactor.cancel_timer()  # it would add a round to this iteration of the loop
+                    # `_set_timer` below sets a new timer. If the old timer is already due, it would start a
+                    # second round in this iteration of the event loop, before other tasks have run.
+                    self.reactor.cancel_timer()
                     break
             self.after_round()
         finally:  # an exception must not end all checks
@@ -271,9 +283,12 @@ class Engine:
     def _cycle(self) -> Iterator[None]:
         """Start some probes, and handle all events. Yields after each step.
 
-        Running probes advance in every cycle, and only MAX_STARTS join them. So on an overloaded node checks
-        start late, but do not take longer and longer. A deadline counts only when all replies that arrived
-        before it have been read, however long that takes."""
+        Running probes advance in every cycle, and only MAX_STARTS new probes join them. So on an overloaded
+        node checks start late, but do not take longer and longer.
+
+        If a deadline has passed, all events are handled first, however long that takes. Otherwise a check
+        could time out although its reply has arrived and only waits to be read.
+        """
         now = self.clock()
         deadline = self.reactor.wheel.next()
         if deadline is not None and deadline <= now + ROUNDING:
@@ -358,7 +373,9 @@ class Engine:
             self._queue.count_child(job, -1)
         self.reactor.timed_runs -= 1
 
-        # A failure that a pause of this node may have caused is repeated instead of reported: see `pauses`.
+        # If this process was paused during the run, the failure may not be the server's: see `pauses`. The
+        # run is then repeated instead of reported. After MAX_REPETITIONS the failure counts, unless the
+        # pauses took more than half of the run.
         if type(verdict) is Failed and self._is_due_to_pause(verdict, started):
             if job.repetitions < MAX_REPETITIONS:
                 self._repeat_after_pause(job)
@@ -373,6 +390,7 @@ class Engine:
 
         # Each subscription that accepts the verdict returns the delay until its next run.
         reports = 0
+        # Iterate over a copy: a callback may remove subscriptions.
         for subscription in job.subscriptions[:]:
             if subscription.job is not job or not subscription.accepts(verdict, started):
                 continue

@@ -1,7 +1,7 @@
 """Errors of system calls: caused by the peer or the path (the probe failed), or by this host (unknown).
 
-connect(2), socket(7), ip(7), tcp(7) and ipv6(7) list the numbers of each call. A full conntrack
-table is an error of this host without a number: see `own_drops`.
+connect(2), socket(7), ip(7), tcp(7) and ipv6(7) list the errors of each call. A full conntrack table is also
+an error of this host, but it causes a timeout instead of an errno: `own_drops` detects that.
 """
 
 from __future__ import annotations

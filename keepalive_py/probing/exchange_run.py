@@ -52,7 +52,7 @@ class ExchangeRun:
         self._family = int(opening.target.family)
         self._address = encode_sockaddr(sockaddr(opening.target, None))
         self._socket: SocketType | None = None
-        self._chain = 0
+        self._chain = 0  # the ring's number for the pending operations; 0: none are pending
         self.successor: ProbeRun | None = None
         self.slot = NOT_SCHEDULED
 
@@ -78,7 +78,7 @@ class ExchangeRun:
         if not number:
             try:
                 reply = sock.recv(exchange.LIMIT)
-            except BlockingIOError:  # a datagram with a wrong checksum
+            except BlockingIOError:  # poll(2) has reported a datagram whose checksum then proved wrong
                 pass
             except OSError as error:
                 number = error.errno or 0
@@ -86,6 +86,7 @@ class ExchangeRun:
                 verdict = exchange.recognize(reply)
                 if verdict is not None:
                     self._socket = None
+                    # The ring closes these sockets in a batch, which is cheaper.
                     self._ring.finished.append(sock)
                     return self._job.scheduler.on_finished(self._job, verdict)
         elif self._kind == socket.SOCK_DGRAM:
@@ -112,7 +113,8 @@ class ExchangeRun:
     def _start_over(self, sock: SocketType) -> None:
         """Repeat the run with the generator, after a datagram could not be sent.
 
-        The ring does not report whether connect or send has failed.
+        The ring does not report whether connect or send has failed, and a checker may treat the two
+        differently.
         """
         self._socket = None
         sock.close()

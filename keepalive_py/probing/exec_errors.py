@@ -1,4 +1,8 @@
-"""Why a script cannot be executed. execve(2) reports the error of an interpreter as that of the script."""
+"""Explains why a script cannot be executed.
+
+execve(2) reports an error of the interpreter as an error of the script. For example, a missing interpreter
+gives "No such file or directory" although the script exists. So the `#!` line is examined here.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from keepalive_py.printable import printable
 
 __all__ = ["cannot_execute"]
 
-MAX_LINE_BYTES: Final = 256  # that the kernel reads
+MAX_LINE_BYTES: Final = 256  # the kernel reads no more of the `#!` line
 
 
 def cannot_execute(program: str, number: int) -> ProbeFailed:

@@ -20,7 +20,7 @@ from keepalive_py.probing.reactor import NOT_SCHEDULED, Reactor
 __all__ = ["IcmpLimits"]
 
 REFILL_TIME: Final = 1.05  # s after an error, until the host can send the next
-MIN_ERRORS: Final = 4  # a host at its limit sends more errors than this within WINDOW
+MIN_ERRORS: Final = 4  # with fewer errors within WINDOW, a host does not count as exhausted
 WINDOW: Final = 7.0  # s
 MAX_ERRORS: Final = 1024  # remembered for a host
 PACED_TIME: Final = 60.0  # s for which checks are paced after a timeout at an exhausted host
@@ -55,7 +55,7 @@ class Host:
         self._reactor = reactor
         self._open_queue: dict[Turn, None] = {}
         self._closed_queue: dict[Turn, None] = {}  # checks of ports that were closed; they go last
-        self._paused_at = 0.0
+        self._paused_at = 0.0  # since when the queues have been waiting for the host; see MAX_PAUSE
 
     def is_exhausted(self, moment: float) -> bool:
         """Return whether the host had probably reached its limit of ICMP errors at `moment`."""
@@ -96,18 +96,22 @@ class IcmpLimits:
 
     def note_error(self, target: Endpoint, sent_at: float) -> None:
         """Record that the datagram sent at `sent_at` got an ICMP error."""
-        if target.address.is_loopback:  # it has no limit
+        if target.address.is_loopback:  # the kernel does not limit ICMP errors on loopback
             return
         host = self._hosts.pop(target.address, None) or Host(self._reactor)
         self._hosts[target.address] = host
         host.errors.append(sent_at)
         host.closed_ports.add(target.port)
+        # Each call drops at most one stale host, which keeps the table from growing.
         oldest = next(iter(self._hosts))
         if sent_at - self._hosts[oldest].errors[-1] > PACED_TIME:
             del self._hosts[oldest]
 
     def note_silence(self, target: Endpoint, sent_at: float) -> bool:
-        """Record a timeout, and return whether it shows that the port is open. If not, pace the host."""
+        """Record a timeout, and return whether it shows that the port is open.
+
+        It shows nothing if the host was exhausted. The checks of that host are then paced.
+        """
         host = self._hosts.get(target.address)
         if host is None:
             return True
@@ -118,6 +122,9 @@ class IcmpLimits:
         return True
 
     def queue(self, target: Endpoint, send: Callable[[], None]) -> Turn | None:
-        """Call `send` when the host can report an error again. Return None instead if there is no need."""
+        """Queue the callback `send` until the host can report an error again.
+
+        If the host is not paced, return None without calling `send`: the caller sends at once.
+        """
         host = self._hosts.get(target.address)
         return None if host is None else host.queue(target.port, send)

@@ -37,13 +37,15 @@ if TYPE_CHECKING:
 
 __all__ = ["Job", "Limits", "Report", "StartQueue", "Subscription", "has_same_source"]
 
-# A probe starts in the tick next to its due time, not after it: so the mean interval is the configured one.
+# A probe may start up to half a tick early. The timer wheel rounds up, so without this tolerance the mean
+# interval would be longer than the configured one.
 TICK_TOLERANCE: Final = TICK / 2
-# A subscription accepts a shared verdict that is early by this part of its interval.
+# A subscription accepts the verdict of a shared job that is early by up to this fraction of its interval.
+# With an interval of 10 s, a failure may be 1 s early and a success 5 s.
 EARLY_FRACTION: Final = 0.1
 EARLY_SUCCESS_FRACTION: Final = 0.5
 MAX_CHILDREN_FACTOR: Final = 4  # all services together have at most so many times `Limits.children`
-MIN_OVERDUE: Final = 1.0  # s
+MIN_OVERDUE: Final = 1.0  # s; the least delay that `Subscription.is_overdue` reports
 
 # (verdict, started, ended) -> seconds until the next run.
 Report = Callable[[Verdict, float, float], float]
@@ -52,7 +54,8 @@ Report = Callable[[Verdict, float, float], float]
 def has_same_source(one: CheckConfig, other: CheckConfig) -> bool:
     """Return whether two checks connect from the same source.
 
-    The identity of a check lacks parts of its source, and cannot be extended: the saved health depends on it.
+    Equal sharing keys do not prove that, because `CheckConfig.identity` lacks parts of the source. They
+    cannot be added there: the saved health state is matched by that identity after a restart.
     """
     if isinstance(one, NetworkCheckConfig) and isinstance(other, NetworkCheckConfig):
         return source_of(one) == source_of(other)
@@ -88,10 +91,11 @@ class Subscription:
         return not self.suspended and self.due <= started + TICK_TOLERANCE + early * self.delay
 
     def is_overdue(self, now: float) -> bool:
-        """Return whether a run that does not end has delayed the verdict by three intervals plus the timeout.
+        """Return whether a run is stuck, so that the last verdict is three intervals plus the timeout old.
 
-        That is only possible while the run waits for this node: socket operations and scripts have a
-        deadline.
+        `due` is one interval after the last verdict, which leaves two intervals to add. Only a run without a
+        deadline can be stuck, which means that it waits for this node. Socket operations and scripts end at
+        their timeout.
         """
         job = self.job
         if job is None or not job.running or job.checker.child or self.suspended:
@@ -110,7 +114,10 @@ class Job:
     - `is_retry`: the next run can confirm a failure, so it goes before routine checks.
     - `owner`: the service against whose limit the job's child process counts.
     - `memory`: the checker's state between runs.
-    - `path`: the `service_path` of the check. With one, `Engine.review` gets each verdict first.
+    - `path`: the `service_path` of the check, if it goes to the virtual address of a DR or TUN server. The
+      verdicts of such a check pass through `Engine.review`.
+    - `queued`: the job is due and waits in the `StartQueue`.
+    - `slot`: the job's position in `_wheel`, the timer wheel that it was last put into.
     """
 
     __slots__ = (
@@ -148,7 +155,7 @@ class Job:
         self.probe_run = self._create_run()
         self._wheel = scheduler.reactor.routine
         self.is_retry = False
-        self.repetitions = 0  # in a row, because this node was paused
+        self.repetitions = 0  # runs in a row that were repeated because this node was paused
         self.running = False
         self.queued = False
         self.due = NO_DEADLINE
@@ -176,7 +183,8 @@ class Job:
         if checker.memory is not None:
             self.memory = checker.memory(config)
         opening = checker.exchanges(config) if checker.exchanges else None
-        # An ExchangeRun encodes its address once, but the index of an interface can change.
+        # An ExchangeRun encodes its address only once. That rules out a source interface: the address may
+        # contain the interface's index, which changes when the interface is recreated.
         if ring is not None and opening and opening.source.interface is None:
             return ExchangeRun(self, ring, self.memory, opening)
         return ProbeRun(self.scheduler, on_finished)
@@ -199,7 +207,7 @@ class Job:
             run.begin(now)
 
     def schedule(self) -> None:
-        """Set the alarm for the earliest subscription, unless the probe is running or queued."""
+        """Put the job into a timer wheel for its earliest subscription, unless it is running or queued."""
         if self.running or self.queued:
             return
         due = NO_DEADLINE
@@ -212,6 +220,7 @@ class Job:
         if due != NO_DEADLINE:
             reactor = self.scheduler.reactor
             wheel = self._wheel = reactor.wheel if self.is_retry else reactor.routine
+            # No tolerance within a tick of the last start: the job could run again in the same tick.
             wheel.put(self, due - TICK_TOLERANCE if due > self.started + TICK else due)
 
 
@@ -242,9 +251,12 @@ class StartQueue:
 
     `has_jobs` is a cheap test. It can still be True for a while after the last job has left.
 
-    Each service has its own queue for child processes, and these queues are served in rotation. The services
-    share twice `Limits.children`, and a service may have only as many children as remain free. So a service
-    whose scripts hang leaves room for the others.
+    Each service has its own queue for child processes, and these queues are served in rotation. A service
+    whose scripts hang must leave room for the others. So all services share twice `Limits.children`, and a
+    service may start a child only while it has fewer children than there are free places.
+
+    For example, with a limit of 64 there are 128 places. One service can take 64. While it keeps them, a
+    second service can take 32, and a third 16.
     """
 
     def __init__(self, limits: Limits, statistics: Statistics) -> None:
@@ -253,7 +265,7 @@ class StartQueue:
         self._statistics = statistics
         self._with_socket: deque[Job] = deque()
         self._with_child: dict[str, deque[Job]] = {}  # by owner
-        self._children = Counter[str]()  # that run, by owner
+        self._children = Counter[str]()  # the number of running children, by owner
         self.has_jobs = False
 
     def count_child(self, job: Job, change: int) -> None:

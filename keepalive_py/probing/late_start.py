@@ -55,6 +55,7 @@ class LateStart:
 
     @property
     def is_starting(self) -> bool:
+        """Whether the process does not exist yet, and the caller still waits for it."""
         return self._child is None and self._on_exit is not None
 
     def cancel(self) -> None:
@@ -65,6 +66,7 @@ class LateStart:
             self._abandon()
 
     def kill(self, number: signal.Signals) -> None:
+        """Signal the child. If it has not started yet, give up the start and report it as killed."""
         if self._child is not None:
             self._child.kill(number)
         else:
@@ -94,8 +96,11 @@ class LateStart:
                 self._child.cancel()
 
     def _abandon(self) -> None:
-        """Give up the start. If the job has begun, polling continues: its process must be ended and
-        reaped."""
+        """Give up the start.
+
+        If the disk thread has already begun the job, polling continues: the job may still create a process,
+        which must then be ended and reaped.
+        """
         self.is_abandoned = True
         if self._job.withdraw():
             self._reactor.wheel.take(self)

@@ -13,9 +13,9 @@ __all__ = ["FREE_TIME", "SHARE", "SLICE_TIME", "TURN_TIME", "WAKEUP_COST", "Long
 
 TURN_TIME: Final = 0.001  # s for which a probe reads, before the others get their turn
 FREE_TIME: Final = 0.1  # s of turns after which a run is a long one
-SLICE_TIME: Final = 0.005  # s of turns between two rests of a long run
+SLICE_TIME: Final = 0.005  # s of reading between two rests of a long run
 SHARE: Final = 0.25  # of a processor, for all long runs together
-WAKEUP_COST: Final = 0.00005  # s that the event loop spends on a turn, about
+WAKEUP_COST: Final = 0.00005  # s; an estimate of the event loop's overhead for one turn
 
 
 class LongRuns:
@@ -30,8 +30,13 @@ class LongRuns:
         self._paused_until = 0.0
 
     def next_turn(self, cost: float, now: float) -> float:
-        """Account for a slice of `cost` seconds that has just ended, and return when its run may continue."""
-        # The slice was due when it began, or up to a tick of the timer wheel earlier.
+        """Account for a slice of `cost` seconds that has just ended, and return when its run may continue.
+
+        All long runs share one timeline, on which each slice reserves `cost / SHARE` seconds. A slice of 5 ms
+        reserves 20 ms, so a single long run rests for about 15 ms.
+        """
+        # The reservation counts from when the slice was due. The timer wheel may have begun the slice up to
+        # one tick late, and that delay has already been a rest.
         due = now - cost - self._tick
         self._paused_until = max(self._paused_until, due) + cost / SHARE
         return self._paused_until

@@ -1,9 +1,13 @@
 """Tells whether this node's own kernel has dropped the SYN of a health check.
 
-A check needs an entry of conntrack. If there is no room for one, the kernel drops the SYN silently, and the
-timeout says nothing about the server. Its verdict is then Unknown. This exemption must be narrow, or an
-overload of one service would keep the dead servers of all others in their pools. So it needs two facts: the
-kernel has dropped packets while the check waited, and conntrack cannot show that the check's SYN has left.
+Each connection of a check needs a conntrack entry. If the table is full, the kernel drops the SYN silently,
+and the timeout says nothing about the server. The verdict is then Unknown instead of Failed.
+
+This exemption must be narrow, or an overload of one service would keep the dead servers of all other services
+in their pools. So it applies only if both of these are true:
+
+- The kernel has dropped packets while the check waited.
+- conntrack has no entry which shows that the check's SYN has left.
 """
 
 from __future__ import annotations
@@ -43,10 +47,10 @@ class OwnDrops:
     """The drop counters of conntrack, for all checks. They are read once a second, and at a timeout."""
 
     def __init__(self) -> None:
-        self._without_entry = DropCounter()
-        self._without_port = DropCounter()
-        self._read_at = -math.inf
-        self._baseline_at = -math.inf
+        self._without_entry = DropCounter()  # packets dropped because the table was full
+        self._without_port = DropCounter()  # packets dropped because source NAT found no free port
+        self._read_at = -math.inf  # when the counters were last read
+        self._baseline_at = -math.inf  # when `before_connect` last tried to read them
 
     def before_connect(self) -> None:
         """Read the counters before a check begins. Otherwise drops from long ago would seem to be new."""
@@ -54,16 +58,19 @@ class OwnDrops:
         if now - self._baseline_at < BASELINE_AGE:
             return
         self._baseline_at = now
-        with contextlib.suppress(KeepaliveError, OSError):  # a timeout will meet the same error
-            if conntrack.read_number("count"):
+        # An error can be ignored here: `may_explain_timeout` meets it again and handles it.
+        with contextlib.suppress(KeepaliveError, OSError):
+            if conntrack.read_number("count"):  # an empty table means that conntrack is not in use
                 self._read_counters()
 
     def may_explain_timeout(self, request: Connect, local: SockAddr) -> bool:
         """Return whether the SYN of a request that has timed out may not have left. `local` is its source."""
-        # Only these checks can need a port of a local address.
+        # Only a check with a source address or a service path can compete for the ports of a local address.
         shares_ports = request.source.address is not None or request.source.path is not None
         try:
-            was_in_use = self._read_at > -math.inf  # then an empty table may just have been flushed
+            # An empty table normally means that conntrack is not in use, and so has dropped nothing. But if
+            # it was in use before, the table may just have been flushed.
+            was_in_use = self._read_at > -math.inf
             if not (was_in_use or conntrack.read_number("count")):
                 return False
             if not self._read_counters():
@@ -76,7 +83,7 @@ class OwnDrops:
             return is_conntrack_full()
 
     def _read_counters(self) -> bool:
-        """Return False if the kernel has none."""
+        """Update the counters, unless they are recent. Return False if the kernel does not provide them."""
         now = time.monotonic()
         if now - self._read_at < READING_AGE:
             return True
@@ -108,13 +115,15 @@ def _has_left(request: Connect, local: SockAddr) -> bool:
         return False
     if request.timeout < FIRST_RETRANSMISSION:
         return True
-    # The entry may be that of a repeated SYN which has only just found room. The kernel rounds the time down.
+    # The first SYN may have been dropped, and the entry be that of a retransmission which has only just left.
+    # So the entry must be at least a second old. Its age is the initial timeout minus `seconds_left`. The
+    # kernel rounds `seconds_left` down, so a difference of 1 can still mean a new entry.
     state, seconds_left = entry
     return state == "SYN_SENT" and conntrack.read_number("tcp_timeout_syn_sent") - seconds_left > 1
 
 
 def is_conntrack_full() -> bool:
-    """Return False also where connections are not tracked or the limit cannot be read."""
+    """Return whether the table is full. False if connections are not tracked or the limit cannot be read."""
     try:
         return 0 < conntrack.read_number("max") <= conntrack.read_number("count")
     except (OSError, ValueError):

@@ -1,8 +1,12 @@
 """Detects times in which this process did not run, so that health checks do not fail because of them.
 
-The engine discards a failure and repeats the run if the process was paused for a second during that run, or
-for half of the time before a timeout. From the third such failure in a row, a failure counts if the process
-was running for at least half of that run.
+A *pause* is a time in which the process got no CPU, for example because its virtual machine was suspended.
+The engine applies these rules to a run that has failed:
+
+- If pauses took a second or more of the run, the failure is discarded and the run is repeated.
+- The same applies to a timeout if pauses took more than half of the run.
+- After MAX_REPETITIONS repetitions in a row, the run is not repeated again. The failure then counts, unless
+  pauses took more than half of the run, in which case the verdict is Unknown.
 """
 
 from __future__ import annotations
@@ -34,9 +38,11 @@ class Pauses:
         self._pauses: deque[tuple[float, float]] = deque(maxlen=MAX_PAUSES)  # beginning and end
 
     def look(self, now: float) -> None:
-        """Note that the process runs. While a check runs, that has to happen at each HEARTBEAT.
+        """Note that the process is running now, and record a pause if the previous call was too long ago.
 
-        The sleep of an idle process looks like a pause too, but no run spans it."""
+        While a check runs, the engine calls this at least every HEARTBEAT. An idle engine does not, so its
+        sleep is recorded as a pause too. That is harmless, because no run overlaps that time.
+        """
         if self._looked_at is not None and now - self._looked_at > HEARTBEAT + MIN_PAUSE:
             self._pauses.append((self._looked_at + HEARTBEAT, now))
         self._looked_at = now
@@ -51,7 +57,9 @@ class Pauses:
     def dominate(self, started: float, now: float) -> bool:
         """Return whether pauses took more than half of a run.
 
-        Repeated failures are discarded only then, or a node that is often late would keep a dead server."""
+        After the repetitions are used up, a failure is discarded only in this case. Otherwise a node that is
+        often paused would keep a dead server in service.
+        """
         return self._lost_since(started) > (now - started) / 2
 
     def _lost_since(self, started: float) -> float:

@@ -55,7 +55,8 @@ CLOSE_NOTIFY_TIMEOUT: Final = 1.0  # seconds
 # What a run waits for. These words appear in the text of a timeout.
 CONNECTION: Final = "connection"
 REPLY: Final = "answer"
-FIRST_DATAGRAM: Final = "datagram"  # a REPLY whose request may still wait for ARP
+# The reply to a datagram that may still be queued on this host, waiting for ARP or neighbour discovery.
+FIRST_DATAGRAM: Final = "datagram"
 NEIGHBOUR_TIMEOUT: Final = 5.0  # seconds; by default the kernel gives up after three requests in 3 s
 
 
@@ -92,15 +93,22 @@ class ProbeRun:
     An operation returns either its result or PENDING. After PENDING, `_operation` is repeated whenever the
     connection has made progress, or a `Task` reports the result.
 
-    There are three times. `deadline` is the timeout of the present operation. `_end` limits the whole run.
-    `_alarm` is when the timer wheel calls `expire`, which may be before the deadline.
+    There are three times:
 
-    A *turn* is one uninterrupted period of reading. After TURN_TIME the run goes into the reactor's backlog,
-    so that other runs can proceed. Once its turns have taken FREE_TIME in all, it also *rests* after each
-    SLICE_TIME: its socket's events are muted until the time that `long_runs` gives it.
+    - `deadline` is the timeout of the present operation.
+    - `_end` limits the whole run.
+    - `_alarm` is when the timer wheel calls `expire`, which may be before the deadline.
+
+    A server that keeps sending must not starve the other checks, so reading is limited:
+
+    - A *turn* is one uninterrupted period of reading. After TURN_TIME the run goes into the reactor's
+      *backlog*, a queue of callbacks that run after the other events.
+    - Once its turns have taken FREE_TIME in all, the run also *rests* after each SLICE_TIME. The events of
+      its socket are muted until the time that `long_runs` gives it.
 
     The server is not to blame for the time in the backlog, at rest or in the queue of calculations, so that
-    time is added to `deadline` and `_end`. The run's own work counts, which ends an endless reply.
+    time is added to `deadline` and `_end`. The time spent on reading is not added, so an endless reply still
+    times out.
     """
 
     __slots__ = (
@@ -137,23 +145,25 @@ class ProbeRun:
         self.reactor = context.reactor
         self._on_finished = on_finished
         self.slot = NOT_SCHEDULED
-        self._waiting_since = 0.0  # in the backlog or at rest
+        self._waiting_since = 0.0  # when the run entered the backlog or began to rest
+        # The following fields survive `_reset`, so that the next run can reuse the address and the packet.
         self.family = 0
-        self.datagram_target: Endpoint | None = None
-        self.sent_at = 0.0  # of the last datagram
-        self.target: Endpoint | None = None
+        self.datagram_target: Endpoint | None = None  # the target, if the check uses UDP
+        self.sent_at = 0.0  # when the last datagram was sent
+        self.target: Endpoint | None = None  # the target for which `address` and `family` are cached
         self.opening: Connect | OpenDatagram | None = None  # the request that opened the last socket
-        self.address: SockAddr | bytes = ()  # as the type of connection needs it
-        self.prepared: HalfOpenCheck | PendingEcho | None = None  # the packet of the last run
+        self.address: SockAddr | bytes = ()  # a tuple for connect(2), or an encoded sockaddr for io_uring
+        self.prepared: HalfOpenCheck | PendingEcho | None = None  # the SYN or ping of the last run
         self._reset()
 
     def _reset(self) -> None:
+        """Clear the state of one run."""
         self._generator: Generator[Any, Any, Verdict] | None = None
         self.connection: Connection | TlsConnection | None = None
         self.task: Task | None = None
         self._operation: Callable[[], Any] | None = None
         self._awaited = ""
-        self._verdict: Verdict | None = None  # known, and TLS is being shut down
+        self._verdict: Verdict | None = None  # the final verdict, kept here while TLS is being shut down
         self.has_read = self._is_in_backlog = self._is_resting = False
         self._time_used = self._turn_began = 0.0
         self.deadline = self._end = self._alarm = NO_DEADLINE
@@ -167,8 +177,11 @@ class ProbeRun:
     def take_over(
         self, generator: Probe, connection: RingConnection, started: float, max_duration: float
     ) -> None:
-        """Continue an `ExchangeRun`, which has performed the operations before the first Receive. The
-        completion of `connection`, or `expire`, has to follow at once."""
+        """Continue an `ExchangeRun`, which has already opened the socket and submitted the request.
+
+        The generator is advanced past these operations. The caller must then at once call either
+        `connection.on_completion` or `expire`, because no alarm is set here.
+        """
         opening = next(generator)
         assert isinstance(opening, (Connect, OpenDatagram))
         self._generator = generator
@@ -193,7 +206,7 @@ class ProbeRun:
             self._close(generator)
 
     def endpoints(self) -> tuple[Endpoint | None, SockAddr]:
-        """Return the target of the last connection and the local address of the socket, () without one."""
+        """Return the target of the last connection and the local address, which is () without a socket."""
         return self.target, () if self.connection is None else self.connection.local_address()
 
     # The generator.
@@ -243,7 +256,11 @@ class ProbeRun:
             self.context.report_bug(error)
 
     def _finish(self, verdict: Verdict) -> None:
-        """Report the verdict. With `clean_close`, first shut TLS down, whose end leads here a second time."""
+        """Report the verdict.
+
+        With `clean_close`, the verdict is stored and TLS is shut down first. When the shutdown ends, `_run`
+        resumes the finished generator and so calls this method again, which reports the stored verdict.
+        """
         connection = self.connection
         if self._verdict is not None:  # the outcome of the TLS shutdown does not matter
             verdict = self._verdict
@@ -260,7 +277,9 @@ class ProbeRun:
             self.connection.close()
         if self.task is not None:
             self.task.cancel()
-        self.reactor.wheel.take(self)  # cheaper than a later alarm, when this object is out of the CPU cache
+        # Removing the alarm now is cheaper than letting it fire later, when this object has left the CPU
+        # cache.
+        self.reactor.wheel.take(self)
         self._reset()
 
     # Events and deadlines.
@@ -273,11 +292,13 @@ class ProbeRun:
         if self._time_used >= SLICE_TIME:
             self._take_measured_turn()
             return
-        # Most runs end here, and save the system calls that read the CPU time.
+        # Most runs are short, so their turns are timed by the wall clock. Reading the CPU time would cost
+        # system calls.
         self._repeat_operation()
         if self._operation is not None:
             elapsed = self.reactor.clock() - self._turn_began
-            self._time_used += min(elapsed, SLICE_TIME)  # the host may have interrupted the turn
+            # The wall clock also counts time in which the process was preempted, so limit what one turn adds.
+            self._time_used += min(elapsed, SLICE_TIME)
 
     def _take_measured_turn(self) -> None:
         """Add up the CPU time of the turns, and let a long run rest."""
@@ -296,7 +317,11 @@ class ProbeRun:
             self.reactor.wheel.put(self, self._alarm)
 
     def gives_way(self) -> bool:
-        """Return whether the turn is over. Then the pending operation is repeated after the other events."""
+        """Return whether the turn is over.
+
+        If so, the run is also put into the backlog, and the caller must return PENDING. The pending operation
+        is repeated after the other events.
+        """
         now = self.reactor.clock()
         if now - self._turn_began < TURN_TIME:
             return False
@@ -332,6 +357,7 @@ class ProbeRun:
             result = self._operation()
         except ProbeFailed as failure:
             self._operation = None
+            # A failed operation on a UDP socket means that an ICMP error has arrived.
             if self.datagram_target is not None:
                 self.context.icmp_limits.note_error(self.datagram_target, self.sent_at)
             self._run(self._generator.throw, failure)
@@ -383,13 +409,19 @@ class ProbeRun:
             self._run(self._generator.throw, failure_type(Reason.TIMEOUT, f"no {self._awaited} in time"))
 
     def _may_be_own_drop(self) -> bool:
-        if not isinstance(self.opening, Connect):  # a raw SYN that is dropped gets an error at once
+        """Return whether this host's conntrack may have dropped the SYN that has timed out."""
+        # A half-open check is exempt: if its raw SYN is dropped, sendto(2) fails at once.
+        if not isinstance(self.opening, Connect):
             return False
         _, local = self.endpoints()
         return OWN_DROPS.may_explain_timeout(self.opening, local)
 
     def _extend_for_reply(self) -> None:
-        """Give the reply its own timeout if the connection is open: io_uring reports both together."""
+        """At the timeout of the connect, extend the deadline if the connection is in fact open.
+
+        io_uring reports nothing until the reply arrives, so the run may already be waiting for the reply. The
+        reply gets a full timeout of its own, counted from the end of the connect.
+        """
         connection = self.connection
         if not isinstance(connection, Connection):
             return
@@ -416,7 +448,8 @@ class ProbeRun:
             self.limit_time(timeout)
         if self.deadline == NO_DEADLINE:
             raise LocalProbeError(Reason.BUG, "an operation without a time limit")
-        # An earlier alarm stays: most probes end before it.
+        # An earlier alarm is not moved: most probes end before it, and otherwise `expire` sets the next
+        # alarm.
         if self.deadline < self._alarm:
             self._set_alarm()
         return PENDING
@@ -478,6 +511,7 @@ def _start_tls(run: ProbeRun, request: StartTls) -> Any:
 
 
 def _send(run: ProbeRun, request: Send) -> Any:
+    """Send the data. With `awaits_turn`, `icmp_limits` may first delay it; that wait has no deadline."""
     if request.awaits_turn and run.datagram_target is not None:
         run.task = run.context.icmp_limits.queue(run.datagram_target, partial(_send_in_turn, run, request))
         if run.task is not None:
@@ -507,6 +541,7 @@ def _receive(run: ProbeRun, request: Receive) -> Any:
     assert connection is not None
     connection.limit = request.limit
     awaited = FIRST_DATAGRAM if request.awaits_neighbour else REPLY
+    # From the second read on, end the turn if it has lasted too long.
     if run.has_read and run.gives_way():
         return run.wait_for(awaited, request.timeout, connection.receive)
     run.has_read = True
@@ -554,11 +589,13 @@ def _request_with_option(run: ProbeRun, request: RequestWithTcpOption) -> Any:
 
 
 def _calculate(run: ProbeRun, request: Calculate) -> Any:
+    """Run the function in the calculator's thread, and add its time in the queue to the run's deadlines."""
     deadline = run.deadline
     queued_at = began = run.reactor.clock()
 
     def calculate() -> Any:
         nonlocal began
+        # This runs in the calculator's thread. `on_result` reads `began` afterwards, on the event loop.
         began = run.reactor.clock()
         return request.function()
 
@@ -584,7 +621,7 @@ def _run_script(run: ProbeRun, request: Run) -> Any:
 def _call(run: ProbeRun, request: Call) -> Any:
     if run.context.start_call is None:
         raise LocalProbeError(Reason.LOCAL_ERROR, "there is no worker for Python checks")
-    run.deadline = NO_DEADLINE
+    run.deadline = NO_DEADLINE  # the worker enforces the timeout
     run.task = run.context.start_call(request, run.on_result)
     return PENDING
 

@@ -45,6 +45,7 @@ class Wheel:
     def __init__(self, tick: float) -> None:
         self.tick = tick
         self._per_second = 1.0 / tick
+        # The entries by slot, which is their time in ticks. Each bucket is a dictionary used as a set.
         self._buckets: dict[int, dict[Entry, None]] = {}
         self._order: list[int] = []  # a heap of the keys of `_buckets`
 
@@ -165,7 +166,9 @@ class Reactor:
 
     def was_paused(self, started: float, *, is_timeout: bool) -> bool:
         """Return whether a pause of this node explains the failure of a timed run that has ended now."""
-        if self._loop is None:  # without a timer, each gap would look like a pause
+        # Without an event loop there is no heartbeat timer, so each gap between rounds would look like a
+        # pause.
+        if self._loop is None:
             return False
         return self.pauses.explain_failure(started, self.clock(), is_timeout=is_timeout)
 
@@ -180,7 +183,8 @@ class Reactor:
             yield from self.ring.dispatch()
         handlers = self.handlers
         ready = self.epoll.poll(0, len(handlers) + 1)  # one more for the ring's descriptor
-        # A descriptor may be closed, and its number reused, before its event has its turn.
+        # A handler may close another descriptor, and a new socket may reuse its number. So remember whose
+        # event each one is, and drop the event if that handler is no longer registered.
         batch = [(fd, handlers[fd], events) for fd, events in ready if fd in handlers]
         for fd, handler, events in batch:
             if handlers.get(fd) is handler:
@@ -188,7 +192,11 @@ class Reactor:
                 yield
 
     def set_timer(self, *, at_once: bool) -> None:
-        """Wake up for the first deadline of the wheels, or in the next iteration of the loop."""
+        """Set the loop's timer for the first deadline of the wheels, or an earlier heartbeat.
+
+        With `at_once` or a backlog, the timer fires in the next iteration of the loop. A timer that is
+        already set for an earlier time stays.
+        """
         if self._loop is None:
             return
         due = self.clock() if at_once or self.backlog else self.wheel.next()

@@ -6,9 +6,9 @@ connection. Each chain has a number, which is the `user_data` of its entries.
 
 SQ and CQ are the submission and the completion queue, and SQE and CQE their entries, as in io_uring(7).
 
-The sockets have ordinary descriptors. io_uring could also allocate its own (IOSQE_FIXED_FILE), which would
-save 5 µs more. But before Linux 6.13 it does not close them while an older entry waits, such as the one for a
-host that does not answer: real servers would keep finished connections open for seconds.
+The sockets have ordinary descriptors. io_uring's own descriptors (IOSQE_FIXED_FILE) would save 5 µs more. But
+before Linux 6.13, the kernel does not close such a descriptor while any older entry is pending, such as a
+connect to a host that does not answer. Real servers would then keep finished connections open for seconds.
 
 Standards: io_uring(7), io_uring_setup(2), io_uring_enter(2), linux/io_uring.h.
 """
@@ -66,7 +66,7 @@ SQES_OFFSET: Final = 0x10000000
 SQE: Final = Struct("=BBHiQQIIQ24x")  # opcode, flags, ioprio, fd, offset, address, length, options, user_data
 CHAIN: Final = Struct("=" + 3 * SQE.format[1:])  # three entries with a single call of `pack_into`
 CQE: Final = Struct("=QiI")  # user_data, result, flags
-COUNTER: Final = (1 << 32) - 1  # heads and tails are unsigned 32-bit numbers that wrap around
+COUNTER: Final = (1 << 32) - 1  # a mask: heads and tails are unsigned 32-bit numbers that wrap around
 # The queues need acquire and release barriers (io_uring(7)), which Python does not have. These processors
 # keep the order of loads, and of stores, without them. Arm, POWER and RISC-V do not.
 ORDERED_MACHINES: Final = frozenset({"x86_64", "i386", "i486", "i586", "i686", "s390x"})
@@ -103,7 +103,11 @@ def open_ring(engine: str, warn: Callable[[str], None]) -> Ring | None:
 
 
 class Ring:
-    """The queues of io_uring. Raises OSError if the kernel has none that suits, or forbids it."""
+    """The queues of io_uring. Raises OSError if io_uring is missing, too old or forbidden.
+
+    `connect` only queues a chain. `dispatch` submits the queued chains and calls the handlers of the
+    completed chains.
+    """
 
     def __init__(self) -> None:
         parameters = (ctypes.c_uint32 * PARAMETER_WORDS)()
@@ -135,8 +139,9 @@ class Ring:
         self._submitted = 0  # counts those that the kernel has taken
         self._number = 1  # of the next chain
         self._first_queued = 1  # the number of the first chain that is not submitted
-        # By user_data: who gets the completion, the memory that the kernel reads, the socket, and whether
-        # the chain only connects.
+        # The pending chains by number: (handler, memory, socket, whether the chain only connects). The
+        # handler is None after `cancel`. The memory has the address and the request. The kernel reads it
+        # later, so this reference must keep it alive.
         self._pending: dict[int, tuple[CompletionHandler | None, array[int], SocketType, bool]] = {}
 
     def close(self) -> None:
@@ -178,8 +183,9 @@ class Ring:
     def cancel(self, number: int) -> None:
         """End a chain without calling its handler, and close the socket.
 
-        The kernel looks up the descriptor at each entry of the chain, so it must stay open until the chain
-        has ended: another probe could get its number.
+        The socket is closed only when the chain has completed. The kernel looks up the descriptor anew for
+        each entry of the chain, so after an earlier close it could act on another probe's socket with that
+        number.
         """
         self.redirect(number, None)
         SQE.pack_into(self._entries, self._reserve(1), ASYNC_CANCEL, SKIP_SUCCESS, 0, -1, 0, number, 0, 0, 0)
@@ -187,10 +193,12 @@ class Ring:
 
     def _reserve(self, count: int) -> int:
         """Queue `count` adjacent entries, to be written by the caller. Returns their byte offset."""
+        # Twice `count` leaves room for the NOP entries that may be added below.
         if self._tail - self._submitted > ENTRIES - 2 * count:
             self.submit()
         index = self._tail & ENTRIES - 1
-        while index > ENTRIES - count:  # they would not be adjacent
+        # If the entries would wrap around the end of the queue, fill the rest of the queue with NOPs.
+        while index > ENTRIES - count:
             SQE.pack_into(self._entries, index * SQE.size, NOP, SKIP_SUCCESS, 0, -1, 0, 0, 0, 0, 0)
             self._tail += 1
             index = self._tail & ENTRIES - 1
@@ -212,7 +220,7 @@ class Ring:
         queued = self._tail - self._submitted
         if queued:
             self.submit()
-            if self._tail - self._submitted == queued:
+            if self._tail - self._submitted == queued:  # the kernel has taken none of them
                 self._drop_queued()
         while True:
             head = words[self._cq_head]
@@ -241,7 +249,8 @@ class Ring:
         """Pass the result of a chain to its handler, or close the socket if the chain was cancelled."""
         handler, _memory, sock, is_bare = self._pending.pop(number, NOT_PENDING)
         if handler is not None and sock is not None:
-            # Linux 6.12 completes a connect with 0 if an ICMP error arrives while it holds the socket's lock.
+            # Linux 6.12 reports success for a failed connect if an ICMP error arrives while it holds the
+            # socket's lock. A chain with a request notices that when it sends. A bare connect must ask.
             if not error and is_bare:
                 error = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
             handler.on_completion(error)

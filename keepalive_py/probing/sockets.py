@@ -29,7 +29,9 @@ __all__ = [
 FLAGS: Final = socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
 SO_SNDBUFFORCE: Final = 32  # asm-generic/socket.h
 SO_RCVBUFFORCE: Final = 33
-SHARED_BUFFER: Final = 64 << 20  # bytes; the kernel doubles it, which is 2 kB for each of 65,535 targets
+# The buffer limit of a shared socket, in bytes. The kernel doubles it, which gives 2 kB to each of 65,535
+# targets.
+SHARED_BUFFER: Final = 64 << 20
 IP_BIND_ADDRESS_NO_PORT: Final = 24  # linux/in.h; in Python's socket module from 3.12
 IP_RECVERR: Final[dict[int, tuple[int, int]]] = {  # level and option, by family
     socket.AF_INET: (socket.IPPROTO_IP, 11),
@@ -50,7 +52,10 @@ def sockaddr(target: Endpoint, interface: str | None) -> SockAddr:
 
 
 def index_of(interface: str | None) -> int:
-    """Return 0 for None. An interface that is created anew has another index. Raises LocalProbeError."""
+    """Return the index of an interface, or 0 for None. Raises LocalProbeError.
+
+    The index changes when the interface is deleted and recreated, so callers must not cache it.
+    """
     try:
         return 0 if interface is None else socket.if_nametoindex(interface)
     except OSError as error:
@@ -96,7 +101,7 @@ def open_socket(family: int, kind: int, source: Source, protocol: int = 0) -> So
 def open_probe_socket(family: int, kind: int, source: Source) -> SocketType:
     """Open a socket of TCP or UDP. Raises LocalProbeError."""
     sock = open_socket(family, kind, source)
-    if kind == socket.SOCK_DGRAM:  # without it the kernel hides "host unreachable" (udp(7))
+    if kind == socket.SOCK_DGRAM:  # without IP_RECVERR the kernel hides "host unreachable" (udp(7))
         sock.setsockopt(*IP_RECVERR[family], 1)
     return sock
 
@@ -120,7 +125,8 @@ def set_source(sock: SocketType, source: Source) -> None:
             if source.port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             elif sock.type == socket.SOCK_STREAM and not source.ticket and has_late_port():
-                # The port is chosen at connect(2), so that one port serves many targets.
+                # Let connect(2) choose the port, so that one port can serve many targets. A check with a
+                # ticket cannot do that, because the relay must be told the port before the SYN leaves.
                 sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)
             _bind(sock, source.address, source)
         if source.ticket and sock.type == socket.SOCK_STREAM:
@@ -134,6 +140,7 @@ def set_source(sock: SocketType, source: Source) -> None:
 
 
 def _bind(sock: SocketType, address: Address, source: Source) -> None:
+    """Bind to the source. If an optional address is missing on this host, leave the socket unbound."""
     try:
         sock.bind(sockaddr(Endpoint(address, source.port), source.interface))
     except OSError as error:
@@ -142,10 +149,15 @@ def _bind(sock: SocketType, address: Address, source: Source) -> None:
 
 
 def ask_for_relay(sock: SocketType, port: int, ticket: bytes) -> None:
-    """Send the ticket of a check with a `service_path` to the relay, for the next connection from `port`.
+    """Ask the relay to redirect the next connection from `port`, and mark the packets of `sock` for it.
 
-    The ticket reaches the relay through the same queue as the packets, and so before the SYN. That needs no
-    privilege. If it is lost, the relay notices."""
+    The *relay* (`observer.relay`) rewrites the packets of a check with a `service_path`, so that they reach
+    the virtual address of a DR or TUN server. The *ticket* tells it which path the connection is to take.
+
+    The ticket is sent as a datagram with the same SO_PRIORITY as the check's packets. So it reaches the relay
+    through the same queue, and before the SYN. That needs no privilege. Errors are ignored, because the relay
+    notices a check that has not passed through it.
+    """
     with suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM | FLAGS) as messenger:
         for sender in (sock, messenger):
             sender.setsockopt(socket.SOL_SOCKET, socket.SO_PRIORITY, RELAYED_PRIORITY)
@@ -156,7 +168,9 @@ def ask_for_relay(sock: SocketType, port: int, ticket: bytes) -> None:
 def has_late_port() -> bool:
     """Return whether the kernel knows IP_BIND_ADDRESS_NO_PORT (Linux 4.2). Raises OSError.
 
-    Without it bind(2) chooses the port, and a source address has some 28,000 connections at a time."""
+    Without that option, bind(2) chooses the port. That limits a source address to some 28,000 connections at
+    a time, over all targets.
+    """
     with socket.socket(socket.AF_INET, socket.SOCK_STREAM) as sock:
         try:
             sock.setsockopt(socket.IPPROTO_IP, IP_BIND_ADDRESS_NO_PORT, 1)

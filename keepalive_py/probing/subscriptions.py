@@ -25,8 +25,8 @@ from keepalive_py.text import encode_text
 __all__ = ["OnVerdict", "Probes", "phase"]
 
 START_DELAY: Final = 1.0  # seconds from a start or reload to the warmup (as in keepalived)
-JOIN_WARMUP: Final = 0.2  # seconds within which a server that joins a pool, or is down, has its new checks
-MIN_JOIN_INTERVAL: Final = 1.0  # seconds between two checks of such a server, while they fail
+JOIN_WARMUP: Final = 0.2  # seconds; the longest warmup of a joining server, or of an edited failing check
+MIN_JOIN_INTERVAL: Final = 1.0  # seconds; the shortest interval between failing checks of a joining server
 
 # (check, verdict, started, ended) -> seconds until the next run.
 OnVerdict = Callable[[CheckerState, Verdict, float, float], float]
@@ -46,7 +46,7 @@ class Probes:
         self.subscriptions: dict[CheckerState, Subscription] = {}
         self.remembered: dict[CheckerState, float] = {}
         self._departing: set[CheckerState] = set()  # the checks of servers that have left their pool
-        self._joined_at: dict[CheckerState, float] = {}  # of servers that have joined a pool, until they pass
+        self._joined_at: dict[CheckerState, float] = {}  # for the checks of joining servers: since when
 
     def configure(self, services: Iterable[ServiceState]) -> list[CheckerState]:
         """Subscribe to the checks of `services`; unchanged ones continue. Returns the checks without a
@@ -66,10 +66,12 @@ class Probes:
     ) -> None:
         subscription = self.subscriptions.get(checker)
         has_returned = self._note_departure(checker, server)
+        # `rs.source` is set for a server that comes from a pool.
         if has_returned or (subscription is None and server.rs.source and not checker.up):
             self._joined_at[checker] = self.engine.clock()
         if subscription is not None and has_returned:
-            # Its last verdict may be of the process before a restart, or of another pod with this address.
+            # Subscribe anew, so that the server is checked soon. Its last verdict may be about the server's
+            # process before a restart, or about another pod that had this address.
             self.engine.remove(subscription)
             subscription = None
         if subscription is None:
@@ -96,7 +98,7 @@ class Probes:
 
     def subscribe(self, checker: CheckerState, first_in: float) -> Subscription:
         on_verdict = self._on_verdict_of_joining if checker in self._joined_at else self.on_verdict
-        report = MethodType(on_verdict, checker)  # as `partial`, in a third of the memory
+        report = MethodType(on_verdict, checker)  # works like `partial`, in a third of the memory
         owner = ""
         if self.registry[checker.config.KIND].child and checker.server and checker.server.service:
             owner = vs_name(checker.server.service.vs)
@@ -105,9 +107,12 @@ class Probes:
     def _on_verdict_of_joining(
         self, checker: CheckerState, verdict: Verdict, started: float, ended: float
     ) -> float:
-        """Check a server that is not up yet at intervals that double, until they reach `delay_loop`.
+        """Report a verdict, and shorten the interval while a joining server is not up yet.
 
-        A server often registers a moment before it listens, and would then be unused for a whole interval."""
+        A server often registers a moment before it listens, and would then be unused for a whole interval.
+        The delay is the time since it joined, so the intervals double (1, 1, 2, 4 s) until they reach
+        `delay_loop`.
+        """
         delay = self.on_verdict(checker, verdict, started, ended)
         if checker.up and isinstance(verdict, Passed):
             self._joined_at.pop(checker, None)
@@ -129,6 +134,7 @@ class Probes:
             assert server.service is not None
             vs = server.service.vs
             identity = f"{vs_name(vs)} {rs_name(vs, server.rs.endpoint)} {index}"
+        # `replaces_failing`: the check replaces a failing one, and the server stays down until it has run.
         if checker in self._joined_at or checker.replaces_failing:
             return phase(identity, min(config.warmup, JOIN_WARMUP))
         return START_DELAY + phase(identity, config.warmup)
@@ -146,7 +152,10 @@ class Probes:
         ]
 
     def forget_removed(self, among: Iterable[CheckerState] | None = None) -> None:
-        """End the subscriptions of checks that a reload or a pool has removed, `among` these or all."""
+        """End the subscriptions of checks that a reload or a pool has removed.
+
+        `among` limits the search to these checks. With None, all subscriptions are examined.
+        """
         candidates = list(self.subscriptions) if among is None else among
         for checker in candidates:
             if checker.is_removed and checker in self.subscriptions:

@@ -25,7 +25,7 @@ __all__ = ["TlsConnection", "client_context", "forget_contexts"]
 
 OP_LEGACY_SERVER_CONNECT: Final = 0x4  # openssl/ssl.h; in Python's ssl module from 3.12
 CIPHERS: Final = "DEFAULT:@SECLEVEL=0"
-SYSTEM_AUTHORITIES: Final = "/etc/ssl"  # in problems; OpenSSL knows the real place
+SYSTEM_AUTHORITIES: Final = "/etc/ssl"  # only names the path in problem reports; OpenSSL knows the real one
 MAX_RECORD_SIZE: Final = 17 * 1024  # RFC 8446 5.2, with overhead
 
 
@@ -49,12 +49,14 @@ def client_context(
 
 
 def forget_contexts() -> None:
-    """Have the files read again: a certificate may have been renewed under its old name."""
+    """Clear the caches, so that the files are read again: a certificate may be renewed under its old name."""
     client_context.cache_clear()
     _load_context.cache_clear()
 
 
-@lru_cache(maxsize=64)  # a context that was loaded too late for one check serves the next
+# A second cache, below that of `client_context`. If the disk is slow, `client_context` raises and caches
+# nothing, but the load continues in the disk thread. The next check then finds the result here.
+@lru_cache(maxsize=64)
 def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -> ssl.SSLContext:
     files = files or SslFiles()
     disk.touch(authority, files.certificate, files.key)
@@ -62,7 +64,7 @@ def _load_context(files: SslFiles | None, verify: bool, authority: str | None) -
         paths = ssl.get_default_verify_paths()
         if paths.cafile is None and not (paths.capath and os.listdir(paths.capath)):
             raise LocalProbeError(Reason.LOCAL_ERROR, "this host has no CA certificates: set tls_ca")
-        authority = ""
+        authority = ""  # for `create_context`: trust the CA certificates of the system
     ciphers = "" if verify else CIPHERS
     password = files.password.text if files.password else ""
     try:
@@ -97,7 +99,9 @@ def _lenient(context: ssl.SSLContext) -> ssl.SSLContext:
 class TlsConnection:
     """The client side of TLS over a `Connection`, with the same operations.
 
-    It stops reading when `gives_way` returns True, because a server can send empty records without end.
+    The callback `gives_way` returns True when the run has read for long enough and other checks should
+    proceed. Reading then stops with PENDING. Without that, a server that sends empty records without end
+    would block the event loop.
     """
 
     __slots__ = ("_connection", "_gives_way", "_incoming", "_outgoing", "_tls", "clean_close", "limit")

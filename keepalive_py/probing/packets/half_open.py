@@ -62,10 +62,11 @@ class HalfOpenCheck:
     def __init__(self, syn_socket: SynSocket, request: SendSyn, on_result: OnResult) -> None:
         self._socket = syn_socket
         self._delay = 0.0  # until the next retransmission
-        self._ticket = request.source.ticket
+        self._ticket = request.source.ticket  # for a check of a virtual address: see `ask_for_relay`
         self.port = request.target.port
         self.address = sockaddr(Endpoint(request.target.address, 0), request.source.interface)
-        self.is_valid = request.source.interface is None  # its index changes when it is created anew
+        # A check with a source interface is never reused: the index changes if the interface is recreated.
+        self.is_valid = request.source.interface is None
         self.on_result = on_result
         self.sequence = secrets.randbits(32)
         self.slot = NOT_SCHEDULED
@@ -85,7 +86,7 @@ class HalfOpenCheck:
         self._socket.reactor.wheel.put(self, self._socket.reactor.clock() + FIRST_RETRY_DELAY)
 
     def send(self) -> None:
-        """Raises OSError."""
+        """Send the segment once. Raises OSError."""
         self._socket.raw.sendto(self._segment, self.address)
 
     def expire(self, now: float) -> None:
@@ -95,6 +96,7 @@ class HalfOpenCheck:
         self._socket.reactor.wheel.put(self, now + self._delay)
 
     def cancel(self) -> None:
+        """Stop waiting without an answer, as at the timeout. The next run needs a new check."""
         self.is_valid = False
         self.end()
 
@@ -112,6 +114,8 @@ class HalfOpenSockets:
 
     def prepare(self, request: SendSyn, on_result: OnResult) -> HalfOpenCheck:
         """Return a check on the socket for its source. Reopen that socket if its interface was recreated."""
+        # An optional source address may be missing on this host, so `local_address` finds the actual address.
+        # The ticket is left out of the key, because it belongs to one check and the socket is shared.
         bind_address = None if request.source.is_optional else request.source.address
         key = (replace(request.source, ticket=b""), bind_address or local_address(request))
         syn_socket = self._sockets.get(key)
@@ -144,6 +148,7 @@ class SynSocket:
             self.raw = open_socket(family, socket.SOCK_RAW, unbound_port, socket.IPPROTO_TCP)
         except LocalProbeError as error:
             self._port.close()
+            # An error without a more specific reason is taken for the missing permission for raw sockets.
             if error.reason is Reason.LOCAL_ERROR:
                 error = LocalProbeError(Reason.LOCAL_ERROR, NEEDS_CAPABILITY)
             raise error from None
@@ -169,6 +174,7 @@ class SynSocket:
                 self._on_segment(address[0], *ANSWER.unpack_from(packet))
 
     def _on_segment(self, address: str, port: int, acknowledged: int, flags: int) -> None:
+        # The answer acknowledges the sequence number of the SYN plus one.
         check = self.waiting.get((acknowledged - 1) & 0xFFFFFFFF)
         if check is None or port != check.port or address != check.address[0]:
             return

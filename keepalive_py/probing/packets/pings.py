@@ -31,13 +31,15 @@ __all__ = ["PendingEcho", "Pings"]
 MAX_PACKETS: Final = 64  # read for one event
 MAX_SEQUENCE: Final = 0xFFFF
 MAX_PACKET_SIZE: Final = 65535
-HEADERS_SIZE: Final = 68  # the longest header of IPv4, and that of ICMP
-# Source quench and redirect: the request was forwarded all the same (RFC 1122 section 3.2.2).
+HEADERS_SIZE: Final = 68  # bytes read of a reply: the longest IPv4 header and the ICMP header
+# ICMP types that do not fail a check: source quench and redirect. After them the request was forwarded all
+# the same (RFC 1122 section 3.2.2).
 ADVICE: Final = {Family.INET: (4, 5), Family.INET6: (137,)}
 PROTOCOL: Final = {Family.INET: socket.IPPROTO_ICMP, Family.INET6: socket.IPPROTO_ICMPV6}
 SO_EE_ORIGIN_LOCAL: Final = 1  # linux/errqueue.h
 EXTENDED_ERROR: Final = struct.Struct("=IBBBxII")  # struct sock_extended_err of linux/errqueue.h
-ICMP_FILTER: Final = (255, 1)  # SOL_RAW, linux/icmp.h: a mask of the types that are dropped
+# The level and option of setsockopt(2) for a mask of the ICMP types that a raw socket drops.
+ICMP_FILTER: Final = (255, 1)  # SOL_RAW; linux/icmp.h
 ICMP6_FILTER: Final = (socket.IPPROTO_ICMPV6, 1)
 
 OnResult = Callable[[float | ProbeFailed], None]
@@ -76,6 +78,7 @@ class Pings:
         self._sockets: dict[tuple[Family, Source], EchoSocket] = {}
 
     def prepare(self, request: Ping, on_result: OnResult) -> PendingEcho:
+        """Return a request on the socket for its source. Reopen the socket if its interface is new."""
         key = (family_of(request.target), request.source)
         if key in self._sockets and self._sockets[key].index != index_of(request.source.interface):
             self._sockets.pop(key).close()
@@ -121,7 +124,8 @@ class EchoSocket:
         try:
             self._socket.sendto(packet, address)
         except OSError:
-            # It may be the error of an earlier request, which is in the error queue as well.
+            # sendto(2) also fails with the pending ICMP error of an earlier request to any target. That error
+            # is in the error queue too, so drain the queue and retry once.
             self._read_errors()
             try:
                 self._socket.sendto(packet, address)
@@ -149,7 +153,7 @@ class EchoSocket:
             except BlockingIOError:
                 return
             except OSError:
-                continue  # an ICMP error, which is in the error queue together with its request
+                continue  # a pending ICMP error; `_read_errors` gets it from the error queue
             self._on_reply(packet, address[0])
 
     def _on_reply(self, packet: bytes, address: str) -> None:
@@ -177,6 +181,11 @@ class EchoSocket:
                     self._on_icmp_error(packet, content)
 
     def _on_icmp_error(self, packet: bytes, content: bytes) -> None:
+        """Fail the request that an entry of the error queue is about.
+
+        `packet` is our own request, as the error quotes it, and `content` is the struct sock_extended_err.
+        Errors of this host and about the path MTU (EMSGSIZE) do not show that the target is unreachable.
+        """
         number, origin, kind, *_ = EXTENDED_ERROR.unpack_from(content)
         quoted = parse_echo(self._family, packet)
         if (

@@ -49,7 +49,7 @@ class RawTcpProbe:
             self._port.source,
             request.target,
             request.option,
-            tuple(SegmentKind),
+            tuple(SegmentKind),  # every kind of segment carries the option
             secrets.randbits(32),
             reactor.clock(),
         )
