@@ -38,7 +38,10 @@ ON_DEMAND: Final = ("EXPECT_CHECK", "PYTHON_CHECK", "MYSQL_CHECK", "PGSQL_CHECK"
 
 
 class Registry(Mapping[str, Checker]):
-    """The checkers by kind. Each is imported at its first use: importing all takes a tenth of `-t`'s time."""
+    """The checkers by kind, each imported at its first use.
+
+    Importing all of them would take a tenth of the time of a configuration test (`-t`).
+    """
 
     def __init__(self) -> None:
         self._imported: dict[str, Checker] = {}

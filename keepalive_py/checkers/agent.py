@@ -74,7 +74,7 @@ class AgentCheck(NetworkCheckConfig):
         since="ours",
         doc="Count a missing or invalid reply of the agent as a failure.",
     )
-    server_weight: int = 1
+    server_weight: int = 1  # the real server's configured weight, to which percentages refer
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
@@ -91,7 +91,10 @@ class AgentCheck(NetworkCheckConfig):
         return replace(self, server_weight=weight)
 
     def carry_weight(self, former: CheckConfig, requested: int) -> int:
-        """Keep the agent's share of a weight that has changed, until the agent answers again."""
+        """Convert the weight that the agent has `requested`, after the configured weight has changed.
+
+        The percentage is kept until the agent answers again: 5 of a former weight of 10 becomes 20 of 40.
+        """
         assert isinstance(former, AgentCheck)
         if former.server_weight in (0, self.server_weight) or not requested:
             return requested
@@ -116,7 +119,7 @@ def agent_check(config: AgentCheck) -> Probe:
 
 
 def _read_line(config: AgentCheck) -> Generator[Operation, Any, str]:
-    """Return the agent's line, which may end with the connection."""
+    """Return the agent's line. The agent may end it by closing the connection instead of by a line feed."""
     yield connection(config)
     if config.send:
         yield Send(encode_text(config.send.replace("\\n", "\n")), config.connect_timeout)

@@ -55,7 +55,7 @@ class BfdCheck(CheckConfig):
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
-        draft.values["retry"] = 0  # the session has a detection multiplier of its own
+        draft.values["retry"] = 0  # BFD already waits for several lost packets before it reports `down`
         name = draft.values.get("name")
         if name is None:
             return draft.refuse("no-bfd-name", "BFD_CHECK has no name: the check is ignored")

@@ -38,10 +38,11 @@ from keepalive_py.health.verdict import PASSED, Failed, Passed, Reason
 from keepalive_py.wire.dns import Query, RecordType, encode_query, response_code
 
 MAX_REPLY_BYTES: Final = 4096
-IDENTIFIERS: Final = random.Random()  # os.urandom would cost each check a system call
+IDENTIFIERS: Final = random.Random()  # for query IDs; os.urandom would cost each check a system call
 READ: Final = Receive(MAX_REPLY_BYTES)
 TYPES: Final = {kind.name: kind for kind in RecordType}
-# keepalived logs the number of an errno and its text; ProbeFailed has only the text.
+# keepalived's log line has the number of an errno and its text. ProbeFailed has only the text, so the number
+# is looked up here.
 ERRNO_BY_TEXT: Final = {os.strerror(number): number for number in errno.errorcode}
 
 
@@ -93,10 +94,11 @@ class DnsCheck(NetworkCheckConfig):
 
 
 class NextQuery:
-    """The state of a DNS_CHECK between runs; it implements `Exchange`.
+    """The state of a DNS_CHECK between runs: the encoded query, which only needs a new identifier each time.
 
     `data` is the query of the next run, which begins with a random identifier of two bytes. `open` is the
-    operation that opens the socket.
+    operation that opens the socket. The class implements `operations.Exchange`, so that the engine can send
+    the query and `recognize` a good reply without running `dns_check`.
     """
 
     __slots__ = ("data", "open")
@@ -112,6 +114,7 @@ class NextQuery:
         self.data = IDENTIFIERS.getrandbits(16).to_bytes(2) + self.data[2:]
 
     def recognize(self, reply: bytes) -> Passed | None:
+        # None (not a reply to this query) and error codes are both left to `dns_check`.
         if response_code(reply, self.data[:2]) != 0:
             return None
         self.renew()
@@ -142,7 +145,7 @@ def dns_check(config: DnsCheck, memory: NextQuery) -> Probe:
 
 
 def _read_error(failed: ProbeFailed) -> str:
-    """Return the text of keepalived, as observed."""
+    """Return the text that keepalived logs for this error."""
     if failed.reason is Reason.TIMEOUT:
         return "read timeout from socket"
     return f"failed to read socket; errno {ERRNO_BY_TEXT.get(failed.detail, 0)} ({failed.detail})"

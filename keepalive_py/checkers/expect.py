@@ -35,7 +35,9 @@ from keepalive_py.text import decode_text, encode_text
 
 MAX_REPLY_BYTES: Final = 32768
 MAX_SHOWN: Final = 200  # characters of a wrong reply
-MIN_HIDDEN_WORD: Final = 4  # characters; shorter ones are tags and commands
+# Words of a `send` line with at least this many characters are hidden if a reply repeats them. Shorter words
+# are protocol tags and commands.
+MIN_HIDDEN_WORD: Final = 4
 REGEX_OPTIONS: Final = frozenset({"multiline"})
 
 
@@ -66,6 +68,8 @@ class ExpectCheck(TlsCheckConfig):
     EXAMPLE: ClassVar[str] = 'connect_port 143; expect "* OK"'
     GUIDE: ClassVar[str] = "[Send and expect](checks.md#send-and-expect)"
     SPEAKS: ClassVar[str] = "tcp"
+    # These four keywords all append to `steps`, which preserves their order. `on_finish` copies the result
+    # to `dialogue`.
     EXTRA_KEYWORDS: ClassVar = tuple(
         extra_keyword(
             name, kind, into="steps", repeated=True, secret=name == "send",
@@ -97,7 +101,10 @@ class ExpectCheck(TlsCheckConfig):
         return ((step.keyword, (step.value,)) for step in self.dialogue)
 
     def identity(self) -> tuple[object, ...]:
-        """Leave out what is sent: the saved state has a digest of the identity."""
+        """Return the identity without the `send` steps.
+
+        They may contain passwords, and a digest of the identity is written to the state file.
+        """
         return (
             *NetworkCheckConfig.identity(self),
             *(step for step in self.dialogue if step.keyword != "send"),
@@ -163,7 +170,7 @@ def _is_met(step: Step, reply: bytes) -> Generator[Operation, Any, bool]:
 
 
 def _shown(reply: bytes, config: ExpectCheck) -> str:
-    """Return the beginning of a reply, without what the server may repeat of a password."""
+    """Return the beginning of a reply for the log. Secrets that the server has echoed are hidden."""
     text = hide_in_reply(decode_text(reply), secrets_of(config), MIN_HIDDEN_WORD)
     return repr(text[:MAX_SHOWN]) if reply else "nothing"
 

@@ -47,7 +47,10 @@ MAX_LINE_LENGTH: Final = 256  # a number with more digits is out of range anyway
 
 @dataclass(frozen=True, slots=True)
 class SignedWeight(Kind):
-    """`NUMBER [reverse | noreverse]` as a pair of the number and `reverse` (None: not configured)."""
+    """The value type of `weight NUMBER [reverse | noreverse]`.
+
+    The value is a pair: the number, and True for `reverse`, False for `noreverse`, or None for neither.
+    """
 
     WORDS = 2
     name: str = "number [reverse | noreverse]"
@@ -57,6 +60,7 @@ class SignedWeight(Kind):
             raise MissingValue(line.keyword, "a weight")
         option = line.text(2)
         reverse = {"reverse": True, "noreverse": False}.get(option or "")
+        # If the number is invalid and a substitute is used for it, the substitute must become a pair too.
         with used_as(lambda weight: (weight, reverse)):
             weight = Integer(-MAX_NUMBER, MAX_NUMBER, lenient=True).read(line.words[1].text)
         if option not in (None, "reverse", "noreverse"):
@@ -161,7 +165,10 @@ def value_of(content: bytes) -> int:
 
 
 def misreading(content: bytes) -> str:
-    """Return why `value_of`, like keepalived, does not find the number that an editor shows, or ""."""
+    """Explain why `value_of` finds no number in a file that may seem to have one. Return "" if all is well.
+
+    Like keepalived, `value_of` reads such a file as 0. The text continues a sentence about the file.
+    """
     if encoding := wide_encoding(content):
         return f"is in {encoding}"
     if not content.strip() or NUMBER.match(content):
@@ -175,6 +182,7 @@ def file_verdict(check: FileCheck, value: int, server_weight: int) -> Verdict:
     """Return the verdict for a real server with the configured weight `server_weight`."""
     detail = f"{check.track_file} is {value}"
     if check.weight == 0:
+        # Any value but 0 is a fault. With `reverse`, only 0 is.
         fault = (value != 0) is not check.reverse
         return Failed(Reason.FAULT, detail) if fault else Passed(detail)
     change = value * check.weight * (-1 if check.reverse else 1)

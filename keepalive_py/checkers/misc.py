@@ -2,7 +2,7 @@
 
 With `misc_dynamic` the statuses 2..255 are a success too, with a weight of status - 2. A command that is
 killed or exceeds `misc_timeout` is a failure. If the command cannot be executed, the verdict is Unknown.
-As in keepalived, that verdict still ends the initial down state of `alpha`.
+As in keepalived, that verdict still ends the down state in which a check with `alpha` starts.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ class MiscCheck(CheckConfig):
         default=False,
         doc="An exit status of 2 or more is a success, and sets the weight to the status less 2.",
     )
-    service_delay_loop: float = 60.0
+    service_delay_loop: float = 60.0  # the virtual server's delay_loop: the timeout if `timeout` is 0
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
@@ -121,7 +121,10 @@ class MiscCheck(CheckConfig):
             yield "user", (self.script.user, self.script.group)
 
     def for_member(self, endpoint: Endpoint, weight: int) -> MiscCheck:
-        """All members have the same command, so only the environment can name the server."""
+        """Return the check for one member of a pool.
+
+        All members run the same command, so the environment tells the command which server to test.
+        """
         environment = (
             ("KEEPALIVE_SERVER_ADDRESS", str(endpoint.address)),
             ("KEEPALIVE_SERVER_PORT", str(endpoint.port)),
@@ -132,6 +135,7 @@ class MiscCheck(CheckConfig):
         return (self.KIND, self.dynamic, self.script.argv, self.script.user, self.script.group)
 
     def reload_identity(self) -> tuple[object, ...]:
+        """Return the identity with the configured path, so that a symbolic link may get a new target."""
         script = self.script
         path = script.link or script.argv[0]
         return (self.KIND, self.dynamic, (path, *script.argv[1:]), script.user, script.group)
@@ -141,7 +145,7 @@ class MiscCheck(CheckConfig):
 
 
 def _through_shell(script: Script) -> Script:
-    """Run a command that starts with `<` (can this file be opened?) in a shell."""
+    """Wrap a command such as `</path/file` in a shell. It tests whether the file can be opened."""
     if not script.argv[0].startswith("<"):
         return script
     return replace(script, argv=("/bin/sh", "-c", script.command))
@@ -159,7 +163,9 @@ def _with_account(draft: Draft, script: Script) -> Script:
         accounts.account(user, group)
     except LookupError:
         draft.report("unknown-account", f"`{name}` is not an account on this host", field="user")
-        draft.refused = True  # not `refuse`: the cause is this host, and the file is not damaged
+        # Drop the check without `draft.refuse`, which would count as a defect of the file. The cause is an
+        # account that this host lacks.
+        draft.refused = True
     return replace(script, user=user, group=group)
 
 
@@ -167,6 +173,7 @@ def misc_check(config: MiscCheck) -> Probe:
     try:
         result: Exit = yield Run(config.script, config.timeout or config.service_delay_loop)
     except ProbeFailed as failed:
+        # FAULT means that the command cannot be executed, which says nothing about the server.
         if failed.reason is not Reason.FAULT:
             raise
         return Unknown(Reason.LOCAL_ERROR, failed.detail, ends_alpha=True)

@@ -54,9 +54,10 @@ class SilenceInDoubt(ProbeFailed):
 class Source:
     """The local address, port, interface and mark of a probe: bindto, bind_port, bind_if and fwmark.
 
-    With `is_optional`, the kernel chooses the address while this host lacks the configured one. `path` is the
-    check's `service_path`. With a path, `ticket` is sent to the relay before each connection: see
-    `probing.sockets.ask_for_relay`.
+    - `is_optional`: while this host lacks the configured address, the kernel chooses another one.
+    - `path`: the check's `service_path`, if the check goes to the virtual address of a DR or TUN server.
+    - `ticket`: identifies that path to the relay (`observer.relay`), which rewrites the check's packets. It
+      is sent before each connection: see `probing.sockets.ask_for_relay`.
     """
 
     address: Address | None = None
@@ -103,9 +104,13 @@ class OpenDatagram:
 
 @dataclass(frozen=True, slots=True)
 class StartTls:
-    """Perform a TLS handshake on the open connection. `files`: client certificate; None: the engine's.
-    With `verify` the peer needs a certificate for `server_name` from a CA of `ca_file`, else of `files`, else
-    of the system. Result: None."""
+    """Perform a TLS handshake on the open connection. Result: None.
+
+    `files` has the client certificate. With None, the engine's default applies.
+
+    With `verify`, the peer needs a certificate for `server_name`. The trusted CAs come from the first of
+    these that is set: `ca_file`, the `ca` of `files`, the system.
+    """
 
     timeout: float = REMAINING
     server_name: str | None = None
@@ -119,7 +124,9 @@ class StartTls:
 class Send:
     """Send all of `data` (a datagram on a UDP socket). Result: None.
 
-    `awaits_turn`: after a `SilenceInDoubt` of the host, first wait until it can report a closed port."""
+    With `awaits_turn`, if the target host has recently caused a `SilenceInDoubt`, the datagram is delayed
+    until that host can send an ICMP error again.
+    """
 
     data: bytes
     timeout: float = REMAINING
@@ -131,8 +138,10 @@ class Receive:
     """Receive up to `limit` bytes, as soon as there are any; on a UDP socket one datagram. Result: bytes;
     b"" at the end of the stream, or for an empty datagram.
 
-    `awaits_neighbour`: if the request has not left this host at the timeout, wait for the result of ARP or
-    neighbour discovery. It is for checks that take silence for success, and can raise `SilenceInDoubt`."""
+    `awaits_neighbour` is for checks that take silence for success, and makes sure that the silence is the
+    server's. If the request has not left this host at the timeout, the engine waits for the result of ARP or
+    neighbour discovery. If the server's ICMP rate limit may have hidden an error, it raises `SilenceInDoubt`.
+    """
 
     limit: int
     timeout: float = REMAINING
@@ -252,17 +261,21 @@ class Exchange(Protocol):
 class Checker:
     """A kind of check: the name of its block, its config class and its generator.
 
-    `probe(config)`: the generator; None for event-driven kinds (FILE_CHECK, BFD_CHECK).
-    `sharing_key(config)`: checks of several real servers with the same key share one probe; it has to
-    contain every parameter of the probe. None: never shared.
-    `memory(config)`: creates the state between runs, such as the position in the list of urls; the
-    generator is then called as `probe(config, memory)`. The subscribers of a shared probe share it.
-    `at_most(config)`: maximum duration of a run in seconds, whatever the timeouts of its operations.
-    `only_connects(config)`: the operation of a probe that does nothing else, from any source; otherwise None.
-    The engine may perform it without the generator.
-    `exchanges(config)`: the first operation, without its data, if the memory is an `Exchange`; else None.
-    `child`: the probe is a child process. It has a limit separate from that of sockets, and the interval
-    counts from its start instead of its end (keepalived.conf(5), MISC_CHECK).
+    - `probe(config)`: the generator. It is None for the event-driven kinds, FILE_CHECK and BFD_CHECK.
+    - `sharing_key(config)`: checks of several real servers with the same key share one probe, so the key must
+      contain every parameter of the probe. If the field or the key is None, the check is never shared.
+    - `memory(config)`: creates the state between runs, such as the position in the list of urls. The
+      generator is then called as `probe(config, memory)`. Checks that share a probe also share this state.
+    - `at_most(config)`: the maximum duration of a run in seconds, whatever the timeouts of its operations.
+    - `child`: the probe is a child process. Children have a limit separate from that of sockets, and the
+      interval counts from the start of a run instead of its end (keepalived.conf(5), MISC_CHECK).
+
+    Two optional functions enable fast paths, on which the engine does not run the generator. Each returns
+    None for a check that cannot use its fast path.
+
+    - `only_connects(config)`: returns the `Connect` of a check that does nothing else and has no source.
+    - `exchanges(config)`: returns the operation that opens the socket, without data, for a check whose memory
+      is an `Exchange`.
     """
 
     kind: str

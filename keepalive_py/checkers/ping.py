@@ -43,6 +43,7 @@ class PingCheck(NetworkCheckConfig):
 
 
 def operation(config: PingCheck) -> Ping:
+    """Build the operation once. The engine keeps it as the check's `memory` and passes it to `ping_check`."""
     return Ping(config.target.address, config.connect_timeout, source=_source(config))
 
 

@@ -15,7 +15,7 @@ __all__ = ["proxy_keyword", "send_proxy_header"]
 
 
 def proxy_keyword() -> Any:
-    """Return the field, whose value is the version, or None."""
+    """Declare the keyword `proxy_protocol` as a dataclass field. Its value is 1, 2, or None for no header."""
     return keyword(
         "proxy_protocol",
         Choice({"v1": 1, "v2": 2}),

@@ -142,7 +142,7 @@ def _dialogue(helo_name: str) -> tuple[tuple[bytes, int, str], ...]:
 
 
 def _reply(reader: ReplyReader, timeout: float) -> Generator[Operation, Any, Reply | None]:
-    """Return the next reply; None: invalid. `timeout` applies to each read."""
+    """Return the next reply, or None if it is not valid SMTP. `timeout` applies to each read."""
     try:
         while (reply := reader.reply()) is None:
             data = yield Receive(CHUNK_SIZE, timeout)
@@ -160,7 +160,7 @@ def _failure(operation: str, direction: str, server: str, reason: Reason) -> Fai
 
 
 def _not_connected(reason: Reason, target: Endpoint) -> str:
-    """Return the text of keepalived, as observed."""
+    """Return the text that keepalived logs for this error."""
     if reason is Reason.UNREACHABLE:
         return f"Network unreachable for server {target.address}"
     what = "Connection timeout" if reason is Reason.TIMEOUT else "Could not connect"

@@ -45,6 +45,7 @@ class TcpCheck(NetworkCheckConfig):
 
 
 def operation(config: TcpCheck) -> Connect | SendSyn:
+    """Build the operation once. The engine keeps it as the check's `memory` and passes it to `tcp_check`."""
     if config.half_open:
         return SendSyn(config.target, config.connect_timeout, source_of(config))
     return connection(config)
@@ -58,6 +59,7 @@ def tcp_check(config: TcpCheck, connect: Connect | SendSyn) -> Probe:
 
 
 def only_connects(config: TcpCheck) -> Connect | None:
+    """Return the operation if the check qualifies for the engine's fast path, `probing.connect_run`."""
     is_plain = not config.half_open and not config.proxy_protocol and source_of(config) is ANYWHERE
     return connection(config) if is_plain else None
 

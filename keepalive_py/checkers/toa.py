@@ -112,7 +112,10 @@ def _request(config: ToaCheck) -> bytes:
 
 
 def _evaluate(reply: bytes, client: Address, config: ToaCheck) -> Verdict:
-    """Compare the addresses in the body. The status does not matter: an error page shows no address."""
+    """Pass if the body contains the address `client`.
+
+    The HTTP status is not checked, because an error page does not show that address and so fails anyway.
+    """
     head, _blank, body = reply.partition(b"\r\n\r\n")
     if not head.startswith(b"HTTP/"):
         return Failed(Reason.NO_DATA if not reply else Reason.BAD_ANSWER, "no HTTP response")

@@ -1,8 +1,10 @@
 """UDP_CHECK: a datagram causes no ICMP error, or gets the expected reply. keepalived.conf(5).
 
-Without `require_reply` the check passes with any reply, or after `connect_timeout` without one, if the
-datagram has left this host and the server could have sent an error. With it a reply is required, whose length
-and first bytes have to match. An empty datagram never matches a pattern (with keepalived it does).
+- Without `require_reply`, any reply passes. So does silence for `connect_timeout`, provided that the datagram
+  has left this host and that the server could have sent an ICMP error.
+- With `require_reply` and no pattern, any reply passes, and silence fails.
+- With a pattern, the length and the first bytes of the reply must match too. An empty datagram never matches
+  a pattern, although it does in keepalived.
 
 If the server's ICMP rate limit may have hidden an error (`SilenceInDoubt`), the datagram is sent again. After
 MAX_DATAGRAMS such timeouts the verdict is Unknown.
@@ -32,7 +34,7 @@ from keepalive_py.wire.padding import payload
 
 Pattern = tuple[bytes, bytes]  # bytes, and a mask of the bits to compare
 MAX_PAYLOAD_BYTES: Final = 65535
-MAX_DATAGRAMS: Final = 3  # of a run
+MAX_DATAGRAMS: Final = 3  # sent in one run
 IN_DOUBT: Final = Unknown(
     Reason.LOCAL_ERROR, "no reply, and other checks use up the ICMP errors of this host: set require_reply"
 )
@@ -84,8 +86,11 @@ def udp_check(config: UdpCheck) -> Probe:
     yield OpenDatagram(config.target, source_of(config))
     accepts_silence = config.require_reply is None
     for _ in range(MAX_DATAGRAMS):
+        # If silence passes, the engine must make sure that it is meaningful. The last argument asks for that:
+        # it is `awaits_turn` of Send and `awaits_neighbour` of Receive.
         yield Send(config.payload, config.connect_timeout, accepts_silence)
         try:
+            # One extra byte reveals a reply that is too long.
             reply = yield Receive(config.max_reply_length + 1, config.connect_timeout, accepts_silence)
         except SilenceInDoubt:
             continue
@@ -98,6 +103,7 @@ def udp_check(config: UdpCheck) -> Probe:
 
 
 def _evaluate(reply: bytes, config: UdpCheck) -> Verdict:
+    # `require_reply` without a pattern has empty bytes, and accepts any reply.
     if not config.require_reply or not config.require_reply[0]:
         return PASSED
     if not max(config.min_reply_length, 1) <= len(reply) <= config.max_reply_length:
@@ -108,7 +114,7 @@ def _evaluate(reply: bytes, config: UdpCheck) -> Verdict:
 
 
 def _matches(reply: bytes, pattern: Pattern) -> bool:
-    """Whether the bytes match, up to the end of the shorter one."""
+    """Return whether the reply matches the pattern. Only the length of the shorter of the two is compared."""
     return all(got & mask == want for got, want, mask in zip(reply, *pattern, strict=False))
 
 

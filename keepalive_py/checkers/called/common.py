@@ -35,7 +35,7 @@ class Option:
 
 @dataclass(frozen=True, slots=True)
 class RunsAs:
-    """The account of a worker. `is_strict`: it imports only files that root alone can change."""
+    """The account of a worker. With `is_strict`, the worker imports only files that root alone can change."""
 
     uid: int
     gid: int
@@ -50,7 +50,8 @@ class RunsAs:
 class Function:
     """The function that a check calls.
 
-    `name` is FILE:FUNCTION or MODULE:FUNCTION. A function that `is_ours` also gets a context for `tls`.
+    `name` is FILE:FUNCTION or MODULE:FUNCTION. `is_ours` marks a function of this package, as opposed to one
+    of the user. If `tls` is set, the worker passes the function an SSL context with these settings.
     """
 
     name: str
@@ -85,6 +86,7 @@ class CalledCheck(TlsCheckConfig):
         raise NotImplementedError
 
     def written_options(self) -> Iterator[Option]:
+        """Yield the options whose values are written in the configuration, as opposed to read from files."""
         raise NotImplementedError
 
     def option_files(self) -> tuple[Option, ...]:
@@ -95,7 +97,7 @@ class CalledCheck(TlsCheckConfig):
         return (*self.written_options(), *self.from_files)
 
     def identity(self) -> tuple[object, ...]:
-        """Leave out secrets: the saved state has a digest of the identity."""
+        """Return the identity without secret options, because a digest of it is written to the state file."""
         options = (option for option in self.written_options() if not isinstance(option.value, Secret))
         return (*NetworkCheckConfig.identity(self), self.function().name, *options)
 
@@ -125,11 +127,13 @@ class LoginCheck(CalledCheck):
             draft.report("conflict", "the check has password and password_file", "the file is used")
 
     def function(self) -> Function:
+        # The worker uses only the TLS settings of the handshake, and not its timeout.
         tls = replace(self.handshake(), timeout=0.0) if self.requires_tls else None
+        # Each module in `clients` has the name of the package extra that it needs.
         return Function(f"keepalive_py.python_checks.clients.{self.EXTRA}:check", is_ours=True, tls=tls)
 
     def written_options(self) -> Iterator[Option]:
-        """Yield the keywords of the subclasses that differ from their defaults."""
+        """Yield an option for each keyword that this class or a subclass adds, unless it has its default."""
         excluded = {declared.name for declared in keywords_of(CalledCheck)}
         excluded.add("password_file")
         for declared in keywords_of(type(self)):

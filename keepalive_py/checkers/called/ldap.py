@@ -27,6 +27,7 @@ class LdapCheck(LoginCheck):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         LoginCheck.on_finish(draft)
+        # Both or neither must be set, or the check would pass without testing the login.
         # Servers take a name without a password as an anonymous bind (RFC 4513 section 5.1.2).
         if bool(draft.values["username"]) != bool(draft.written.keys() & {"password", "password_file"}):
             summary = "LDAP_CHECK needs username and password together"

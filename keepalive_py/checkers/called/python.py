@@ -1,5 +1,7 @@
-"""PYTHON_CHECK: a Python function of the user decides whether the server is up. This file has its
-keywords."""
+"""The keywords of PYTHON_CHECK, in which a Python function of the user decides whether the server is up.
+
+The `python_checks` package calls the function in a worker process.
+"""
 
 from __future__ import annotations
 
@@ -28,6 +30,8 @@ LOOKS_SECRET: Final = re.compile(r"(?i)passw|secret|token")
 
 @dataclass(frozen=True, slots=True)
 class OptionLine(Kind):
+    """The value type of a line `KEYWORD NAME VALUE`, which is parsed into an `Option`."""
+
     IS_TEXT = True
     name: str = "name value"
     is_secret: bool = False

@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from keepalive_py.checkers.web.http import Sequence, Url
 
 WINDOW: Final = 1 << 20  # bytes of a body that are searched before more is read
-FREE_WINDOWS: Final = 4  # later windows get a penalty, like slow searches: together a quarter of a processor
-CONTEXT: Final = 4096  # bytes that stay in front of the next search, for assertions that look behind
+# From this many windows on, searches get a penalty, like slow searches. `probing.calculator` limits all
+# searches with a penalty to a quarter of a processor.
+FREE_WINDOWS: Final = 4
+CONTEXT: Final = 4096  # bytes kept before the start of the next search, for lookbehind assertions
 MAX_MATCH_LENGTH: Final = 16 << 20  # bytes
 # Short searches run in the event loop, others in the thread for calculations. Only small bodies count as
 # short: `regex` checks its timeout so rarely that on larger ones 1 ms can become 100 ms.
@@ -39,8 +41,10 @@ def _empty_digest() -> Any:
 class Body:
     """The parts of a response body that the criteria of a url need.
 
-    `kept` is the part that the regex has yet to search, from offset `first` to `last` in it. It is None when
-    the search has ended; `failure` is its result then."""
+    `kept` buffers the part of the body that the regex has yet to search. A match must begin between the
+    offsets `first` and `last` of that buffer. When the search has ended, `kept` is None and `failure` is the
+    result.
+    """
 
     __slots__ = ("_limit", "digest", "failure", "first", "kept", "last", "url", "windows")
 
@@ -51,8 +55,8 @@ class Body:
         self.first = url.regex_min_offset
         self.last = url.regex_max_offset
         self.failure: Failed | Unknown | None = None
-        self.windows = 0  # that were searched to their end
-        self._limit = WINDOW
+        self.windows = 0  # how many windows were searched without a decision
+        self._limit = WINDOW  # the length of `kept` at which the next search is due
 
     @property
     def is_needed(self) -> bool:
@@ -93,8 +97,9 @@ class Body:
 def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operation, Any, None]:
     """Search `body.kept`, and then either end the search or prepare the next window.
 
-    `is_whole`: the body is complete. The time limit applies to each search, so one server's response cannot
-    use up the time of others.
+    `is_whole` says that the body is complete. The time limit applies to each search, so one server's response
+    cannot use up the time of others. `memory.timeouts` counts this check's recent searches that took too
+    long. While it is not 0, the check does not search on the event loop, and its searches get a penalty.
     """
     url = body.url
     if body.kept is None or url.regex is None:
@@ -110,7 +115,7 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
         except TooSlow:
             found = None
     if found is None:
-        text = bytes(body.kept)  # `regex` releases the GIL only for what cannot change
+        text = bytes(body.kept)  # `regex` releases the GIL only for immutable text, so copy the bytearray
         run = partial(pattern.search, text, body.first, body.last, SEARCH_TIMEOUT, is_whole=is_whole)
         penalty = memory.timeouts + int(body.windows >= FREE_WINDOWS)
         try:
@@ -121,6 +126,7 @@ def search(body: Body, memory: Sequence, *, is_whole: bool) -> Generator[Operati
         return body.continue_at(found)
     memory.timeouts = 0
     detail = "the pattern was found" if found else "the pattern was not found"
+    # The check fails if the pattern is missing, or if it was found although `regex_no_match` is set.
     return body.end(Failed(Reason.REGEX, detail) if found is url.regex_no_match else None)
 
 

@@ -15,6 +15,7 @@ __all__ = ["header_keyword"]
 NAME: Final = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)  # RFC 9110 section 5.1
 CONTROL: Final = re.compile(r"[\x00-\x08\x0a-\x1f\x7f]")
 NO_BODY: Final = "another field: the length is that of `http_body`"
+# The headers that the check sets itself, each with the hint for the error message.
 RESERVED: Final[Mapping[str, str]] = {
     "host": "another field: `virtualhost` sets Host",
     "content-length": NO_BODY,
@@ -24,7 +25,10 @@ RESERVED: Final[Mapping[str, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class HeaderKind(Kind):
-    """`NAME VALUE`, `NAME: VALUE` or `"NAME: VALUE"`. The value is the line of the request."""
+    """The value type of `http_header`: `NAME VALUE`, `NAME: VALUE` or `"NAME: VALUE"`.
+
+    Each form is parsed into the header line "NAME: VALUE".
+    """
 
     IS_TEXT = True
     name: str = "name value"
@@ -43,7 +47,7 @@ class HeaderKind(Kind):
 
 
 def header_keyword(doc: str) -> Any:
-    """Return the field, whose value is a tuple of Secrets."""
+    """Declare the keyword `http_header` as a dataclass field. Its value is a tuple of Secrets."""
     return keyword(
         "http_header",
         HeaderKind(),

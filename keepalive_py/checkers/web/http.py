@@ -1,14 +1,17 @@
 """HTTP_GET: the responses for all urls meet their criteria. keepalived.conf(5).
 
-Each run requests one url; `Sequence` keeps the position between runs. The urls are requested in file
-order. A url that fails is repeated until it passes, then the sequence restarts; so a server with one
-url must pass twice to come back, as with keepalived 2.2.7. Each url but the last one of a sequence
-results in a `partial` verdict.
+Each run requests one url, in the order of the file; `Sequence` keeps the position between runs. A success is
+a `partial` verdict, which does not yet bring the server up, unless it completes the sequence.
+
+A url that fails is repeated until it passes, and then the sequence restarts. With the urls A and B, a failure
+of B leads to: B fails, B passes (partial), A passes (partial), B passes. So even a server with one url must
+pass twice to come back, as with keepalived 2.2.7.
 
 `connect_timeout` applies to the connection and to every read. A run may last `delay_loop` or three
 times `connect_timeout`, whichever is longer, which limits servers that send a byte now and then.
 
-Of a body that no digest or regex needs, MAX_UNUSED_BYTES are read; then the response counts as complete.
+If no digest or regex needs the body, at most MAX_UNUSED_BYTES of it are read. The response then counts as
+complete.
 """
 
 from __future__ import annotations
@@ -73,6 +76,7 @@ OFFSET: Final = Integer(0)
 METHODS: Final = ("GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 
 
+# keepalived's log text for each reason. " server NAME." is appended to it.
 FAILURES: Final[Mapping[Reason, str]] = {
     Reason.STATUS: "HTTP status code error to",
     Reason.DIGEST: "MD5 digest error to",
@@ -354,7 +358,8 @@ class Request:
         self.whole = _success(criterion(url), url.path, False)
 
 
-# These are the same for many servers. Shared, they take less memory and stay in the processor's cache.
+# The following objects are equal for many servers, so they are cached. Shared objects take less memory and
+# stay in the processor's cache.
 
 
 @lru_cache(maxsize=64)
@@ -369,7 +374,11 @@ def _success(criterion: str, path: str, is_partial: bool) -> Passed:
 
 @lru_cache(maxsize=1024)
 def _criteria(*_values: object) -> object:
-    """Return a key for these values that is faster to compare."""
+    """Return a token that stands for these values, and is faster to hash and compare than they are.
+
+    The cache returns the same object for equal arguments. After an eviction they get a new token, which only
+    means that fewer checks share entries of GOOD_REPLIES.
+    """
     return object()
 
 
@@ -392,6 +401,8 @@ class Sequence:
         self.timeouts = 0
 
     def recognize(self, reply: bytes) -> Passed | None:
+        """Pass a reply without parsing it, if an equivalent reply has passed. Otherwise return None."""
+        # After a search that took too long, take the full path: only a finished search resets `timeouts`.
         if self.timeouts or not GOOD_REPLIES.has(self.request.criteria, reply):
             return None
         return self.passed()
@@ -421,6 +432,7 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
     url = request.url
     try:
         if request.hello is None and not config.proxy_protocol:
+            # The request goes with the connect, so that io_uring can submit both together.
             yield connection(config, request.data)
         else:
             yield connection(config)
@@ -447,6 +459,7 @@ def http_get(config: HttpCheckConfig, memory: Sequence) -> Probe:
                 break
             received = yield request.next_read
             piece = reader.feed(received)
+        # A body that is shorter than its Content-Length is logged, but does not fail the check by itself.
         if reader.complete and reader.missing:
             yield Warn(config.target, f"{url.path} lacks {reader.missing} of its {reader.length} bytes")
         failed: Failed | Unknown | None = evaluate(url, reader, body)
@@ -470,7 +483,10 @@ def host_of(target: Endpoint) -> str:
 
 
 def evaluate(url: Url, reader: ResponseReader, body: Body | None) -> Failed | None:
-    """Compare data, status and digest with the url's criteria, in keepalived's order; the regex is last."""
+    """Return the first failure in keepalived's order: no response, wrong status, wrong digest.
+
+    The caller evaluates the regex afterwards.
+    """
     if reader.empty:
         return Failed(Reason.NO_DATA, "the connection was closed without a response")
     if reader.status is None and reader.has_too_many_headers:
@@ -505,7 +521,10 @@ def _wrong_digest(expected: bytes, digest: bytes) -> Failed | None:
 
 
 def sharing_key(config: HttpCheckConfig) -> object:
-    """Return None for several urls: subscribers of a shared probe would each get only some verdicts."""
+    """Return the key under which identical checks share their runs.
+
+    A check with several urls is never shared: each subscriber would get the verdicts of only some urls.
+    """
     if len(config.urls) != 1:
         return None
     request = (config.http_protocol, config.enable_sni, config.headers, config.proxy_protocol)
@@ -518,6 +537,7 @@ def at_most(config: HttpCheckConfig) -> float:
 
 
 def opening(config: HttpGet) -> Connect | None:
+    """Return the connect for the engine's fast path (`probing.exchange_run`), which sends no PROXY header."""
     return None if config.proxy_protocol else connection(config)
 
 

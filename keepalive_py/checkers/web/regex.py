@@ -7,10 +7,13 @@ Most patterns mean the same in both. Translated here: `(?<name>`, POSIX classes 
 `\h \H \v \N \R \z \Z \e \x{..}`, `\Q..\E`. With an unsupported feature (callouts, most verbs) the check
 always fails, as in keepalived with a pattern that PCRE2 refuses.
 
-Options: `caseless`, `dotall`, `multiline` and `extended` are flags of `regex`; `utf` matches characters
-instead of bytes and `ucp` gives classes their Unicode meaning; `firstline` and `dollar_endonly` are
-implemented here. Options in `NO_DIFFERENCE` affect only captures or the speed. `IGNORED` has no
-counterpart.
+Options:
+
+- `caseless`, `dotall`, `multiline` and `extended` are flags of `regex`.
+- `utf` matches characters instead of bytes, and `ucp` gives classes their Unicode meaning.
+- `firstline` and `dollar_endonly` are implemented here.
+- The options in `NO_DIFFERENCE` affect only captures or the speed, so they need no implementation.
+- The options in `IGNORED` have no counterpart in `regex`. They are accepted with a warning.
 """
 
 from __future__ import annotations
@@ -81,7 +84,8 @@ TOKEN: Final = re.compile(
     r"|.",
     re.DOTALL,
 )
-MAX_SIZE: Final = 200_000  # of a pattern with its repetitions written out, as `regex` compiles it
+# `regex` compiles a repetition such as `x{1000}` by writing it out. This limits the size of the result.
+MAX_SIZE: Final = 200_000
 # One item for `expanded_size`: a repetition {m,n} with m as group 1, a comment, a character class, an escape,
 # or any other character.
 ITEM: Final = r"(?s)\{\s*(\d[\d\s]*)(?:,[\d\s]*)?\}|\(\?#[^)]*\)|\[\^?\]?(?:\\.|[^]\\])*\]|\\.|."
@@ -107,9 +111,14 @@ class Pattern:
     def search(
         self, body: bytes | bytearray, first: int, last: int | None, timeout: float, *, is_whole: bool = True
     ) -> bool | int:
-        """Return whether a match starts at one of the byte offsets `first`..`last`. If `body` is only the
-        beginning and does not decide, return the offset from which to search when there is more. Raise
-        TooSlow after about `timeout` seconds of CPU time."""
+        """Search for a match that starts at one of the byte offsets `first` to `last`.
+
+        Returns True or False if that is decided. Without `is_whole`, `body` is only the beginning of the
+        text, and the rest may change the result. Then the offset is returned at which to search again with
+        more data.
+
+        Raises TooSlow after about `timeout` seconds of CPU time.
+        """
         text: Any = body
         start = first
         if self.characters:
@@ -128,14 +137,18 @@ class Pattern:
         offset = len(encode_text(text[:found])) if self.characters else found
         if last is not None and offset > last:
             return False
-        # `$` and `\b` would take the end of the text for that of the body.
+        # In an incomplete body, a match at the end is not certain: `$` and `\b` match there, but may not when
+        # more data follows. `$` also matches before a final line feed, hence the margin of one character.
         is_certain = is_whole or (match is not None and not match.partial and match.end() < len(text) - 1)
         return True if is_certain else max(first, int(offset))
 
     def _search_within(self, timeout: float, text: Any, start: int, *, is_partial: bool) -> Any:
-        """Raise TimeoutError. Depending on its version, `regex` counts the time of day or the CPU time of all
-        threads. A busy node must not blame a server for that, so a search that got less than half of its
-        time begins again with twice the limit."""
+        """Search with a limit of about `timeout` seconds of CPU time. Raises TimeoutError.
+
+        Depending on its version, `regex` measures wall-clock time or the CPU time of all threads. On a busy
+        node it therefore times out early, which is not the server's fault. So if this thread got less than
+        half of `timeout`, the search is retried with twice the limit, up to MAX_STRETCH times `timeout`.
+        """
         limit = timeout
         while True:
             began = time.thread_time()
@@ -180,7 +193,8 @@ def expanded_size(pattern: str) -> int:
         text = item[0]
         minimum = item[1]
         if minimum or text == "+":
-            # The loop for further repetitions has one more copy.
+            # `x{m,n}` compiles to m copies of x, and one more in the loop for further repetitions. That last
+            # copy was already counted when x was read.
             copies = int("".join(minimum.split())) if minimum else 1
             group_sizes[-1] += last_size * copies
             last_size *= copies + 1
@@ -199,7 +213,9 @@ def expanded_size(pattern: str) -> int:
 def translate(pattern: str, dollar_endonly: bool) -> str:
     """Convert the syntax of PCRE2 to that of `regex`."""
     parts: list[str] = []
-    members = -1  # parts of the open character class, without its bracket and `^`; -1: outside a class
+    # How many members the open character class has so far, not counting `[` and `^`; -1 outside a class. A
+    # `]` as the first member is a literal and does not close the class.
+    members = -1
     for token in TOKEN.finditer(pattern):
         text = token[0]
         if members < 0:

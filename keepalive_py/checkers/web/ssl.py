@@ -87,6 +87,7 @@ def sequence(config: SslGet) -> Sequence:
 
 
 def hello(config: SslGet, url: SslUrl) -> StartTls:
+    """Return the TLS handshake for one url. The url's `tls_compliant` overrides that of the check."""
     clean_close = config.tls_compliant if url.tls_compliant is None else url.tls_compliant
     if config.tls_verify:
         name = certified_name(config, url)
@@ -101,8 +102,10 @@ def certified_name(config: SslGet, url: SslUrl) -> str:
 
 
 def server_name(config: SslGet, url: SslUrl) -> str | None:
-    """Return the host name for SNI; None: send none. Unlike in keepalived it can be the virtualhost of the
-    real server."""
+    """Return the host name for SNI, or None to send no SNI.
+
+    Unlike in keepalived, the name can be the virtualhost that the check inherits from its real server.
+    """
     if config.sni_name is not None:
         return config.sni_name
     if not config.enable_sni:
@@ -112,6 +115,7 @@ def server_name(config: SslGet, url: SslUrl) -> str | None:
 
 
 def identical_ssl(config: SslGet) -> object:
+    """Return the sharing key: that of HTTP_GET and the TLS settings, or None for no sharing."""
     key = sharing_key(config)
     if key is None:
         return None
