@@ -1,6 +1,6 @@
 """The messages of AgentX (RFC 2741) that a subagent sends and receives. Pure.
 
-Both byte orders are read; ours is that of the network.
+The decoders accept both byte orders. The encoders always use network byte order.
 """
 
 from __future__ import annotations
@@ -69,6 +69,7 @@ class Error(enum.IntEnum):
     DUPLICATE_REGISTRATION = 263
 
 
+# The `struct` format of each numeric type.
 NUMBERS: Final[dict[int, str]] = {
     Type.INTEGER: "i", Type.COUNTER32: "I", Type.GAUGE: "I", Type.TIME_TICKS: "I", Type.COUNTER64: "Q",
 }  # fmt: skip
@@ -92,7 +93,7 @@ class Variable(NamedTuple):
 
 
 class Range(NamedTuple):
-    """The names from `start` to before `end`; () is no end."""
+    """A search range: the OIDs from `start` up to `end`, exclusive. An empty `end` means no limit."""
 
     start: Oid
     includes_start: bool
@@ -187,7 +188,7 @@ def encode_variables(variables: Iterable[Variable]) -> bytes:
 
 
 def _value(kind: int, value: Value) -> bytes:
-    """Counters wrap around, and other numbers stop at their limit (RFC 2578)."""
+    """Encode a value. A counter that is too large wraps around, and other numbers saturate (RFC 2578)."""
     if isinstance(value, int):
         if kind == Type.INTEGER:
             return struct.pack("!i", max(-(1 << 31), min(value, (1 << 31) - 1)))
@@ -200,7 +201,7 @@ def _value(kind: int, value: Value) -> bytes:
 
 
 def open_payload(timeout: int, description: str) -> bytes:
-    """`timeout`: seconds that the master waits for our answers."""
+    """Encode the payload of an Open PDU. The master agent will wait `timeout` seconds for our answers."""
     return struct.pack("!B3x", timeout) + encode_oid(()) + encode_string(description.encode())
 
 
@@ -209,6 +210,6 @@ def register_payload(subtree: Oid) -> bytes:
 
 
 def response(request: Header, variables: Iterable[Variable] = (), error: int = 0, index: int = 0) -> bytes:
-    """`index` is the position of the variable with the error, from 1."""
+    """Encode the Response PDU for a request. `index` is the position of the variable in error, from 1."""
     header = Header(Pdu.RESPONSE, NETWORK_ORDER, request.session, request.transaction, request.packet)
     return encode(header, struct.pack("!4xHH", error, index) + encode_variables(variables))

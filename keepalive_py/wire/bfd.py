@@ -77,8 +77,10 @@ TEXTS: Final = {
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Control:
-    """A control packet. `diagnostic` is the number in the packet, which `Diagnostic` may not have; intervals
-    are in microseconds."""
+    """A control packet. Intervals are in microseconds.
+
+    `diagnostic` is a plain number, because a peer may send a code that `Diagnostic` does not have.
+    """
 
     state: State
     my_discriminator: int
@@ -96,7 +98,7 @@ class Control:
 
 
 def encode(packet: Control) -> bytes:
-    """Return the mandatory section."""
+    """Encode the mandatory section, which is the whole packet if there is no authentication."""
     return PACKET.pack(
         VERSION << 5 | packet.diagnostic,
         packet.state << 6 | _flags(packet),

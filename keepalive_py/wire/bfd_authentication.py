@@ -42,9 +42,9 @@ class Section:
 def add_section(
     packet: bytes, method: Authentication, key_id: int, password: bytes, sequence: int = 0
 ) -> bytes:
-    """Return the packet that `wire.bfd.encode` made with its authentication section."""
+    """Append the authentication section to a packet from `wire.bfd.encode`, and return the result."""
     size = DIGEST_SIZES.get(method)
-    if size is None:
+    if size is None:  # a simple password, which is sent in clear text
         section = HEADER.pack(method, HEADER.size + len(password), key_id) + password
         return _with_length(packet, len(section)) + section
     length = SEQUENCED_HEADER.size + size
@@ -53,9 +53,10 @@ def add_section(
 
 
 def check_section(data: bytes, method: Authentication, passwords: Mapping[int, bytes]) -> Section:
-    """Return the section of a packet that proves one of the passwords, by key ID. Raises WireError.
+    """Authenticate a packet and return the values of its section. Raises WireError.
 
-    `data` has passed `wire.bfd.decode`. The caller checks the sequence number.
+    `passwords` has the valid passwords by key ID. `data` must already have passed `wire.bfd.decode`. The
+    caller checks the sequence number.
     """
     data = data[: data[LENGTH_OFFSET]]
     if len(data) < PACKET.size + HEADER.size:
@@ -66,7 +67,7 @@ def check_section(data: bytes, method: Authentication, passwords: Mapping[int, b
     password = passwords.get(key_id)
     if password is None:
         raise WireError("unknown key ID")
-    size = DIGEST_SIZES.get(method)
+    size = DIGEST_SIZES.get(method)  # None for a simple password
     expected = HEADER.size + len(password) if size is None else SEQUENCED_HEADER.size + size
     # The length of a simple password is in every packet, so comparing it need not take constant time.
     if length != expected or len(data) != PACKET.size + expected:
@@ -85,7 +86,7 @@ def check_section(data: bytes, method: Authentication, passwords: Mapping[int, b
 
 
 def _with_length(packet: bytes, more: int) -> bytes:
-    """Return the mandatory section with the A bit and the length of the whole packet."""
+    """Return the mandatory section with the A (authenticated) bit set and its length increased by `more`."""
     changed = bytearray(packet)
     changed[FLAGS_OFFSET] |= AUTHENTICATED
     changed[LENGTH_OFFSET] += more
@@ -94,5 +95,5 @@ def _with_length(packet: bytes, more: int) -> bytes:
 
 def _digest(start: bytes, size: int, password: bytes) -> bytes:
     algorithm = hashlib.md5 if size == DIGEST_SIZES[Authentication.KEYED_MD5] else hashlib.sha1
-    # RFC 5880 allows no other algorithm; the flag lets a host in FIPS mode compute them.
+    # RFC 5880 allows no other algorithms. `usedforsecurity=False` lets a host in FIPS mode compute these.
     return algorithm(start + password.ljust(size, b"\0"), usedforsecurity=False).digest()

@@ -93,7 +93,7 @@ def encode_query(query: Query) -> bytes:
 
 
 def response_code(message: bytes, identifier: bytes) -> int | None:
-    """Return the code of a response to the query that began with these two bytes; None for anything else."""
+    """Return the RCODE of a response, or None if `message` is not a response with this two-byte ID."""
     # Bytes 2 and 3 are the flags. QR is in the first, and the code is the low half of the second.
     if len(message) < HEADER.size or message[:2] != identifier or not message[2] & (QR >> 8):
         return None

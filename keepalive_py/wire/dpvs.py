@@ -1,8 +1,11 @@
 """Services and real servers as JSON for the agent of DPVS. Pure.
 
-The name of a service is ADDRESS-PORT-PROTOCOL, which is part of the path. The agent omits values of 0 and
-empty ones in its answers. It would use `wrr` for an unknown scheduler and TCP for an unknown protocol, so
-both are refused here.
+DPVS is a load balancer in user space, and its *agent* (dpvs-agent) is the REST server that configures it.
+
+- The name of a service is ADDRESS-PORT-PROTOCOL, which is part of the URL's path.
+- The agent omits zero and empty values from its answers, so the decoders supply defaults.
+- The agent would silently use `wrr` for an unknown scheduler and TCP for an unknown protocol, so both are
+  refused here.
 
 Standards: tools/dpvs-agent/dpvs-agent-api.yaml of iqiyi/dpvs (base path /v2).
 """
@@ -35,10 +38,10 @@ from keepalive_py.plan.table import Destination, Service, ServiceKey, ServiceOpt
 Json = dict[str, Any]
 
 SERVICES: Final = "/v2/vs"
-# Without `healthcheck` the agent answers from its own copy of the table.
+# Without `healthcheck=true`, the agent answers from its own cached copy instead of reading DPVS's table.
 TABLE: Final = f"{SERVICES}?healthcheck=true&stats=true"
 FIRST_DEVICE: Final = "dpdk0"
-MAX_WEIGHT: Final = 32767  # the agent takes 16 bits, and DPVS reads them with a sign
+MAX_WEIGHT: Final = 32767  # the agent takes 16 bits, and DPVS reads them as a signed number
 MAX_UINT32: Final = 0xFFFFFFFF
 SCHEDULERS: Final = ("rr", "wrr", "wlc", "conhash")
 MODES: Final = {
@@ -49,7 +52,7 @@ PROXY_NUMBERS: Final = {1: "v1", 2: "v2", 17: "v1-insecure", 18: "v2-insecure"}
 HOST_NETMASK: Final = {Family.INET: MAX_UINT32, Family.INET6: 128}
 # Options that dpvs-agent 1.10.2 accepts but never reports, with the names that they would have in an answer.
 UNTOLD: Final = {"proxy_protocol": "ProxyProto", "bps": "Bps", "limit_proportion": "LimitProportion"}
-MAX_SERVERS: Final = 256  # of one request
+MAX_SERVERS: Final = 256  # in one request
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,7 +66,10 @@ class Request:
 
 
 class DeviceAddress(NamedTuple):
-    """An address on a device of DPVS. A local address `has_ports`: a pool of source ports."""
+    """An address on a device of DPVS.
+
+    `has_ports` is set for a local address of FULLNAT, for which DPVS must create a pool of source ports.
+    """
 
     device: str
     address: Address
@@ -305,7 +311,10 @@ def read_servers_with_stats(data: Json) -> Iterator[tuple[Destination, Json | No
 
 
 def has_unnamed_servers(data: Json) -> bool:
-    """Return whether a service that `read_servers` accepts has servers without address: those with IPv6."""
+    """Return whether the agent lists a server of this service without an address, as it does for IPv6.
+
+    The service must be one that `read_servers` accepts.
+    """
     return any("ip" not in entry["Spec"] for entry in items(data.get("RSs")))
 
 
@@ -313,7 +322,9 @@ def _server(spec: Json) -> Destination:
     return Destination(
         endpoint=Endpoint(parse_address(spec["ip"]), int(spec["port"])),
         forwarding=METHODS[spec["mode"]],
-        weight=0 if spec.get("inhibited") else int(spec["weight"]),  # writing the server clears it
+        # An inhibited server gets no new connections, so it is read as weight 0. That differs from the wanted
+        # weight, so the server is written again, which clears the flag.
+        weight=0 if spec.get("inhibited") else int(spec["weight"]),
     )
 
 

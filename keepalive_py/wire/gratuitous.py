@@ -1,7 +1,7 @@
 """Frames that tell neighbours which hardware address an IP address has now. Pure.
 
-They are those of keepalived: a gratuitous ARP request (RFC 5227 section 3), and an unsolicited neighbour
-advertisement (RFC 4861 section 7.2.6).
+The frames are the same that keepalived sends: a gratuitous ARP request (RFC 5227 section 3), and an
+unsolicited neighbour advertisement (RFC 4861 section 7.2.6).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ARP_REQUEST: Final = struct.pack("!HHBBH", 1, 0x0800, 6, 4, 1)  # Ethernet, IPv4
 IPV6_HEADER: Final = struct.pack("!IHBB", 6 << 28, ADVERTISEMENT_LENGTH, ICMPV6, 255)  # hop limit 255
 ROUTER: Final = 0x80  # flags of the advertisement
 OVERRIDE: Final = 0x20
-TARGET_LINK_LAYER_ADDRESS: Final = b"\x02\x01"  # one unit of 8 bytes
+TARGET_LINK_LAYER_ADDRESS: Final = b"\x02\x01"  # option type 2, with a length of one unit of 8 bytes
 
 
 def encode_gratuitous(address: Address, hardware_address: bytes, *, is_router: bool = False) -> bytes:

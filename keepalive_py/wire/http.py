@@ -24,10 +24,10 @@ from keepalive_py.text import encode_text
 __all__ = ["CHUNKED", "HEADER_LIMIT", "ResponseReader", "encode_get", "outline"]
 
 HEADER_LIMIT: Final = 256 * 1024  # bytes of headers, with their end and those of interim responses
-MAX_CACHED_HEAD: Final = 4096  # bytes
+MAX_CACHED_HEAD: Final = 4096  # bytes; larger headers bypass the cache of `parse_headers`
 SWITCHING_PROTOCOLS: Final = 101  # the only final status below 200
 USER_AGENT: Final = "KeepAliveClient"
-# http_protocol of keepalived.conf(5): the version sent, and whether "Connection: close" is.
+# For each `http_protocol` of keepalived.conf(5): the HTTP version, and whether to send "Connection: close".
 PROTOCOLS: Final = {"1.0": ("1.0", False), "1.0C": ("1.0", True), "1.1": ("1.1", True)}
 # These requests have a Content-Length even if it is 0 (RFC 9110 section 8.6).
 METHODS_WITH_BODY: Final = ("POST", "PUT", "PATCH")
@@ -39,7 +39,7 @@ CHUNK_SIZE: Final = re.compile(rb"([0-9A-Fa-f]{1,15})[ \t]*(?:;[^\n]*)?\r?\n")
 CHUNK_LINE_LIMIT: Final = 4096
 LENGTH_DIGITS: Final = 18
 
-# Instead of the length of a body.
+# Special values for the length of a body.
 CHUNKED: Final = -1
 UNTIL_CLOSED: Final = -2
 
@@ -47,8 +47,12 @@ UNTIL_CLOSED: Final = -2
 def encode_get(
     path: str, host: str, protocol: str, *more: Sequence[str], method: str = "GET", body: bytes | None = None
 ) -> bytes:
-    """Encode the request. `protocol` is a key of PROTOCOLS, `host` the value of the Host field. Each of
-    `more` has lines `Name: value`, which replace the earlier fields of their names."""
+    """Encode a request, of any `method`.
+
+    `protocol` is a key of PROTOCOLS, and `host` the value of the Host field. Each argument in `more` is a
+    list of header lines `Name: value`. Its lines replace the default fields, and those of earlier lists, that
+    have the same names.
+    """
     version, close = PROTOCOLS[protocol]
     fields = [f"User-Agent: {USER_AGENT}"]
     if close:
@@ -69,15 +73,17 @@ def _field_name(line: str) -> str:
 
 
 def end_of_headers(head: bytes) -> int:
-    """Return the offset behind the empty line that ends the headers, or 0 without one."""
+    """Return the offset after the empty line that ends the headers, or 0 if that line has not arrived."""
     match = EMPTY_LINE.search(head)
     return match.end() if match else 0
 
 
 def outline(response: bytes) -> tuple[Any, ...] | None:
-    """Return a key for all that `parse_headers` reads of a response; None if its headers are incomplete.
+    """Return a cache key for the status and framing of a response, or None if its headers are incomplete.
 
-    The key has the number of bytes after the first headers, the status line, and the framing fields.
+    The key has the number of bytes after the first header block, the status line, and the fields
+    Content-Length and Transfer-Encoding. So it covers all that `parse_headers` reads, and ignores fields such
+    as Date.
     """
     match = EMPTY_LINE.search(response)
     if match is None:
@@ -88,9 +94,10 @@ def outline(response: bytes) -> tuple[Any, ...] | None:
 
 @lru_cache(maxsize=64)
 def parse_headers(head: bytes) -> tuple[int | None, int]:
-    """Return the status, and the length of the body or one of the constants above.
+    """Return the status, and the length of the body or CHUNKED or UNTIL_CLOSED.
 
-    Cached because similar servers send equal headers, their date included: it changes once a second.
+    The result is cached, because similar servers send equal headers. Even their Date field changes only once
+    a second.
     """
     match = STATUS.match(head)
     status = int(match[1]) if match else None
@@ -139,8 +146,11 @@ class ResponseReader:
         self.empty = True
         self._head = b""  # incomplete headers, or an incomplete line of a chunked body
         self._head_room = HEADER_LIMIT  # bytes that the headers may still take
+        # `length` is the declared length of the body, or CHUNKED or UNTIL_CLOSED. `_left` counts the bytes
+        # that are still to come of the body or of the present chunk.
         self.length = self._left = 0
-        # Not a bound method: it would refer back to the reader, which only the garbage collector could free.
+        # A plain function instead of a bound method, which would form a reference cycle. The reader could
+        # then be freed only by the garbage collector.
         self._framing: Callable[[ResponseReader, bytes], bytes] = ResponseReader._headers
 
     def feed(self, piece: bytes) -> bytes:
@@ -165,6 +175,7 @@ class ResponseReader:
         while True:
             end = end_of_headers(head)
             if not 0 < end <= self._head_room:
+                # Wait for the rest of the headers. If they are too large, end the response without a status.
                 self._head = head
                 self.complete = len(head) > self._head_room
                 return b""
@@ -201,8 +212,11 @@ class ResponseReader:
     # Chunks (RFC 9112 section 7.1) are only read to find the end of the body, and returned unchanged.
 
     def _chunked(self, piece: bytes) -> bytes:
-        """Read chunks. `_head` has the start of a line, `_left` the remaining bytes of a chunk and its line
-        end."""
+        """Read chunks.
+
+        `_head` buffers an incomplete size line. `_left` counts the remaining bytes of the present chunk,
+        including its line end.
+        """
         position = 0
         while position < len(piece) and not self.complete:
             if self._left:

@@ -46,8 +46,9 @@ def checksum(packet: bytes) -> int:
 def echo_encoder(family: Family, identifier: int, payload: bytes) -> Callable[[int], bytes]:
     """Return a function that encodes the echo request with a sequence number.
 
-    Only that number changes the checksum (RFC 1624). The one of IPv6 stays zero: it covers addresses that
-    only the kernel knows, so the kernel computes it (RFC 3542 section 3.1).
+    The payload is summed only once, and each call adds the sequence number to that sum (RFC 1624). For IPv6
+    the checksum stays zero: it covers addresses that only the kernel knows, so the kernel computes it (RFC
+    3542 section 3.1).
     """
     kind = REQUEST[family]
     has_checksum = family is Family.INET
@@ -62,7 +63,10 @@ def echo_encoder(family: Family, identifier: int, payload: bytes) -> Callable[[i
 
 
 def parse_echo(family: Family, packet: bytes) -> Echo | None:
-    """Return the echo request in an ICMP message, which the kernel's error queue quotes, or None."""
+    """Decode an echo request, or return None for any other message.
+
+    The kernel's error queue returns our own request with each ICMP error, which shows whose error it is.
+    """
     if len(packet) < HEADER.size:
         return None
     received_kind, code, _checksum, identifier, sequence = HEADER.unpack_from(packet)

@@ -52,7 +52,7 @@ ARP_REPLY: Final = 2
 SOLICITED_NODE: Final = int(IPv6Address("ff02::1:ff00:0"))
 SOLICITATION: Final = 135  # types of ICMPv6
 ADVERTISEMENT: Final = 136
-# By the protocol, type and code of an ICMP message.
+# ICMP errors as (protocol, type, code), each for IPv4 and for IPv6.
 PORT_UNREACHABLE: Final = ((ICMP, 3, 3), (ICMP6, 1, 4))
 TOO_BIG: Final = ((ICMP, 3, 4), (ICMP6, 2, 0))
 NO_PROTOCOL: Final = ((ICMP, 3, 2), (ICMP6, 4, 1))
@@ -95,8 +95,9 @@ def ip_packet(source: Address, target: Address, protocol: int, payload: bytes, h
 def _checksummed_packet(
     source: Address, target: Address, protocol: int, body: bytes, at: int, hops: int = 64
 ) -> bytes:
-    """Return a packet with the checksum of `body` and its pseudo header at offset `at` of the body."""
+    """Return an IP packet with `body`, after writing the body's checksum into it at offset `at`."""
     pseudo_header = source.packed + target.packed + struct.pack(">II", len(body), protocol)
+    # In UDP a checksum of 0 means "no checksum", so its equivalent 0xFFFF is sent (RFC 768).
     total = checksum(pseudo_header + body) or 0xFFFF
     return ip_packet(source, target, protocol, body[:at] + total.to_bytes(2) + body[at + 2 :], hops)
 
@@ -104,6 +105,7 @@ def _checksummed_packet(
 def segment(
     source: Endpoint, target: Endpoint, sequence: int, flags: int, padding: int = 0, hops: int = 64
 ) -> bytes:
+    """Encode an IP packet with a TCP segment whose payload is `padding` zero bytes."""
     body = tcp.encode(tcp.Segment(source, target, sequence % tcp.MODULUS, 0, flags, payload=bytes(padding)))
     return ip_packet(source.address, target.address, TCP, body, hops)
 
@@ -212,6 +214,7 @@ def _tcp_reply(sender: Address, receiver: Address, body: bytes) -> Reply | None:
 def _icmp_reply(sender: Address, error: tuple[int, int, int], quoted: bytes) -> Reply | None:
     """Decode an ICMP error from the probe that it quotes. `error` is its protocol, type and code."""
     source, target, protocol, body = split_packet(quoted)
+    # A GUE packet is recognized by the header that `encapsulated` writes.
     is_gue = protocol == UDP and body[UDP_HEADER : UDP_HEADER + GUE_HEADER] in (
         bytes([0, IPIP, 0, 0]),
         bytes([0, IPV6, 0, 0]),

@@ -29,7 +29,7 @@ class Reply:
 
 @dataclass(slots=True)
 class ReplyReader:
-    """Collects received bytes. Those behind a reply belong to the next one."""
+    """Collects received bytes. Bytes that follow a complete reply are kept for the next reply."""
 
     buffer: bytearray = field(default_factory=bytearray)
 

@@ -98,8 +98,11 @@ class Client:
     """The client side of one connection, without I/O.
 
     The caller sends what `outgoing` holds, passes received segments to `receive`, and calls `resend` when
-    `deadline` has passed. `option` goes into the segments that `carriers` names, before all other options, as
-    from FULLNAT kernels. `first` is the initial sequence number.
+    `deadline` has passed. The constructor queues the SYN. Once `state` is OPEN, the caller may call `send`,
+    and finds the answer in `received`. Finally it calls `leave`.
+
+    `option` goes into the kinds of segment that `carriers` names. It precedes all other options, as it does
+    in the segments of FULLNAT kernels. `first` is the initial sequence number.
     """
 
     def __init__(

@@ -28,7 +28,9 @@ from keepalive_py.net import Address, Endpoint
 
 END_OF_OPTIONS: Final = 0
 NO_OPERATION: Final = 1
-EXPERIMENT: Final = 0xF989  # behind kind 254 this port is the mark of TCP Fast Open (RFC 7413)
+# An option of kind 254 that begins with this number is TCP Fast Open (RFC 7413). The client's port is at that
+# position, so `client_for_tests` avoids this port.
+EXPERIMENT: Final = 0xF989
 NETWORK4: Final = IPv4Address("198.18.0.0")  # RFC 2544: for tests, on no network
 NETWORK6: Final = IPv6Address("2001:db8::")  # RFC 3849: for documentation
 
@@ -57,7 +59,7 @@ class Layouts(enum.Enum):
     TOA4 = Layout("toa4", 254, 4)
     TOA6 = Layout("toa6", 254, 6)
     UCLOUD = Layout("ucloud", 200, 4)
-    TTM6 = Layout("ttm6", 254, 6, magic=0)  # its number is not public
+    TTM6 = Layout("ttm6", 254, 6, magic=0)  # the real magic number is not public; 0 is a placeholder
 
 
 def encode(layout: Layout, client: Endpoint) -> bytes:
@@ -114,7 +116,9 @@ def pad(options: bytes) -> bytes:
 
 
 def client_for_tests(version: int, number: int) -> Endpoint:
-    """Return an address that no client has, a different one for each number (128 random bits)."""
+    """Map `number`, 128 random bits, to an endpoint in a test network, which no real client has."""
+    # The port is in 1024..65535. The address is in the /15 or /32 network, without its first and last
+    # address.
     port = 1024 + number % 64512
     address: Address
     if version == 4:

@@ -28,8 +28,8 @@ GROUP_IPV4: Final = IPv4Address("224.0.0.18")
 GROUP_IPV6: Final = IPv6Address("ff02::12")
 TYPE_ADVERTISEMENT: Final = 1
 
-# Version and type, router ID, priority, number of addresses, interval (in version 2 behind the type of
-# authentication), checksum.
+# The fields: version and type, router ID, priority, number of addresses, interval, checksum. In version 2 the
+# high byte of the interval field is the type of authentication.
 HEADER: Final = struct.Struct("!BBBBHH")
 IPV4: Final = struct.Struct("!BBHHHBBH4s4s")
 AH: Final = struct.Struct("!BBHII12s")  # next header, length, reserved, SPI, sequence number, integrity value
@@ -41,8 +41,11 @@ INTERNETWORK_CONTROL: Final = 0xC0  # type of service
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Advert:
-    """An advertisement. `interval` is in seconds (version 2) or centiseconds (version 3). `authentication` is
-    the type, and `password` its 8 bytes, both of version 2 only."""
+    """An advertisement.
+
+    `interval` is in seconds in version 2, and in centiseconds in version 3. Only version 2 has
+    `authentication` (the type of authentication) and `password` (8 bytes).
+    """
 
     version: int
     virtual_router_id: int
@@ -77,9 +80,9 @@ def pseudo_header(source: Address, destination: Address, length: int) -> bytes:
 
 
 def encode(advert: Advert, pseudo: bytes = b"") -> bytes:
-    """Return the packet with its checksum over `pseudo` and itself.
+    """Encode the packet. Its checksum covers the pseudo header `pseudo` and the packet.
 
-    The kernel fills the checksum of IPv6 packets; the value here is then replaced."""
+    For IPv6 the kernel overwrites the checksum with its own."""
     first = advert.version << 4 | advert.type
     timing = advert.interval & 0x0FFF
     if advert.version == 2:
@@ -146,13 +149,17 @@ def authentication_header(header: bytes, packet: bytes, sequence: int, password:
     """Return the AH header (RFC 4302) between the IPv4 header and the VRRP packet. The SPI is the source
     address, as in keepalived."""
     spi = int.from_bytes(header[12:16], "big")
+    # 4 is the length of the AH header in 32-bit words, minus 2.
     plain = AH.pack(PROTOCOL_VRRP, 4, 0, spi, sequence, bytes(ICV_LENGTH))
     return plain[:-ICV_LENGTH] + integrity_value(header, plain, packet, password)
 
 
 def integrity_value(header: bytes, plain: bytes, packet: bytes, password: bytes) -> bytes:
-    """Return the first 96 bits of HMAC-MD5 (RFC 2403). TOS, fragment and checksum count as 0; the TTL too for
-    unicast, where routers change it."""
+    """Compute the integrity check value (ICV) of AH: the first 96 bits of HMAC-MD5 (RFC 2403).
+
+    `header` is the IPv4 header, and `plain` the AH header with an ICV of zeros. The fields that may change in
+    transit count as 0: TOS, fragment, checksum, and for unicast also the TTL.
+    """
     is_multicast = header[16] >> 4 == 0xE  # the destination is in 224.0.0.0/4
     ttl = header[8] if is_multicast else 0
     # Version, TOS, length and identification, fragment, TTL, protocol, checksum, addresses.

@@ -5,7 +5,7 @@ first 128 bits of an HMAC-SHA256. The sequence number is the time of the sender:
 upper half, then the fraction in 1/65536 s, then a counter.
 
 The HMAC covers IP version, VRRP version, virtual router ID, source address, packet and trailer. The VRRP
-checksum counts as 0, because the kernel writes that of IPv6.
+checksum counts as 0, because with IPv6 the kernel writes it after the HMAC was computed.
 """
 
 from __future__ import annotations
@@ -56,6 +56,7 @@ def is_valid(packet: bytes, source: Address, trailer: bytes, key: bytes) -> bool
 
 
 def _compute(packet: bytes, source: Address, start: bytes, key: bytes) -> bytes:
+    """Return the truncated HMAC. `start` is the trailer up to the HMAC, which itself counts as zeros."""
     vrrp_version = packet[0] >> 4
     router_id = packet[1]
     prefix = bytes((source.version, vrrp_version, router_id, 0)) + source.packed.ljust(16, b"\0")
