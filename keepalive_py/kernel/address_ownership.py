@@ -1,11 +1,13 @@
-"""The addresses that the daemon added: recorded before each addition, so that none remains after a crash.
+"""A record of the addresses that the daemon has added, so that it can remove them even after a crash.
 
-An address is ours if the file says so for its interface, or if it has the kernel's mark (IFA_PROTO, since
-Linux 5.18) on one of our interfaces. The file is valid for one boot: addresses do not survive a reboot, and
-another program may add the same address after it.
+Each address is written to a file in the state directory before it is added. An address is ours if that file
+lists it for its interface, or if it is on one of our interfaces and has our tag in the kernel (IFA_PROTO,
+since Linux 5.18). The file is valid for one boot only: addresses do not survive a reboot, and another program
+may add the same address afterwards.
 
-The file also lists the addresses of the host that the daemon has adopted, with the interface that they came
-from. So they can be withdrawn after a crash, and given back.
+The file also lists the *adopted* addresses: addresses that the host already had, and that the daemon now
+manages as its own. Each is listed with its original interface. So they can be withdrawn after a crash, and
+given back.
 
 A stalled disk does not delay adding an address: the record in memory is used, and the file is written later.
 """
@@ -29,8 +31,10 @@ NamedPlace = tuple[Address, str]  # an address on the interface of that name
 
 
 class Ownership:
-    """The record of our addresses and the interfaces that they may be on. `directory` is the state directory;
-    with "" the record is lost at the end of the process."""
+    """The record of our addresses and the interfaces that they may be on.
+
+    `directory` is the state directory. If it is "", no file is written, and the record ends with the process.
+    """
 
     def __init__(self, directory: str, file: str = FILE.name) -> None:
         self.path = f"{directory}/{file}" if directory else None
@@ -67,6 +71,8 @@ class Ownership:
         self._write(dict(present), frozenset(adopted))
 
     def _write(self, after: dict[Address, frozenset[str]], adopted: frozenset[NamedPlace]) -> None:
+        # The previous write may have failed after we stopped waiting for it. Then write even without a
+        # change.
         has_failed = self._late_write is not None and self._late_write.error is not None
         if self.path is not None and (after != self.places or adopted != self.adopted or has_failed):
             addresses = {str(address): sorted(names) for address, names in after.items() if names}
@@ -75,7 +81,7 @@ class Ownership:
                 record["adopted"] = sorted([str(address), name] for address, name in adopted)
             write = stored_files.start_save(self._directory, self._file, record)
             if write.wait(disk.BRIEF_WAIT):
-                write.result()
+                write.result()  # raises the error of the write, if any
             self._late_write = write
         self.places = after
         self.adopted = adopted

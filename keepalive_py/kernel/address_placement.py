@@ -1,16 +1,17 @@
 """Put the daemon's addresses on the right interfaces, and move them from one interface to another.
 
-Each address has a *position*, and each position has an interface. A virtual address has one of `Position`.
-A local address of FULLNAT is on the interface that the configuration names.
+Each address has a *position*, which is its role, and each position has an interface. The position of a
+virtual address is a member of `Position`. A local address of FULLNAT is on the interface that the
+configuration names.
 
-A move adds the address first and then removes it: a routing daemon that sees the removal first withdraws the
-route for a moment. With `gap` the removal comes first. Every call of `place` repairs what other programs
-changed. An address that another program added is reported and not touched, unless it is `adoptable`. On a
-link with neighbours, our addresses are announced when they are new, when the link comes up, and when it gets
-another MAC address.
-
-An interface can be kept down. The kernel still delivers the packets to its addresses, and programs can bind
-them, but they are no connected routes, so no routing daemon exports them.
+- A move adds the address to the new interface before it removes it from the old one. A routing daemon that
+  saw the removal first would withdraw the route for a moment. The option `gap` reverses the order.
+- Every call of `place` repairs what other programs have changed.
+- An address that another program added is reported and not touched, unless it is `adoptable`.
+- On a link with neighbours, our addresses are announced by gratuitous ARP or a neighbour advertisement: when
+  they are new, when the link comes up, and when it gets another MAC address.
+- An interface can be kept down. The kernel still delivers the packets to its addresses, and programs can bind
+  them. But they have no connected routes, so no routing daemon exports them.
 """
 
 from __future__ import annotations
@@ -36,17 +37,23 @@ UNMARKED: Final = wire.Mark(0)
 
 
 class Position(enum.Enum):
-    """What a virtual address is on its interface for."""
+    """The role of a virtual address, which decides the interface that it is on."""
 
-    ANNOUNCE = "announce"
-    DRAIN = "drain"
-    HOLD = "hold"
+    ANNOUNCE = "announce"  # the routing daemon announces it
+    DRAIN = "drain"  # announced with a lower preference
+    HOLD = "hold"  # not announced, but still an address of this host
 
 
 @dataclass(slots=True)
 class Outcome:
-    """The result of one call of `place`. `repaired` are addresses that another program had moved and that are
-    back, `left` those that were not to be repaired, `foreign` those of other programs on our interfaces."""
+    """The result of one call of `place`.
+
+    - `moved`: addresses for which an addition or removal was needed.
+    - `repaired`: those of them that another program had moved or removed, and that are back.
+    - `left`: addresses that another program has moved or removed, and that stay so because repair is off.
+    - `foreign`: wanted addresses that another program has already put on the interface, with its name.
+    - `refused`: the error messages of steps that failed.
+    """
 
     moved: list[Address] = field(default_factory=list)
     repaired: list[Address] = field(default_factory=list)
@@ -72,9 +79,14 @@ class Reading:
 
 
 class AddressPlacement(Generic[P]):
-    """Moves addresses between interfaces. `interfaces` has the name of the interface for each position,
-    `mark` is the kernel's mark for our addresses. The interfaces in `kept_down` are down, and the others up.
-    An address at a place in `adoptable` is treated as ours, whoever added it.
+    """Moves addresses between interfaces.
+
+    - `interfaces`: the name of the interface for each position.
+    - `mark`: the tag (IFA_PROTO) with which the kernel stores our addresses.
+    - `kept_down`: the interfaces that must be down. All others must be up.
+    - `adoptable`: pairs of address and interface that are treated as ours, whoever added them.
+
+    Call `prepare` first, and then `place` whenever the wanted or the actual addresses may have changed.
 
     All methods block (see `Rtnetlink.run`)."""
 
@@ -95,9 +107,11 @@ class AddressPlacement(Generic[P]):
         self.gap = gap
         self.kept_down = kept_down
         self.adoptable: Collection[NamedPlace] = ()
-        self.reading = Reading()  # the last one
-        self.last: dict[Address, P] = {}
-        self._links: Mapping[str, Link] = {}  # at the last reading
+        self.reading = Reading()  # the most recent one
+        self.last: dict[Address, P] = {}  # `wanted` of the previous call of `place`
+        self._links: Mapping[str, Link] = {}  # at the most recent reading
+        # The addresses that the neighbours know. The key includes the link's state and MAC address, so after
+        # a change of those all its addresses are announced again.
         self._announced: dict[Link, set[Address]] = {}
 
     def prepare(self) -> None:
@@ -114,7 +128,8 @@ class AddressPlacement(Generic[P]):
             return
         ours, _, index = self._read()
         self.kernel.set_down(name)
-        # The kernel has dropped the IPv6 addresses, or with keep_addr_on_down their local routes.
+        # Setting the link down has dropped its IPv6 addresses, or with keep_addr_on_down their local routes.
+        # Removing and adding each address restores both.
         steps = []
         for address, names in ours.items():
             if address.version == 6 and name in names:
@@ -135,7 +150,11 @@ class AddressPlacement(Generic[P]):
         return missing
 
     def found(self) -> dict[Address, P | None]:
-        """Return where our addresses are now. Of several positions the first one counts."""
+        """Return the present position of each of our addresses.
+
+        For an address on several interfaces, the first position in `interfaces` counts. The position is None
+        if the address is on none of them.
+        """
         ours, _, _ = self._read()
         return {address: self._position(names) for address, names in ours.items()}
 
@@ -155,9 +174,10 @@ class AddressPlacement(Generic[P]):
             current = ours.get(address, frozenset())
             if name is not None and name in foreign.get(address, ()):
                 outcome.foreign.append((address, name))
-                name = None  # it is there already, but ours must still leave the other interfaces
+                name = None  # add nothing, but still remove our copies from the other interfaces
             if current == (frozenset() if name is None else frozenset((name,))):
                 continue
+            # If the wanted position is the same as last time, another program has caused the difference.
             if not repair and position is not None and self.last.get(address) == position:
                 outcome.left.append(address)
             else:
@@ -194,6 +214,7 @@ class AddressPlacement(Generic[P]):
         self._remember(lambda: self.ownership.replace_all(added, self.ownership.adopted - origins), outcome)
 
     def _announce(self, ours: Mapping[Address, frozenset[str]], outcome: Outcome) -> None:
+        """Tell the neighbours about the addresses that are new on a link or have just been moved."""
         before = self._announced
         self._announced = {}
         for link in filter(None, map(self._links.get, self.interfaces.values())):
@@ -225,23 +246,32 @@ class AddressPlacement(Generic[P]):
         outcome: Outcome,
         moving: Collection[Address] = (),
     ) -> None:
-        """Execute the steps. Return after the kernel has announced the addresses in `moving`."""
+        """Execute the steps, and record their failures in `outcome`.
+
+        For the addresses in `moving`, wait until the kernel has sent its netlink notification of the
+        addition. Otherwise a routing daemon could learn of the following removal first.
+        """
         announced = [
             (step.address, index[step.name])
             for step in steps
-            if step.address in moving and step.address.version == 6  # IPv4 is announced at once
+            if step.address in moving and step.address.version == 6  # for IPv4 the kernel notifies at once
         ]
         changes = [step.change(index[step.name]) for step in steps]
         failed = self.kernel.change_addresses(changes, announced=announced)
         for position, error_number in failed.items():
             step = steps[position]
+            # An address that is already there, or already gone, is no failure.
             if error_number != (errno.EEXIST if step.add else errno.EADDRNOTAVAIL):
                 outcome.refused.append(f"{step}: {os.strerror(error_number)}")
                 if step.address in outcome.repaired:
                     outcome.repaired.remove(step.address)
 
     def _remember(self, write: Callable[[], None], outcome: Outcome) -> None:
-        """Report a write error instead of raising it if the kernel marks our addresses itself."""
+        """Call `write` to update the ownership record.
+
+        If the kernel tags our addresses, they can be recognized without the file, so an error is only
+        reported. Otherwise it is raised: after a crash, an unrecorded address would never be removed.
+        """
         try:
             write()
         except OSError as error:

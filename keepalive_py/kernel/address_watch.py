@@ -1,4 +1,7 @@
-"""Changes of this host's addresses, for ha_suspend."""
+"""Follows the addresses of this host.
+
+With `ha_suspend`, the health checks of a service run only while this host has its virtual address.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +38,8 @@ class AddressWatch:
         self._listener = self._kernel.listener()
         loop.add_reader(self._listener, self._on_notification, self._listener)
         self.known = await self._read()
-        self._condition.start(self._follow, FAILURE)  # they may have changed during the reading
+        # The first call of `_follow` reads again, because the addresses may have changed during this reading.
+        self._condition.start(self._follow, FAILURE)
 
     async def _read(self) -> frozenset[Address]:
         return frozenset(entry.address for entry in await self._kernel.run(self._kernel.addresses))
@@ -45,8 +49,10 @@ class AddressWatch:
         self._condition.wake()
 
     async def _follow(self) -> None:
-        """Read all addresses after each change. A lost notification does no harm, since the next one is
-        enough."""
+        """Read all addresses again. `_condition` calls this after each notification.
+
+        The content of the notifications is not used, so a lost one does no harm.
+        """
         await asyncio.sleep(SETTLE_TIME)
         present = await self._read()
         if present != self.known:

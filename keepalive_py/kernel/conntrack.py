@@ -1,6 +1,7 @@
-"""Short questions to connection tracking, by netlink. They need CAP_NET_ADMIN, and do not wait.
+"""Small netlink queries of connection tracking: its failure counters, and a single entry.
 
-The counters are also in /proc/net/stat/nf_conntrack, but the kernels of Ubuntu lack that file.
+They need CAP_NET_ADMIN, and return at once. The counters are also in /proc/net/stat/nf_conntrack, but the
+kernels of Ubuntu lack that file.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def read_failures() -> dict[str, int]:
     """Return the counters of `conntrack.FAILURES` since boot, for the network namespace of this thread.
 
     The result is empty if the kernel does not have them. Raises KeepaliveError, OSError."""
-    if not read_number("max"):  # the request would load the module
+    if not read_number("max"):  # conntrack is not loaded, and the request would load its module
         return {}
     sums = Counter[str]()
     with NetlinkSocket(NETLINK_NETFILTER) as channel:

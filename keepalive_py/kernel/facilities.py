@@ -1,7 +1,7 @@
 """Find out whether the kernel has the optional parts of Linux that our features need.
 
-Each is tried without changing anything: a version number says little, since distributions backport features
-and leave others out.
+Each part, or *facility*, is tried without changing anything. A version number would say little, since
+distributions backport some features and leave others out.
 """
 
 from __future__ import annotations
@@ -43,9 +43,13 @@ class Facility(enum.Enum):
 
 
 def find_lack(facility: Facility, namespace: str | None = None) -> str | None:
-    """Return the evidence that the kernel lacks a facility, or "" if it has it. Blocks.
+    """Test whether the kernel lacks a facility. Blocks.
 
-    Any other failure, such as a lack of privilege or descriptors, proves nothing: the result is None.
+    The result has three states:
+
+    - A text: the facility is missing, and the text is the evidence.
+    - "": the facility is there.
+    - None: unknown. The test has failed for another reason, such as a lack of privilege or of descriptors.
     """
     try:
         return run_in(namespace, lambda: _ask(facility))
@@ -64,8 +68,10 @@ def find_lack(facility: Facility, namespace: str | None = None) -> str | None:
 def _ask(facility: Facility) -> str:
     match facility:
         case Facility.EBPF:
-            syscall.bpf(syscall.Command.MAP_CREATE, b"")  # invalid for a kernel that has the call
+            # This request is invalid on purpose. Only ENOSYS shows that the system call is missing.
+            syscall.bpf(syscall.Command.MAP_CREATE, b"")
         case Facility.IPVS_CONNTRACK:
+            # The first setting shows that IPVS is loaded. Without IPVS, the second is missing in any case.
             if sysctls.read("ipv4/vs/expire_nodest_conn") and not sysctls.read("ipv4/vs/conntrack"):
                 return "there is no net.ipv4.vs.conntrack"
         case Facility.IPVS_IPV6:
@@ -83,6 +89,7 @@ def _try_rules(facility: Facility) -> None:
 
 
 def _ask_for_ipv6() -> str:
+    """Ask IPVS for an arbitrary IPv6 service. A kernel without IPv6 in IPVS refuses the address family."""
     with contextlib.closing(GenericNetlink(None)) as kernel:
         if not kernel.bind_family(ipvs.FAMILY_NAME):
             return ""

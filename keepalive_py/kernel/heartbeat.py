@@ -1,7 +1,8 @@
 """Tell our nftables rules that this process is alive, by datagrams on the loopback interface.
 
-Changing a set instead would make every table be compared with the kernel again. The rules recognise the
-datagrams by their firewall mark, and drop them.
+The rules recognise the datagrams by their firewall mark, and drop them. The process could instead renew an
+element of a set. But that is an nftables transaction, after which each of our tables would be compared with
+the kernel again.
 """
 
 from __future__ import annotations
@@ -17,8 +18,8 @@ from keepalive_py.kernel.namespaces import run_in
 class Heartbeat:
     """The sender of the datagrams, with one socket for each family.
 
-    Errors are ignored: the node may lack a family, and the rules do not wait for a sender that they have
-    never heard.
+    Errors are ignored, because the node may lack IPv4 or IPv6. That is safe: the rules expect further
+    heartbeats only after they have seen one.
     """
 
     def __init__(self, mark: int, port: int, namespace: str | None = None) -> None:
@@ -32,7 +33,7 @@ class Heartbeat:
     def send(self) -> None:
         for destination, sender in self._senders.items():
             with contextlib.suppress(OSError):
-                sender.connect(destination)  # so that its port is open to no other host
+                sender.connect(destination)  # a connected socket accepts no datagrams from other hosts
                 sender.send(b"", socket.MSG_DONTWAIT)
 
     def close(self) -> None:

@@ -62,7 +62,7 @@ NUD_VALID: Final = 0xDE
 NO_ROUTE: Final = (
     errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EINVAL, errno.EACCES, errno.EOPNOTSUPP, errno.EXDEV
 )  # fmt: skip
-DEFAULT_RULES: Final = {Family.INET: 3, Family.INET6: 2}
+DEFAULT_RULES: Final = {Family.INET: 3, Family.INET6: 2}  # how many routing rules the kernel itself creates
 
 
 class Link(NamedTuple):
@@ -79,7 +79,7 @@ class Link(NamedTuple):
 
 
 class Arrival(NamedTuple):
-    """What the routing policy knows about a packet that it forwards."""
+    """The properties of a forwarded packet that policy routing can test: source, input interface and mark."""
 
     source: Address
     ifindex: int
@@ -154,7 +154,10 @@ class Host:
     def subnet_of(
         self, address: Address, *, without_itself: bool = False
     ) -> tuple[Link, IPv4Interface | IPv6Interface] | None:
-        """Return the Ethernet interface in whose subnet an address is, and our address in that subnet."""
+        """Return the Ethernet interface in whose subnet an address is, and our address in that subnet.
+
+        With `without_itself`, a subnet does not count if our address in it is `address` itself.
+        """
         for index, own in self._subnets:
             if address in own.network and not (without_itself and own.ip == address):
                 return self.links[index], own
@@ -173,12 +176,15 @@ class Host:
         return len(list(rules)) > DEFAULT_RULES[family]
 
     def has_host_route(self, address: Address) -> bool:
-        """Return whether the route of an address, which must have one, is for it alone."""
+        """Return whether the route to an address is a /32 or /128. Raises KernelError without a route."""
         values, _ = self._get_route(address, b"", RTM_F_FIB_MATCH)
         return values[PREFIX_LENGTH] == address.max_prefixlen
 
     def route(self, address: Address, arrival: Arrival | None = None) -> Route | None:
-        """Return the route of this host's own packets, or that of a forwarded one."""
+        """Return the route to an address, or None if there is none.
+
+        It is the route of this host's own packets, or with `arrival` that of a forwarded packet.
+        """
         if (address, arrival) not in self._routes:
             self._routes[address, arrival] = self._look_up(address, arrival)
         return self._routes[address, arrival]
@@ -186,6 +192,7 @@ class Host:
     def _get_route(
         self, address: Address, more: bytes, flags: int = 0
     ) -> tuple[tuple[int, ...], netlink.Attributes]:
+        """Ask the kernel for one route. `more` has the encoded attributes of an `Arrival`, or is empty."""
         length = address.max_prefixlen
         head = ROUTE.pack(family_of(address), length, length if more else 0, *[0] * 5, flags)
         return next(self._ask(GET_ROUTE, 0, ROUTE, head + netlink.attribute(RTA_DST, address.packed) + more))
@@ -206,6 +213,7 @@ class Host:
         if link is None or values[ROUTE_TYPE] not in (RTN_UNICAST, RTN_LOCAL):
             return None
         metrics = netlink.attributes(fields[RTA_METRICS]) if RTA_METRICS in fields else {}
+        # RTA_VIA is a gateway of another family. Its first two bytes are that family.
         gateway = fields[RTA_VIA][2:] if RTA_VIA in fields else fields.get(RTA_GATEWAY)
         return Route(
             link,

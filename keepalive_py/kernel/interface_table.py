@@ -17,7 +17,7 @@ from keepalive_py.kernel.codecs.rtnetlink import AddressEntry, LinkEntry
 from keepalive_py.kernel.links import ADDRESS_GROUPS, LINK_GROUP, dump_messages
 from keepalive_py.kernel.netlink import NETLINK_ROUTE, NetlinkSocket
 
-MAX_MESSAGES: Final = 200  # of one turn of the event loop; they take less than a millisecond
+MAX_MESSAGES: Final = 200  # in one iteration of the event loop; decoding them takes less than a millisecond
 LINK_MESSAGES: Final = (wire.RTM_NEWLINK, wire.RTM_DELLINK)
 ADDRESS_MESSAGES: Final = (wire.RTM_NEWADDR, wire.RTM_DELADDR)
 
@@ -58,13 +58,14 @@ class InterfaceTable:
     def __init__(self, on_change: Callable[[Changes], None]) -> None:
         self.on_change = on_change
         self.links: dict[str, LinkEntry] = {}
-        self.names: dict[int, str] = {}
-        self.addresses: dict[int, dict[AddressKey, AddressEntry]] = {}  # in the order of the kernel
-        self.places: dict[AddressKey, AddressEntry] = {}  # those of all links
+        self.names: dict[int, str] = {}  # by the index of the link
+        self.addresses: dict[int, dict[AddressKey, AddressEntry]] = {}  # by link, in the order of the kernel
+        self.places: dict[AddressKey, AddressEntry] = {}  # the addresses of all links together
         self._socket: NetlinkSocket | None = None
+        # The iterator is kept between calls of `read_changes`, which may stop in the middle of a datagram.
         self._messages: Iterator[Message | None] = iter(())
-        self._delay: asyncio.TimerHandle | None = None
-        self._next_read: asyncio.Handle | None = None
+        self._delay: asyncio.TimerHandle | None = None  # set while `delay_reading` is in effect
+        self._next_read: asyncio.Handle | None = None  # the call that continues after MAX_MESSAGES
 
     def open(self) -> None:
         """Read the table and follow its changes. Raises KernelError, WireError, OSError."""
@@ -98,7 +99,11 @@ class InterfaceTable:
         return {} if link is None else self.addresses.get(link.ifindex, {})
 
     def put_address(self, entry: AddressEntry) -> None:
-        """Enter an address. The kernel announces an IPv6 address some time after it has accepted it."""
+        """Add an address to the table.
+
+        Callers also use this for an address that they have just added, because the kernel's notification of a
+        new IPv6 address comes some time later.
+        """
         key = address_key_of(entry)
         self.places[key] = self.addresses.setdefault(entry.ifindex, {})[key] = entry
 
@@ -108,8 +113,10 @@ class InterfaceTable:
         return self.places.pop(key, None) is not None
 
     def read_changes(self) -> bool:
-        """Apply the notifications that have arrived, up to MAX_MESSAGES. Return False if more follow in the
-        next turn."""
+        """Apply the notifications that have arrived, up to MAX_MESSAGES.
+
+        Returns whether the table is current. If not, another call is scheduled on the event loop.
+        """
         if self._socket is None:
             return True
         changes = Changes()
@@ -129,7 +136,9 @@ class InterfaceTable:
                 self._next_read.cancel()
             self._next_read = asyncio.get_running_loop().call_soon(self.read_changes)
         if changes.overflowed:
-            self._socket.drain()  # what is queued is older than the lost notifications
+            # Notifications were lost, so read the whole table again. Discard the queued ones first: they are
+            # older than that reading. All links count as changed, both those before it and those after it.
+            self._socket.drain()
             self._messages = self._socket.notifications()
             changes.has_link_events = True
             changes.links |= self.links.keys()
@@ -139,7 +148,9 @@ class InterfaceTable:
             self.on_change(changes)
         return is_current
 
-    _END: Final = Message(0, 0, 0, memoryview(b""))  # marks the end of `_messages`, where None means a loss
+    # A sentinel for the end of `_messages`. None cannot serve, because there it stands for lost
+    # notifications.
+    _END: Final = Message(0, 0, 0, memoryview(b""))
 
     def _read_all(self) -> None:
         self.links = {}

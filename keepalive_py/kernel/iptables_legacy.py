@@ -22,7 +22,7 @@ INFO: Final = struct.Struct("=40xI16xI16xI")
 ENTRIES: Final = struct.Struct("@32sI0Q")  # the head of struct ipt_get_entries
 # The verdict follows the heads of the entry and of its target.
 VERDICT_OFFSET: Final = {Family.INET: 112 + 32, Family.INET6: 168 + 32}
-ACCEPT: Final = struct.pack("=i", -2)
+ACCEPT: Final = struct.pack("=i", -2)  # iptables stores the verdict as -NF_ACCEPT - 1
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -30,7 +30,8 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def input_filters(family: Family) -> list[str]:
     """Return the tables whose INPUT has a rule or the policy DROP, or cannot be read. Raises OSError."""
     try:
-        loaded = (thread_net() / NAMES[family]).read_text().split()  # a request for another would load it
+        # Ask only about loaded tables: a request for any other table would load it.
+        loaded = (thread_net() / NAMES[family]).read_text().split()
     except FileNotFoundError:
         return []
     return [name for name in FILTERING if name in loaded and not _accepts_all(family, name.encode())]
@@ -39,7 +40,7 @@ def input_filters(family: Family) -> list[str]:
 def _accepts_all(family: Family, table: bytes) -> bool:
     try:
         first, policy, size = INFO.unpack(_request(family, GET_INFO, table, INFO.size))
-        if first != policy:
+        if first != policy:  # the chain has rules before its policy
             return False
         entries = _request(family, GET_ENTRIES, ENTRIES.pack(table, size), ENTRIES.size + size)
     except OSError:
@@ -48,7 +49,7 @@ def _accepts_all(family: Family, table: bytes) -> bool:
 
 
 def _request(family: Family, option: int, head: bytes, size: int) -> bytes:
-    """`socket.getsockopt` cannot pass the name of the table in."""
+    """Call getsockopt(2) with `head` as input. `socket.getsockopt` cannot pass the table's name in."""
     buffer = ctypes.create_string_buffer(head, size)
     length = ctypes.c_uint(size)
     level = socket.IPPROTO_IP if family is Family.INET else socket.IPPROTO_IPV6

@@ -1,11 +1,12 @@
 """Links, addresses and neighbours of this host, through pyroute2.
 
 pyroute2's `IPRoute` runs an event loop of its own for every request, which Python does not allow in a
-thread whose event loop is running. Its asynchronous twin decodes on our loop, which would stop while a
-long list is read. So `Rtnetlink` has a worker thread, and coroutines
-call `run`. The worker stays in the network namespace of the thread that called `run` first.
+thread whose event loop is running. `AsyncIPRoute` would decode on our loop, and block it while a long list is
+read. So `Rtnetlink` has a worker thread, and coroutines call `run`. The worker stays in the network namespace
+of the thread that called `run` first.
 
-Only addresses have a codec of their own (see `kernel.codecs.rtnetlink`).
+Addresses are read and changed without pyroute2, for speed: see `kernel.codecs.rtnetlink`. In this module, the
+kernel *announces* an address when it sends the netlink notification about it.
 """
 
 from __future__ import annotations
@@ -107,7 +108,7 @@ class Rtnetlink:
     """
 
     def __init__(self) -> None:
-        self.marks = kernel_version() >= IFA_PROTO_SINCE  # whether the kernel stores our mark
+        self.marks = kernel_version() >= IFA_PROTO_SINCE  # whether the kernel can tag addresses as ours
         self._worker = ThreadPoolExecutor(1, "rtnetlink")
 
     async def run(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
@@ -195,8 +196,8 @@ class Rtnetlink:
     ) -> dict[int, int]:
         """Execute all changes in order, and return the errno of those that failed by their position.
 
-        A failure does not stop the others. Return only after the kernel has announced the addresses in
-        `announced`, or after ANNOUNCEMENT_TIMEOUT without an announcement."""
+        A failure does not stop the other changes. The call then waits for the kernel's notifications of the
+        addresses in `announced`, for at most ANNOUNCEMENT_TIMEOUT."""
         failed: dict[int, int] = {}
         with NetlinkSocket(NETLINK_ROUTE) as channel, contextlib.ExitStack() as stack:
             listener = None
@@ -239,7 +240,7 @@ def kernel_version() -> tuple[int, ...]:
 
 @contextlib.contextmanager
 def iproute(action: str) -> Iterator[IPRoute]:
-    """Open an IPRoute for one request: it belongs to its thread, and costs 0.5 ms.
+    """Open an IPRoute for one request. It is not reused: it is tied to its thread, and opening costs 0.5 ms.
 
     Translates pyroute2's exceptions to ours; `action` says what failed."""
     from pyroute2 import IPRoute, NetlinkDecodeError, NetlinkError
@@ -291,6 +292,7 @@ def dump_messages(channel: NetlinkSocket, kind: int) -> list[Message]:
                 if number := netlink.outcome(message).errno:
                     raise KernelError("read the links and addresses", number)
                 break
+            # Copy the payload, because the next datagram overwrites the socket's buffer.
             messages.append(message._replace(payload=memoryview(bytes(message.payload))))
         if not interrupted:
             return messages
@@ -304,7 +306,8 @@ def execute_changes(channel: NetlinkSocket, changes: Sequence[AddressChange]) ->
 def execute_messages(channel: NetlinkSocket, messages: Sequence[bytes]) -> dict[int, int]:
     """Execute encoded changes in order, and return the errno of those that failed by their position.
 
-    The kernel answers only to those, and to the last one because of NLM_F_ACK."""
+    The kernel answers only the failed messages, and the last message because it has NLM_F_ACK. That last
+    answer shows that all were executed."""
     first = channel.reserve(len(messages))
     last = first + len(messages) - 1
     numbered = [netlink.with_sequence(message, number) for number, message in enumerate(messages[:-1], first)]
@@ -334,7 +337,7 @@ def _wait_announced(listener: NetlinkSocket, addresses: set[Place]) -> None:
     poller.register(listener, select.POLLIN)
     while True:
         for message in listener.notifications():
-            if message is None:
+            if message is None:  # notifications were lost, possibly the awaited ones
                 return
             if message.type == RTM_NEWADDR:
                 addresses.discard(decode_place(message.payload))

@@ -26,18 +26,21 @@ class Listener(NamedTuple):
     inode: int
 
     def takes(self, address: Address) -> bool:
-        """Return whether it gets the packets to an address. One on `::` usually gets those of IPv4, too."""
+        """Return whether this socket gets the packets to an address.
+
+        A socket on `::` is assumed to get IPv4 packets too, as it does unless it has set IPV6_V6ONLY.
+        """
         own = self.endpoint.address
         return own == address or (own.is_unspecified and own.version >= address.version)
 
 
 def listeners(protocol: Protocol) -> Iterator[Listener]:
-    """Raises OSError."""
+    """Yield the listening TCP sockets or the unconnected UDP sockets, of both families. Raises OSError."""
     for suffix in ("", "6"):
         for words in _rows(f"{protocol.name.lower()}{suffix}"):
             if words[STATE_COLUMN] == LISTENING[protocol]:
                 yield Listener(protocol, _endpoint(words[LOCAL_COLUMN]), int(words[INODE_COLUMN]))
-            elif protocol is Protocol.TCP:  # listeners come first
+            elif protocol is Protocol.TCP:  # the kernel lists the listeners first, so skip the connections
                 break
 
 
@@ -58,7 +61,7 @@ def _rows(table: str) -> Iterator[list[str]]:
 
 
 def _endpoint(word: str) -> Endpoint:
-    """Addresses are listed as words of 32 bits in the byte order of the host."""
+    """Parse ADDRESS:PORT of /proc/net. The address is hex, in 32-bit words in the host's byte order."""
     text, port = word.split(":")
     numbers = [int(text[at : at + 8], 16) for at in range(0, len(text), 8)]
     address = ip_address(struct.pack(f"={len(numbers)}I", *numbers))

@@ -20,10 +20,12 @@ HINTS = {
 
 
 async def load(module: str, **tuning: int) -> None:
-    """Load a kernel module. Raises KeepaliveError with modprobe's words, KernelError if they name an errno.
+    """Load a kernel module. Raises KeepaliveError with modprobe's message, KernelError if it has an errno.
 
-    `tuning` is for the parameters that neither modprobe.d(5) nor the kernel's command line sets. It is left
-    out if the module refuses it: before Linux 3.11 an unknown parameter is an error."""
+    `tuning` has default values for parameters of the module. A value applies only if neither modprobe.d(5)
+    nor the kernel's command line sets that parameter. If loading with them fails, it is retried without them,
+    because before Linux 3.11 an unknown parameter is an error.
+    """
     with contextlib.suppress(KeepaliveError):
         configured = await _modprobe("--show-depends", module) if tuning else ""
         parameters = [f"{name}={value}" for name, value in tuning.items() if f" {name}=" not in configured]

@@ -43,7 +43,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 
 
 def path_of(name: str) -> str:
-    """Return the file of a namespace: `name` is as in ip-netns(8), a path, or "" for init's own."""
+    """Return the file of a namespace. `name` is a name of ip-netns(8), a path, or "" for that of PID 1."""
     if not name:
         return INIT_NAMESPACE
     return name if "/" in name else NAMED_DIRECTORY + name
@@ -81,9 +81,11 @@ def set_loopback_up() -> None:
 
 
 def thread_net() -> Path:
-    """Return the directory with the tables of the calling thread's namespace, which may not be that of the
-    process. Linux 3.10 has neither `/proc/thread-self` nor a `net` below `task`; there the number of the
-    thread is used, which is right only in a /proc of our own PID namespace."""
+    """Return the equivalent of /proc/net for the calling thread, whose namespace may not be the process's.
+
+    Linux 3.10 has neither `/proc/thread-self` nor `/proc/self/task/TID/net`. There `/proc/TID/net` is used,
+    which is right only if /proc belongs to our own PID namespace.
+    """
     own = Path("/proc/thread-self/net")
     return own if own.exists() else Path(f"/proc/{threading.get_native_id()}/net")
 

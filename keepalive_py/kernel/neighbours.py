@@ -12,12 +12,12 @@ from keepalive_py.net import Address
 from keepalive_py.wire.gratuitous import encode_gratuitous
 
 ETHERTYPE: Final = slice(12, 14)  # of an Ethernet frame
-ROUNDS: Final = 3  # nothing confirms a frame
+ROUNDS: Final = 3  # how often each frame is sent, because nothing confirms that it has arrived
 SEND_TIMEOUT: Final = 1.0  # s
 
 
 def announce(link: Link, addresses: Collection[Address]) -> None:
-    """Blocks. Raises OSError."""
+    """Send the frames for these addresses on a link. Blocks. Raises OSError."""
     if addresses:
         is_router = is_router_on(link.name)
         frames = [encode_gratuitous(address, link.mac, is_router=is_router) for address in addresses]

@@ -34,10 +34,12 @@ NETLINK_CAP_ACK = 10
 NETLINK_EXT_ACK = 11
 SO_SNDBUFFORCE = 32
 SO_RCVBUFFORCE = 33
-# Enough for 512 refused messages, whose answers take some 2 kB each as the kernel counts.
+# The default size of the queues. It has room for the errors of 512 messages, each of which the kernel counts
+# as some 2 kB.
 QUEUE_BYTES: Final = 4 << 20
-# The kernel puts at most 32 kB into one datagram of a dump. But before Linux 4.3 an error echoes the whole
-# request, and one with nftables elements has up to 64 kB and its headers.
+# The size of the receive buffer. The kernel puts at most 32 kB into one datagram of a dump. But before Linux
+# 4.3 an error echoes the whole request, and a request with nftables elements has up to 64 kB plus its
+# headers.
 DATAGRAM_BYTES: Final = 1 << 17
 NOTIFICATION_BYTES: Final = 8192  # the limit of NLMSG_GOODSIZE
 MAX_SEQUENCE: Final = 0xFFFFFFFF
@@ -49,7 +51,11 @@ class ReceiveOverflow(Exception):
 
 
 class NetlinkSocket:
-    """A socket of one netlink protocol. Calls must not interleave."""
+    """A socket of one netlink protocol.
+
+    For a request, call `reserve` for its sequence numbers, then `send`, then read the `answers`. All calls
+    share one receive buffer, so one request must be finished before the next begins.
+    """
 
     def __init__(
         self, protocol: int, namespace: str | None = None, *, groups: int = 0, queue: int = QUEUE_BYTES
@@ -105,8 +111,11 @@ class NetlinkSocket:
         self._socket.send(data)
 
     def answers(self, first: int, last: int) -> Iterator[Message]:
-        """Yield the answers to the requests with these sequence numbers; the caller stops after the last. A
-        payload is valid until the next answer. Raises ReceiveOverflow, WireError, OSError."""
+        """Yield the answers to the requests with the sequence numbers `first` to `last`.
+
+        The iterator never ends: the caller must stop after the last answer, or it gets ReceiveOverflow. A
+        payload is valid only until the next answer is read. Raises ReceiveOverflow, WireError, OSError.
+        """
         while True:
             for message in netlink.messages(self._receive()):
                 if first <= message.sequence <= last:
@@ -160,7 +169,7 @@ class NetlinkSocket:
         try:
             size = self._socket.recv_into(self._buffer, 0, socket.MSG_TRUNC)
         except OSError as error:
-            # EAGAIN: all answers are queued when send() returns, so this one does not exist.
+            # EAGAIN: all answers are queued when send() returns, so a missing answer will never arrive.
             if error.errno in (errno.ENOBUFS, errno.EAGAIN):
                 self.drain()
                 raise ReceiveOverflow from None

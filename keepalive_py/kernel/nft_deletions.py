@@ -4,10 +4,13 @@ In kernels until autumn 2023 such an element went on counting for the size of th
 so the version says nothing, and the kernel accepts the rule either way. Only sending packets shows the
 difference.
 
-On an older kernel our other sets fill up too. The observer's `pending` is full after 65,536 handshakes, and
-the observer then relies on its probes. The SYN proxy's `waiting` is full after as many cookies, and the proxy
-then tests all ACKs without a session, as in a large flood. The set of shared servers lasts for 16 million
-connections. The limits' `unproven` lasts for a million, after which each SYN counts for the rate.
+On an affected kernel, all our sets from which rules delete elements fill up:
+
+- The observer's `pending` is full after 65,536 handshakes. The observer then relies on its probes.
+- The SYN proxy's `waiting` is full after as many cookies. The proxy then tests all ACKs without a session, as
+  it does in a large flood.
+- The set of shared servers is full after 16 million connections.
+- The limits' `unproven` is full after a million connections. Each SYN then counts for the rate limit.
 """
 
 from __future__ import annotations
@@ -25,12 +28,14 @@ from keepalive_py.kernel_resources import DELETIONS_TABLE, Hooks
 
 INTERVAL: Final = 0.01  # s between two packets, and between two sweeps of the sets
 MAX_PACKETS: Final = 300
-ENOUGH_SWEEPS: Final = 10
-LASTING: Final = 60  # s
+ENOUGH_SWEEPS: Final = 10  # garbage collections after which a deleted element should have been freed
+LASTING: Final = 60  # s; a timeout that is longer than the test
 
 
 def frees_deleted_elements() -> bool | None:
-    """Try it with datagrams to a socket of our own on loopback. It blocks, usually for some 50 ms.
+    """Return whether the kernel frees deleted elements. Blocks, usually for some 50 ms.
+
+    The test sends datagrams to a socket of our own on loopback.
 
     The result is None if the attempt shows nothing, as when loopback is down."""
     try:
@@ -52,12 +57,15 @@ def frees_deleted_elements() -> bool | None:
 def _rules(port: int) -> Objects:
     """Return the table for the test.
 
-    Each packet tries to add an element to two sets of size 1, and is counted where it finds room. A rule
-    deletes the element of the set `deleted`. That of the set `expired` expires, which shows that the kernel
-    sweeps the sets.
+    Each packet tries to add an element to two sets of size 1, and is counted for each set that has room.
+
+    - In the set `deleted`, the rule deletes the element again at once. A second addition shows that this has
+      made room.
+    - The set `expired` is the control. Its element expires, so its additions show that the kernel's garbage
+      collection has run.
     """
     built = Objects()
-    same_key = rule.next_number(1, 0)
+    same_key = rule.next_number(1, 0)  # a counter modulo 1, which is always 0
     uses = {
         "deleted": same_key + rule.keep_in("deleted", LASTING) + same_key + rule.delete_from("deleted"),
         "expired": rule.next_number(MAX_PACKETS, 0) + rule.keep_in("expired", INTERVAL),
@@ -77,7 +85,7 @@ def _watch(sender: socket.socket, table: NamedTable) -> bool | None:
         return sum(packets for packets, _ in table.counters(f"{name}_count").values())
 
     for _ in range(MAX_PACKETS):
-        with contextlib.suppress(PermissionError):  # a firewall has dropped it, behind our rules
+        with contextlib.suppress(PermissionError):  # a firewall has dropped it after our rules have seen it
             sender.send(b"")
         if additions("deleted") > 1:
             return True

@@ -29,7 +29,7 @@ class OwnTable(NamedTuple):
 
 
 def generation(namespace: str | None) -> int | None:
-    """Return the number that each transaction raises; None where nf_tables is missing or forbidden."""
+    """Return the ruleset's generation, which each transaction raises. None if nf_tables cannot be used."""
     try:
         with contextlib.closing(NfTables(namespace)) as kernel:
             return kernel.generation()
@@ -38,17 +38,20 @@ def generation(namespace: str | None) -> int | None:
 
 
 def named(namespace: str | None) -> list[OwnTable]:
-    """Return the tables that have our name. Those with an owner are left out, because they end with it."""
+    """Return the tables whose names have our prefix.
+
+    Tables with TABLE_OWNER are left out, because the kernel removes them when their process ends.
+    """
     with contextlib.closing(NfTables(namespace)) as kernel:
         tables = kernel.table_flags().items()
     return [OwnTable(name) for name, flags in tables if name.startswith(PREFIX) and not flags & TABLE_OWNER]
 
 
 def signed(chains: frozenset[str], namespace: str | None) -> Iterator[OwnTable]:
-    """Yield those tables with a configured name, such as keepalived's for VRRP, that we have written.
+    """Yield the tables that we have written under a name without our prefix, such as the table for VRRP.
 
-    They are recognised by their content: they have no other chains than these, and a digest as the comment of
-    each rule.
+    The name comes from the configuration, and keepalived may use it too. So our tables are recognised by
+    their content: all their chains are in `chains`, and each rule has a digest as its comment.
     """
     with contextlib.closing(NfTables(namespace)) as kernel:
         candidates: list[OwnTable] = []

@@ -1,4 +1,7 @@
-"""Read the rules that other programs have in nf_tables, as far as a packet reaches them."""
+"""Read the rules that other programs have in nf_tables.
+
+Chains and sets are read on demand and cached, so following a packet reads only those that it can reach.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ class KernelRuleset(NfTables):
 
     @cached_property
     def may_skip_tracking(self) -> bool:
-        """Whether there are rules before conntrack, which is where `notrack` stands."""
+        """Whether any rules run before conntrack. Only such a rule can exempt a packet with `notrack`."""
         early = (chain for chain in self._base_chains if chain.priority <= FIRST_TRACKING_PRIORITY)
         return any(self.rules(chain.table, chain.name) for chain in early)
 
@@ -82,6 +85,7 @@ class KernelRuleset(NfTables):
 
     @cached_property
     def sets_marks(self) -> bool:
+        # The family 0 stands for all families.
         return Change.MARK in (change_of(_rule(fields)) for fields in self._list(wire.GET_RULE, wire.RULE, 0))
 
     def flowtables_for_translated(self) -> frozenset[tuple[str, str]]:
@@ -109,12 +113,13 @@ class KernelRuleset(NfTables):
     def reached(self, base: BaseChain) -> Iterator[tuple[str, Rule]]:
         """Yield the rules that a packet can reach from a base chain, each with its own chain."""
         chains = [base.name]
-        for chain in chains:  # it grows
+        for chain in chains:  # the loop appends the targets of jumps, and so visits them too
             for rule in self.rules(base.table, chain):
                 yield chain, rule
                 chains += [target for target in jumps_of(rule) if target not in chains]
 
     def set(self, table: Table, name: str) -> Set | None:
+        """Return the content of a set, or None if it is missing or has a form that is not supported."""
         if (table, name) not in self._sets:
             self._sets[table, name] = self._read_set(table, name)
         return self._sets[table, name]
@@ -133,7 +138,8 @@ class KernelRuleset(NfTables):
         for part in self._list(wire.GET_ELEMENT, wire.ELEMENTS, table.family, table=table.name, set=name):
             for _, raw in wire.attributes(part.get("elements", b"")):
                 fields = wire.ELEMENT.read(raw)
-                if "key" not in fields or "key_end" in fields:  # it catches all keys, or a range
+                # A catch-all element (no key) and a range with `key_end` are not supported.
+                if "key" not in fields or "key_end" in fields:
                     return None
                 key = wire.value_in(fields, "key")
                 is_start = not number_in(fields, "flags") & INTERVAL_END

@@ -24,21 +24,24 @@ from keepalive_py.kernel.raw_tcp import attach
 from keepalive_py.text import encode_text
 
 NEEDS = "a kernel with nf_tables (CONFIG_NF_TABLES)"
-MAX_RESTARTS = 50  # of a transaction that others keep overtaking
-FRAME_BYTES = 128  # of a datagram, for the kernel and for the messages around a transaction
-PART_BYTES = 1 << 18  # of a transaction that is a part of a large change; other programs wait for each
+MAX_RESTARTS = 50  # attempts at a transaction that fails with ERESTART because others came first
+FRAME_BYTES = 128  # reserved in a datagram for the kernel's overhead and the begin and end of a transaction
+PART_BYTES = 1 << 18  # the size of each transaction of a split change; other programs wait while one runs
 MODULE = "/sys/module/nf_tables"
 
 
 class _Kernel:
-    """A cache of whether the kernel has nf_tables: each request for a missing one makes it run modprobe."""
+    """A cache of whether the kernel has nf_tables; None means unknown.
+
+    Without the cache, each request on a kernel that lacks nf_tables would make the kernel run modprobe.
+    """
 
     has_nftables: bool | None = None
 
 
 def forget_absence() -> None:
     """Ask the kernel again at the next use, in case the module was installed."""
-    _Kernel.has_nftables = _Kernel.has_nftables or None
+    _Kernel.has_nftables = _Kernel.has_nftables or None  # False becomes unknown, and True stays
 
 
 def _note_absence() -> FeatureMissing:
@@ -47,7 +50,10 @@ def _note_absence() -> FeatureMissing:
 
 
 class ChangeCount(NamedTuple):
-    """The changes that others have made to a table. It only serves for comparison with an earlier one."""
+    """A count of the changes that other programs have made to a table.
+
+    The numbers mean nothing by themselves. If two counts are equal, the table was not changed between them.
+    """
 
     notified: int | None = None  # None without a monitor
     unattributed: int = 0  # transactions whose table is unknown
@@ -56,14 +62,15 @@ class ChangeCount(NamedTuple):
 class NfTables:
     """A socket for nf_tables. `namespace` is as in `kernel.namespaces.run_in`."""
 
-    needs = "a newer nf_tables, or more of its modules"
-    name = ""  # of the table, if it serves one
+    needs = "a newer nf_tables, or more of its modules"  # for the hint in errors; subclasses may override it
+    name = ""  # the name of the table, in subclasses that manage one table
 
     def __init__(self, namespace: str | None = None) -> None:
         """Open the socket. Raises FeatureMissing, KernelError."""
         self._socket = _open(namespace)
-        self.transactions = 0  # that were applied
-        # Called before each transaction. If it returns True, no other may come between the two.
+        self.transactions = 0  # how many this socket has committed
+        # An optional callback before each transaction. If it returns True, the transaction applies only if no
+        # other transaction has been committed since just before the callback. Otherwise both are retried.
         self.prepare: Callable[[], bool] | None = None
         self.monitor: NftablesMonitor | None = None  # see `NftablesMonitor.watch`
 
@@ -108,7 +115,8 @@ class NfTables:
                 number = netlink.outcome(message).errno
                 if number == errno.EINVAL and not _Kernel.has_nftables and not os.path.exists(MODULE):
                     raise _note_absence()  # nfnetlink has no such subsystem
-                # Before Linux 4.16 each family has a module, and no tables until that is loaded.
+                # EAFNOSUPPORT is no error: before Linux 4.16 each family has its own module, and there are no
+                # tables while that is not loaded.
                 if number not in (0, errno.ENOENT, errno.EAFNOSUPPORT):
                     raise self._kernel_error("read the nf_tables table", number)
                 break
@@ -144,7 +152,7 @@ class NfTables:
             self.transact([message for step in batch for message in step])
 
     def _send(self, messages: Sequence[bytes], generation: int, *, commit: bool) -> int:
-        """Return the first errno."""
+        """Send one transaction, and return the errno of its first failed message, or 0."""
         first = self._socket.reserve(len(messages))
         messages = [*map(wire.without_acknowledgement, messages[:-1]), messages[-1]]
         self._socket.send(
@@ -181,11 +189,10 @@ class RulesUnsupported(KernelError):
 
 
 class NftablesMonitor:
-    """A subscriber to the notifications of nf_tables, which tells which of our tables another program
-    changed.
+    """A subscriber to the notifications of nf_tables, which tells which of our tables other programs changed.
 
-    Lost notifications count for all of them. Any thread may use it. `on_change` gets the names of the tables,
-    in the thread that has found the change.
+    Lost notifications count as a change of all watched tables. The methods are thread-safe. The callback
+    `on_change` gets the names of the changed tables, in the thread that has found the change.
     """
 
     def __init__(self, namespace: str | None, on_change: Callable[[set[str]], None]) -> None:
@@ -195,7 +202,9 @@ class NftablesMonitor:
         self._tables: list[NfTables] = []
         self._names = re.compile(b"")
         self._counts = Counter[str]()
-        self._count_unnotified: Callable[[], int] | None = None  # while it is paused
+        # While the monitor is paused: a function that counts the transactions of others since the pause
+        # began.
+        self._count_unnotified: Callable[[], int] | None = None
         self._lock = threading.Lock()
         self._socket = _open(namespace, groups=1 << (wire.GROUP - 1))
 
@@ -223,16 +232,21 @@ class NftablesMonitor:
                 self._select([other for other in self._tables if other is not table])
 
     def _select(self, tables: list[NfTables]) -> None:
+        """Watch exactly these tables. A socket filter drops the notifications of their own sockets."""
         with socket.fromfd(self.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as duplicate:
             attach(duplicate, netlink.filter_out_ports([table.port for table in tables]))
-        # A large set in another table has a notification for each element.
+        # Datagrams without one of these names are not decoded. That saves much time when another program
+        # loads a large set, which causes a notification for each element.
         self._names = re.compile(b"|".join(re.escape(encode_text(table.name) + b"\0") for table in tables))
         self._tables = tables
 
     @contextlib.contextmanager
     def paused(self, writers: Sequence[NfTables]) -> Iterator[None]:
-        """Spare the kernel a notification for each element of a large change by these `writers`. Any other
-        transaction meanwhile counts for all tables. Raises KernelError, OSError."""
+        """Unsubscribe while these `writers` make a large change. Raises KernelError, OSError.
+
+        That spares the kernel a notification for each element. Transactions of others during the pause are
+        detected by the generation number. Their table is unknown, so they count as a change of all tables.
+        """
         with contextlib.closing(NfTables(self.namespace)) as kernel:
 
             def count_others() -> int:

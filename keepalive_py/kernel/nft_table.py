@@ -6,9 +6,13 @@ compares a `Listing` of the kernel's table with it. The calls block.
 One loop in each process calls `repair`. `NftablesMonitor` counts the changes of other programs by table, so a
 table is read again only after such a change, or after lost notifications.
 
-Every table must load from the listing of `nft`, or the host's saved firewall would fail to load. So tables
-have no flags, and rules have no interface indexes. An owned table is only an additional copy. Its name ends
-with `PRIVATE`, so that no listing can refer to it.
+A host may save its firewall with `nft list ruleset`, which includes our tables. So every table must be
+loadable from that listing, or the whole saved firewall would fail to load. Therefore tables have no flags,
+and rules have no interface indexes.
+
+The exception is an *owned* table, which only our socket can change and which survives `nft flush ruleset`.
+The kernel refuses a file that touches such a table. So its name ends with `PRIVATE`, a blank, which nft(8)
+drops when it reads the listing back. An owned table is only an additional copy.
 """
 
 from __future__ import annotations
@@ -39,9 +43,9 @@ class Listing:
 
     - `chains`: the digests of the rules of each chain.
     - `sets`: the elements of each set that packets do not fill.
-    - `is_active`: the table exists, has no flags but ours, has no chain with the policy `drop`, and has each
-      set once.
-    - `is_loaded`: another program has created it in place of ours.
+    - `is_active`: the table can be used as it is. It exists, has no flag other than TABLE_OWNER, has no chain
+      with the policy `drop`, and does not mix set names with and without the suffix PRIVATE.
+    - `is_loaded`: another program has created the table in place of ours, as when it loads a saved ruleset.
     """
 
     is_active: bool = False
@@ -94,18 +98,23 @@ class NamedTable(NfTables):
         self.codec = TableCodec(name, family)
         self.owner_flags: int | None = None  # of the table, after `own`
         self._wanted = Objects()
-        self._compared: ChangeCount | None = None  # the count of foreign changes when it was last as wanted
-        self._handle: int | None = None  # the kernel's number for the table that we have written or adopted
-        self._is_replacing = False
-        self._can_own = True
-        self._unsupported: tuple[Objects, RulesUnsupported] | None = None
+        # The count of foreign changes when the table was last known to be as wanted. None: it must be read.
+        self._compared: ChangeCount | None = None
+        # The kernel's handle of the table that we have written or adopted. Special values:
+        # - None: we have neither written nor read the table.
+        # - 0: `keep` has refused to adopt the existing table. It matches no handle, so the table is replaced.
+        # - -1: we have created the table, but found no handle afterwards, as when it was removed at once.
+        self._handle: int | None = None
+        self._is_replacing = False  # set by `replacement`, for the next `transact`
+        self._can_own = True  # until the kernel has refused TABLE_OWNER
+        self._unsupported: tuple[Objects, RulesUnsupported] | None = None  # refused content, and the error
         self._was_flushed = False  # another program has removed or replaced the table, at any time
 
     def exists(self) -> bool:
         return self.read_handle() is not None
 
     def read_handle(self) -> int | None:
-        """Return the kernel's number for the table, which is another each time that it is created."""
+        """Return the kernel's handle of the table, or None without a table. Each creation gets a new one."""
         return next(
             (number_in(table, "handle") for table in self.describe(nft.GET_TABLE, nft.TABLE_OF)), None
         )
@@ -139,11 +148,19 @@ class NamedTable(NfTables):
         return True
 
     def replacement(self) -> list[bytes]:
-        """Encode an empty table in place of the present one. Encode its content after this.
+        """Encode an empty table in place of the present one.
 
-        A restart of the firewall is a flush and a load, and we write between the two. A saved ruleset without
-        `flush ruleset` then adds to our table, and fails as a whole if a key of a map has another value now.
-        So after a flush the sets get private names."""
+        Encode the content only after this call, because it may change `codec.suffix`. The reason is a race
+        with a restart of the host's firewall:
+
+        1. The firewall flushes the ruleset.
+        2. We notice that and write our table again.
+        3. The firewall loads its saved ruleset, which includes an old copy of our table.
+
+        If that file does not begin with `flush ruleset`, it adds to our table. The whole file then fails if a
+        key of a map has another value by now. So once we have seen a flush, our sets get names that end with
+        PRIVATE, to which the file cannot refer.
+        """
         if self._handle:
             self._note_flush(self.read_handle())
         if self._was_flushed:
@@ -157,7 +174,8 @@ class NamedTable(NfTables):
         try:
             super().transact(messages, commit=commit)
         except KernelError as error:
-            # A whole table depends on nothing that other programs change.
+            # A replacement depends on no existing object, so even ENOENT cannot be caused by another program.
+            # These errors then mean that the kernel lacks a feature.
             if is_replacing and error.errno in UNSUPPORTED:
                 raise RulesUnsupported(
                     "create the nf_tables table", error.errno, f"needs {self.needs}"
@@ -167,8 +185,11 @@ class NamedTable(NfTables):
             self._handle = self.read_handle() or -1
 
     def apply(self, old: Objects | None, new: Objects) -> None:
-        """Change `old` objects into `new` ones; with None, replace the table. This is one transaction if the
-        socket takes it. Otherwise see `nft_steps`: after an error, read what the table has."""
+        """Change the `old` objects into the `new` ones. If `old` is None, replace the whole table.
+
+        The change is one transaction if it fits into the socket's buffer. Otherwise `nft_steps` splits it,
+        and an error can leave it half done. So after an error the caller must read the table again.
+        """
         creation = self.replacement() if old is None else []
         old = old or Objects()
         messages = list(creation)
@@ -182,8 +203,13 @@ class NamedTable(NfTables):
         self.transact(messages)
 
     def keep(self, wanted: Objects, *, adopts: bool = True) -> None:
-        """Make the table have just these objects; without chains, remove it. If only elements differ, the
-        sets that packets fill keep theirs. Without `adopts`, a table that was there before us is replaced."""
+        """Make the table have exactly these objects, and remember them for `repair`.
+
+        - If `wanted` has no chains, the table is removed.
+        - If only elements differ, the table is changed in place, so the sets that packets fill keep their
+          content.
+        - Without `adopts`, a table that an earlier process has left is replaced even if it matches.
+        """
         if self.monitor is not None and self.is_intact() and self._change_elements(wanted):
             return
         self._wanted = wanted
@@ -207,13 +233,18 @@ class NamedTable(NfTables):
         try:
             self.apply(present, wanted)
         except (KernelError, OSError):
-            return False  # another program has just changed it, or `repair` meets the error too
+            # Fall back to `repair`. It handles a concurrent change by another program, and raises any other
+            # error again.
+            return False
         self._wanted = wanted
         return True
 
     def repair(self) -> bool:
-        """Write again what other programs have changed since `keep`, and return whether there was any. This
-        reads nothing while the table is intact. Objects that the kernel cannot have are not sent again."""
+        """Undo what other programs have changed since `keep`, and return whether anything was written.
+
+        Nothing is read while the table is intact. If the kernel has refused the wanted objects as
+        unsupported, that error is raised again without another attempt.
+        """
         wanted = self._wanted
         if self._unsupported is not None:
             refused, refusal = self._unsupported
@@ -234,7 +265,10 @@ class NamedTable(NfTables):
         return self.transactions > before
 
     def reusable(self, listing: Listing, wanted: Objects) -> Objects | None:
-        """Return what the table has, or None if it must be replaced."""
+        """Return the present content as `old` for `apply`, or None if the table must be replaced.
+
+        The table is reused only if it differs from `wanted` in nothing but elements.
+        """
         is_whole = listing.has(replace(wanted, elements={})) and listing.chains.keys() == wanted.chains.keys()
         if (
             is_whole
@@ -310,7 +344,8 @@ class NamedTable(NfTables):
     def _split(self, name: str) -> Iterator[tuple[bytes, bytes]]:
         """Return the key and the other attributes of each element of a set.
 
-        The name is tried with and without PRIVATE: only a listing of the table shows which it has.
+        The name is tried with and without the suffix PRIVATE. `codec.suffix` may be out of date, because only
+        a listing of the table shows which names it has.
         """
         suffixes = (PRIVATE, "") if self.codec.suffix else ("", PRIVATE)
         for suffix in suffixes:
@@ -326,7 +361,7 @@ class NamedTable(NfTables):
         return {key: objects.decode_content(rest) for key, rest in self._split(name)}
 
     def ranges(self, name: str) -> Ranges:
-        """The kernel may omit the end of a range with one value."""
+        """Return the ranges of a map. For a range of a single key, the kernel may omit the end."""
         elements = ((key, nft.ELEMENT.read(rest)) for key, rest in self._split(name))
         return {
             (key, value_in(fields, "key_end") or key): value_in(fields, "data") for key, fields in elements
@@ -344,7 +379,7 @@ class NamedTable(NfTables):
         return 0, 0
 
     def expiring(self, name: str, *, below: float = math.inf) -> list[tuple[bytes, bytes, int]]:
-        """Return key, value and the milliseconds left of elements with a timeout below so many seconds."""
+        """Return (key, value, milliseconds left) for elements with a timeout under `below` seconds."""
         elements = []
         for key, rest in self._split(name):
             fields = nft.ELEMENT.read(rest)
@@ -359,7 +394,7 @@ class NamedTable(NfTables):
 
 
 def has_table(name: str, namespace: str | None = None) -> bool:
-    """Return whether this table exists. It does not where nf_tables is missing or forbidden."""
+    """Return whether this table exists. The result is False if nf_tables is missing or forbidden."""
     try:
         with contextlib.closing(NamedTable(name, namespace)) as table:
             return table.exists()

@@ -23,15 +23,17 @@ if TYPE_CHECKING:
 
 NEEDS: Final = "Linux 5.13 with nf_tables, which removes the table of a process that has ended"
 MAX_EVENTS: Final = 100_000
-MAX_DEVICES: Final = 64  # whose ingress is watched
-LAST_EVENTS_TIME: Final = 0.03  # s in which a packet gets through the kernel
+MAX_DEVICES: Final = 64  # interfaces whose ingress hook is traced
+LAST_EVENTS_TIME: Final = 0.03  # s that `finish` allows for a packet to get through the kernel
 
 
 class Tracer:
     """A trace in progress, with a temporary table of tracing rules.
 
     The table belongs to a socket, so it vanishes with `close` or with the process, however that ends.
-    `is_complete` is False once events were lost; a packet may then have got further than its trace.
+
+    Call `read` for as long as packets are to be traced, then `finish` and `close`. The result is in `traces`.
+    `is_complete` is False once events were lost; a packet may then have got further than its trace shows.
     """
 
     def __init__(
@@ -57,7 +59,7 @@ class Tracer:
             whole = nft_trace.tracing(services, client, devices[:MAX_DEVICES], with_conntrack=with_conntrack)
             try:
                 owner.transact(list(codec.changes(Objects(), whole)))
-            except KernelError:  # a kernel may lack the hook ingress, and a device may be gone
+            except KernelError:  # retry without ingress: the kernel may lack it, or a device may be gone
                 owner.transact(list(codec.changes(Objects(), plain)))
             self._sockets = sockets.pop_all()
 
@@ -65,6 +67,7 @@ class Tracer:
         self._sockets.close()
 
     def read(self, seconds: float, *, may_begin: bool = True) -> None:
+        """Collect events for so many seconds. Without `may_begin`, only existing traces are continued."""
         deadline = time.monotonic() + seconds
         while self.is_complete:
             left = deadline - time.monotonic()

@@ -26,7 +26,8 @@ PACKET_HEADER = 1
 VERDICT_HEADER = 2
 MARK = 3
 PAYLOAD = 10
-# NFQA_CFG_CMD with BIND, NFQA_CFG_PARAMS with COPY_PACKET, and NFQA_CFG_QUEUE_MAXLEN
+# The attributes that bind a queue: NFQA_CFG_CMD with BIND, NFQA_CFG_PARAMS to copy up to 65,535 bytes of each
+# packet, and NFQA_CFG_QUEUE_MAXLEN for 8,192 waiting packets.
 BIND: Final = (
     attribute(1, b"\1\0\0\0") + attribute(2, struct.pack(">IB", 0xFFFF, 2)) + attribute(3, (8192).to_bytes(4))
 )
@@ -40,7 +41,7 @@ class Queued(NamedTuple):
 
 
 class PacketQueue:
-    """The first free queue of QUEUES. Raises KernelError, OSError."""
+    """The reader of the first free queue in QUEUES, whose `number` it keeps. Raises KernelError, OSError."""
 
     def __init__(self) -> None:
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
@@ -51,7 +52,7 @@ class PacketQueue:
                 netfilter_message(CONFIG, NLM_F_ACK, BIND, resource=self.number, sequence=sequence)
             )
             error = netlink.outcome(next(self._socket.answers(sequence, sequence))).errno
-            if error not in (errno.EPERM, errno.EBUSY):
+            if error not in (errno.EPERM, errno.EBUSY):  # with these two, another program may have the queue
                 break
         if error:
             self.close()
@@ -71,6 +72,7 @@ class PacketQueue:
             fields = netlink.attributes(message.payload[NETFILTER.size :])
             number, hook = struct.unpack_from(">I2xB", fields[PACKET_HEADER])
             packet = handle(Queued(hook, int.from_bytes(fields.get(MARK, b"")), bytes(fields[PAYLOAD])))
+            # The verdict is NF_ACCEPT (1) or NF_DROP (0).
             body = attribute(VERDICT_HEADER, struct.pack(">II", packet is not None, number))
             if packet is not None and packet != fields[PAYLOAD]:
                 body += attribute(PAYLOAD, packet)

@@ -1,9 +1,10 @@
 """A TCP port of this host for segments that the daemon makes itself.
 
-The kernel answers a segment of a connection that it does not know with a reset, which would end ours. So a
-listening socket holds the port, and a filter on it drops everything: arriving segments are neither processed
-nor answered. A raw socket gets its copy before that, only of this peer and port. No rule or address of the
-host is changed.
+The kernel does not know a connection whose segments we make ourselves. It would answer the peer's segments
+with a reset, and so end the connection. To prevent that, a listening socket reserves the port, and a filter
+on that socket drops everything, so the kernel neither processes nor answers the segments. A raw socket gets
+its copy of each segment before that drop, and its own filter selects this peer and port. No firewall rule or
+address of the host is changed.
 
 Needs CAP_NET_RAW (raw(7)). The filters are classic BPF (socket(7), SO_ATTACH_FILTER). IPv4 raw sockets
 deliver the IP header as well, IPv6 ones do not (RFC 3542).
@@ -66,6 +67,7 @@ class RawPort:
         self.raw.bind(_sockaddr(self.source.address, 0, interface))
         self.raw.connect(_sockaddr(target.address, 0, interface))
         if target.address.version == 6:
+            # Let the kernel compute the checksum, which is at offset 16 of the TCP header.
             self.raw.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_CHECKSUM, 16)
 
     def _socket(self, kind: int, interface: str, mark: int) -> socket.socket:
@@ -75,6 +77,7 @@ class RawPort:
         if interface:
             new.setsockopt(socket.SOL_SOCKET, socket.SO_BINDTODEVICE, encode_text(interface))
         if mark:
+            # Python takes a signed int, and the kernel reads it as unsigned.
             new.setsockopt(socket.SOL_SOCKET, SO_MARK, mark - (1 << 32) if mark >= 1 << 31 else mark)
         return new
 

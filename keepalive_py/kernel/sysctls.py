@@ -1,7 +1,7 @@
 """Set the sysctls that a feature needs, and restore the host's own values when it no longer does.
 
-A value that another program changes, such as `sysctl --system`, is set again. Names are paths below
-/proc/sys/net.
+If another program, such as `sysctl --system`, changes one of them, it is set again. The names of sysctls are
+paths below /proc/sys/net, such as `ipv4/vs/conntrack`.
 """
 
 from __future__ import annotations
@@ -32,16 +32,21 @@ Wanted = Callable[[], Mapping[str, str]]
 class SysctlManager:
     """The settings of one feature. The calls block, and must not interleave.
 
-    `originals` has the host's values of those that we have changed. `save` is called before a setting
-    is changed and after one is restored, so that the next process can go on. `errors` has the refusals."""
+    `require` or `switch_on` sets the values, and `watch` keeps them set.
+
+    - `originals`: the host's own values of the settings that we have changed.
+    - `save`: a callback that persists `originals`, so that the next process can still restore them. It is
+      called before a setting is changed and after one is restored.
+    - `errors`: the settings that the kernel has refused at the last attempt.
+    """
 
     def __init__(self, namespace: str | None = None, save: Callable[[], object] = lambda: None) -> None:
         self.namespace = namespace
         self.originals: dict[str, str] = {}
         self.errors: dict[str, OSError] = {}
         self._save = save
-        self._wanted: Wanted = dict
-        self._in_force: dict[str, str] = {}
+        self._wanted: Wanted = dict  # calling `dict` gives an empty mapping: nothing is required yet
+        self._in_force: dict[str, str] = {}  # the required values that were in effect after the last repair
         self._condition = Condition()
         self._timer: asyncio.TimerHandle | None = None
 
@@ -50,7 +55,10 @@ class SysctlManager:
         return not (self._in_force or self.errors)
 
     def original(self, name: str) -> str:
-        """Return the value that the host would have without us. Only a `Wanted` may call it."""
+        """Return the value that the host would have without us.
+
+        Call it only from a `Wanted` function, which runs in the right network namespace.
+        """
         return self.originals.get(name) or read(name)
 
     def require(self, wanted: Wanted) -> None:
@@ -59,11 +67,11 @@ class SysctlManager:
         self.repair()
 
     def switch_on(self, *names: str) -> None:
-        """Require that these settings, and no others, are not 0. A value that is not 0 already stays."""
+        """Require exactly these settings to be non-zero. 0 becomes 1, and any other value is kept."""
         self.require(lambda: {name: self.original(name).lstrip("0") or "1" for name in names})
 
     def repair(self) -> None:
-        """Raises FeatureMissing if the namespace cannot be entered."""
+        """Set the required values again. Raises FeatureMissing if the namespace cannot be entered."""
         self._condition.set(run_in(self.namespace, self._write))
 
     def watch(self) -> None:
@@ -72,7 +80,7 @@ class SysctlManager:
             self._timer = asyncio.get_running_loop().call_later(CHECK_INTERVAL, self._on_timer)
 
     def close(self) -> None:
-        """Leave the settings as they are."""
+        """Stop watching, and leave the settings as they are."""
         if self._timer is not None:
             self._timer.cancel()
         self._timer = None
@@ -94,11 +102,14 @@ class SysctlManager:
         wanted = self._wanted()
         present |= {name: read(name) for name in wanted.keys() - present.keys()}
         differing = [name for name, value in wanted.items() if present[name] != value]
+        # Save the host's values before overwriting them. A value that is already saved takes precedence.
         self.originals = {name: present[name] for name in differing if present[name]} | self.originals
         if self.originals != before:
             self._save()
         self.errors = {}
-        # Another setting that differs by now was changed by the host: the next repair saves that value first.
+        # Writing `conf/default/X` can also change X of interfaces, so those are checked again. No other
+        # setting is: if one differs by now, the host has just changed it, and the next repair must save that
+        # value first.
         for name in (*differing, *_following_default(differing, wanted)):
             if read(name) != wanted[name]:
                 self._try(name, wanted[name])
@@ -131,7 +142,10 @@ class SysctlManager:
 
 
 def _following_default(written: Iterable[str], names: Iterable[str]) -> list[str]:
-    """Return those of `names` that a written value of `default` changes, if their interface has no own."""
+    """Return those of `names` that may have changed as a side effect of the `written` settings.
+
+    A value written to `conf/default/X` also applies to each interface that has no value of its own for X.
+    """
     patterns = [name.replace("/default/", "/*/") for name in written if "/default/" in name]
     return [name for name in names if any(fnmatchcase(name, pattern) for pattern in patterns)]
 
@@ -150,7 +164,7 @@ def read(name: str) -> str:
 
 
 def write(name: str, value: str) -> None:
-    """Raises OSError."""
+    """Write a setting through /proc/sys, or by netlink if that is refused. Raises OSError."""
     try:
         write_setting(f"{ROOT}/{name}", value)
     except OSError as error:

@@ -1,8 +1,8 @@
 """Attaches an eBPF program to the ingress or egress of interfaces, as a filter of tc(8).
 
-An interface has at most one filter of ours in each direction, known by priority and handle. Replacing it is
-atomic: a packet meets the old or the new program. Filters of others stay and see all packets. The functions
-block and raise KernelError, WireError or OSError.
+An interface has at most one filter of ours in each direction, identified by its priority and handle.
+Replacing it is atomic: a packet meets either the old or the new program. The filters of other programs stay,
+and still see all packets. The functions block and raise KernelError, WireError or OSError.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 INGRESS = 0xFFFFFFF2
 EGRESS = 0xFFFFFFF3
 
-HANDLE: Final = 0x746F61
+HANDLE: Final = 0x746F61  # "toa" in ASCII
 FILTER_POSITION: Final[dict[str, Any]] = {"prio": TC_PRIORITY, "protocol": 3}  # ETH_P_ALL
 IFF_UP = 0x1
 IFF_LOOPBACK = 0x8
@@ -40,8 +40,11 @@ class Interface(NamedTuple):
 
 
 def interfaces() -> list[Interface]:
-    """Return the interfaces that are up and have an IP layer of their own: neither loopback, nor members of a
-    bond or bridge, nor VLANs, whose packets pass the filter of the interface below."""
+    """Return the interfaces that need the filter: those that are up and have an IP layer of their own.
+
+    Left out are loopback, dummy and VRF devices, the members of a bond or bridge, and VLANs. The packets of a
+    VLAN already pass the filter of the interface below it.
+    """
     with iproute("read the interfaces") as route:
         links = list(route.get_links())
     usable = []
@@ -91,6 +94,7 @@ def detach(interfaces: Iterable[Interface], direction: int = INGRESS) -> None:
             with iproute(f"remove the filter of {interface.name}") as route:
                 route.tc("del-filter", "bpf", interface.ifindex, HANDLE, parent=direction, **FILTER_POSITION)
         except KernelError as error:
+            # These errors mean that the filter, its qdisc or the interface is already gone.
             if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EINVAL):
                 raise
 
@@ -101,6 +105,7 @@ def find_attached(interfaces: Iterable[Interface], direction: int = INGRESS) -> 
     for interface in interfaces:
         with iproute(f"read the filters of {interface.name}") as route:
             filters = route.get_filters(index=interface.ifindex, parent=direction)
+            # The upper 16 bits of `info` are the filter's priority.
             if any(entry["handle"] == HANDLE and entry["info"] >> 16 == TC_PRIORITY for entry in filters):
                 indexes.add(interface.ifindex)
     return indexes

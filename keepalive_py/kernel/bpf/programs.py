@@ -88,8 +88,11 @@ def names(file: str) -> set[str]:
 def load(
     file: str, existing: Mapping[str, Map] | None = None, *, without: Collection[str] = ()
 ) -> LoadedPrograms:
-    """Load the programs of a source file, such as `toa_insert`, but those in `without`, with the maps in
-    `existing` that still fit, and new ones. Raises KernelError, FeatureMissing."""
+    """Load the programs of a source file, such as `toa_insert`. Raises KernelError, FeatureMissing.
+
+    The programs named in `without` are skipped. A map in `existing` is reused, with its content, if its type
+    and its sizes of key and value are unchanged. All other maps are created.
+    """
     content = compiled()[file]
     _raise_memory_limit()
     maps: dict[str, Map] = {}
@@ -97,6 +100,7 @@ def load(
     try:
         for name, numbers in content["maps"].items():
             old = (existing or {}).get(name)
+            # `numbers` is: type, key size, value size, maximum number of entries, flags.
             fits = old is not None and old.shape == tuple(numbers[:3])
             maps[name] = old if old is not None and fits else syscall.create_map(name, *numbers)
         for name, program in content["programs"].items():
@@ -122,7 +126,7 @@ def _with_maps(code: bytes, references: list[tuple[int, str]], maps: Mapping[str
 
 
 def _raise_memory_limit() -> None:
-    """Before Linux 5.11 maps count as locked memory."""
+    """Lift RLIMIT_MEMLOCK if possible, because before Linux 5.11 maps count against it."""
     unlimited = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     with contextlib.suppress(ValueError, OSError):
         resource.setrlimit(resource.RLIMIT_MEMLOCK, unlimited)
@@ -185,7 +189,7 @@ def attach_all(loaded: LoadedPrograms, cgroup: str) -> None:
 
 
 def detach_all(programs: list[AttachedProgram], cgroup: str) -> None:
-    """Raises OSError."""
+    """Detach these programs from the control group. Raises OSError."""
     with _opened(cgroup) as group:
         for program in programs:
             syscall.detach(group, program.descriptor, KINDS[program.name].attach)
@@ -202,6 +206,8 @@ def find_attached(file: str, cgroup: str) -> Iterator[list[AttachedProgram]]:
                 for number in syscall.attached(group, KINDS[name].attach):
                     descriptor = syscall.program_by_id(number)
                     actual_name, tag, map_ids = syscall.program_info(descriptor)
+                    # Append before comparing, so that the list owns the descriptor. Another name means that
+                    # the program is not the one that we look for.
                     programs.append(AttachedProgram(actual_name, tag, descriptor, map_ids))
                     if actual_name != name:
                         os.close(programs.pop().descriptor)

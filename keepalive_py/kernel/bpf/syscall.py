@@ -19,9 +19,9 @@ from keepalive_py.system.syscalls import syscall
 
 PERCPU_ARRAY: Final = 6
 SOCKET_STORAGE: Final = 24
-ATTACH_MULTI: Final = 2  # beside programs of others
-MAX_PROGRAMS: Final = 64  # of one kind that a control group can have
-MAX_MAPS: Final = 64  # of one program
+ATTACH_MULTI: Final = 2  # BPF_F_ALLOW_MULTI: attach beside the programs of others
+MAX_PROGRAMS: Final = 64  # the most that a control group can have of one attach type
+MAX_MAPS: Final = 64  # the most that one program can use
 VERIFIER_LOG_BYTES: Final = 1 << 24
 
 
@@ -42,7 +42,7 @@ class Command(enum.IntEnum):
 
 
 def bpf(command: Command, attributes: bytes | ctypes.Array[ctypes.c_char]) -> int:
-    """Execute a command. A buffer as `attributes` also takes what the kernel returns."""
+    """Execute a command. To read fields that the kernel writes back, pass a ctypes buffer as `attributes`."""
     buffer = (
         attributes if isinstance(attributes, ctypes.Array) else ctypes.create_string_buffer(attributes, 128)
     )
@@ -50,7 +50,7 @@ def bpf(command: Command, attributes: bytes | ctypes.Array[ctypes.c_char]) -> in
 
 
 def possible_cpus() -> int:
-    """Return the number of values that a map has for each CPU."""
+    """Return the number of possible CPUs. A per-CPU map has that many values for each key."""
     last = Path("/sys/devices/system/cpu/possible").read_text().replace(",", "-").split("-")[-1]
     return int(last) + 1
 
@@ -65,6 +65,7 @@ class Map:
         self.key_size = key_size
         self.value_size = value_size
         if kind == PERCPU_ARRAY:
+            # A lookup returns one value for each CPU, each padded to a multiple of 8 bytes.
             self.value_size = (value_size + 7) // 8 * 8 * possible_cpus()
 
     def _call(self, command: Command, key: bytes, value: ctypes.Array[ctypes.c_char] | None = None) -> None:
@@ -84,7 +85,7 @@ class Map:
         self._call(Command.MAP_DELETE, key)
 
     def keys(self) -> Iterator[bytes]:
-        """Yield all keys. Do not delete any meanwhile: the kernel would start again."""
+        """Yield all keys. Do not delete keys meanwhile: the kernel would restart at the first key."""
         following = ctypes.create_string_buffer(self.key_size)
         key: ctypes.Array[ctypes.c_char] | None = None
         while True:
@@ -102,7 +103,7 @@ class Map:
             key = ctypes.create_string_buffer(following.raw, self.key_size)
 
     def per_cpu(self, index: int) -> tuple[int, ...]:
-        """Return a counter of each CPU."""
+        """Return the 64-bit counter at `index` of a per-CPU array, one value for each CPU."""
         return struct.unpack(f"{self.value_size // 8}Q", self[struct.pack("I", index)])
 
     def close(self) -> None:
@@ -110,6 +111,7 @@ class Map:
 
 
 def create_map(name: str, kind: int, key_size: int, value_size: int, max_entries: int, flags: int) -> Map:
+    # Only a socket storage needs type information (BTF). 1 and 2 are the type IDs that `_load_btf` defines.
     btf, key_type, value_type = (_load_btf(value_size), 1, 2) if kind == SOCKET_STORAGE else (0, 0, 0)
     head = struct.pack("5I8x16s4x", kind, key_size, value_size, max_entries, flags, name.encode()[:15])
     try:
@@ -121,11 +123,16 @@ def create_map(name: str, kind: int, key_size: int, value_size: int, max_entries
 
 
 def _load_btf(value_size: int) -> int:
-    """Describe the types of a socket storage, which the kernel requires: an int (type 1) as key, and an array
-    of it (type 2) as value. See Documentation/bpf/btf.rst."""
+    """Load the type information (BTF) that a socket storage requires, and return its descriptor.
+
+    The key is an int (type 1), and the value an array of int (type 2). See Documentation/bpf/btf.rst.
+    """
+    # Type 1: name at offset 1, kind INT (1), 4 bytes, signed with 32 bits.
+    # Type 2: no name, kind ARRAY (3), size unused, elements and index of type 1, number of elements.
     types = struct.pack("4I", 1, 1 << 24, 4, 1 << 24 | 32)
     types += struct.pack("6I", 0, 3 << 24, 0, 1, 1, value_size // 4)
     names = b"\0int\0"
+    # Magic, version, flags, header length, then offset and length of the types and of the names.
     header = struct.pack("HBB5I", 0xEB9F, 1, 0, 24, 0, len(types), len(types), len(names))
     content = header + types + names
     buffer = ctypes.create_string_buffer(content, len(content))
@@ -149,6 +156,7 @@ def load_program(name: str, kind: int, attach_type: int, code: bytes, license_te
     except OSError as error:
         if error.errno not in (errno.EACCES, errno.EINVAL):
             raise
+        # The verifier has refused the program. Load it again with a log buffer, to learn why.
         log = ctypes.create_string_buffer(VERIFIER_LOG_BYTES)
         try:
             return load(log)

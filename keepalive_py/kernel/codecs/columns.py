@@ -1,8 +1,8 @@
 """Decode thousands of netlink messages at once, without a step of Python for each message. Pure.
 
 The kernel gives messages of one kind the same layout, so only one example is parsed. All messages of that
-length are then joined and read as a table with one message in each row: one slice with a stride copies the
-same byte, a column, of all messages.
+length are then joined and read as a table with one message in each row. A *column* is the byte at one offset
+in all messages, and a single slice copies it: with messages of 100 bytes, `table[8::100]` is byte 8 of each.
 """
 
 from __future__ import annotations
@@ -18,8 +18,9 @@ from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, ATTRIBUTE_TYPE, HEADER
 class Layout(NamedTuple):
     """Where the interesting bytes of a message are, as offsets.
 
-    Messages of one length have the same layout if their bytes at `signature` are equal. The bytes at `record`
-    are what is extracted from each.
+    - `signature`: the bytes that identify the layout, such as the headers of attributes. Messages of one
+      length have the same layout if these bytes are equal.
+    - `record`: the bytes that are extracted from each message, in this order.
     """
 
     signature: Sequence[int]
@@ -32,7 +33,7 @@ def expand(*fields: tuple[int, int]) -> list[int]:
 
 
 def split(data: bytes | bytearray, length: int) -> list[bytes]:
-    """Cut data into records of this length. Raises struct.error if a rest remains."""
+    """Cut data into records of this length. Raises struct.error if the data ends with a partial record."""
     # Most records are unpacked 50 at a time: a tuple for each record would take three times as long.
     bulk_length = len(data) - len(data) % (50 * length)
     bulk = struct.iter_unpack(f"{length}s" * 50, data[:bulk_length])
@@ -56,8 +57,10 @@ def locate_attributes(message: bytes) -> dict[int, tuple[int, int]]:
 def decode_groups(
     messages: Iterable[bytes], find_layout: Callable[[bytes], Layout | None]
 ) -> Iterator[tuple[bytes, list[bytes]]]:
-    """Yield one message and all records of each group of messages that are alike. Messages without a layout
-    are skipped."""
+    """Group the messages by layout, and yield one example message and the records of all for each group.
+
+    `find_layout` parses an example. Messages for which it returns None are skipped.
+    """
     for length, group in groupby(sorted(messages, key=len), len):
         remaining = list(group)
         while remaining:
@@ -69,7 +72,7 @@ def decode_groups(
             table = b"".join(remaining)
             records = split(_select(table, length, layout.record), len(layout.record))
             signatures = _select(table, length, layout.signature)
-            expected = bytes(signatures[-len(layout.signature) :])
+            expected = bytes(signatures[-len(layout.signature) :])  # the example's, which is the last row
             if signatures == expected * len(remaining):
                 yield example, records
                 break

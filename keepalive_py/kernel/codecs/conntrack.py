@@ -1,9 +1,11 @@
 """ctnetlink: the kernel's connection tracking table. Pure.
 
-A FULLNAT connection is one entry: its original tuple is client -> virtual address, its reply tuple is real
-server -> local address, so the entry has all four ends of a session. The decoder is written for 100,000
-entries: the tuples of TCP, UDP and SCTP have one fixed layout, which their length identifies, and are read
-with one unpack.
+A FULLNAT connection is one entry. Its original tuple is client -> virtual address, and its reply tuple is
+real server -> local address, so the entry has all four endpoints of a session.
+
+The decoder is written for tables of 100,000 entries. The tuples of TCP, UDP and SCTP have one fixed layout
+for each family, which their length identifies, so one unpack reads both tuples. The positions of status,
+timeout and state vary, and are cached by the length of the entry (`_layouts`).
 
 Standards: linux/netfilter/nfnetlink_conntrack.h.
 """
@@ -60,8 +62,9 @@ _STATE_OFFSET = 12  # in PROTOINFO: the state is the first attribute in the nest
 _PROTOCOL_FROM_END = 20  # bytes from the protocol's number to the end of a tuple
 _MAX_LAYOUTS = 256
 
-# A nested tuple: nest, nest of addresses, source, destination, nest of the protocol, its
-# number, source port, destination port; twice, original and reply.
+# The format of one tuple. Each `4x` skips a header. In order: the tuple's nest, the nest of the addresses,
+# source, destination, the nest of the protocol, its number, source port, destination port. An entry begins
+# with two tuples: original and reply.
 TUPLE4 = "4x4x 4x4s 4x4s 4x 4xB3x 4xH2x 4xH2x"
 TUPLE6 = "4x4x 4x16s 4x16s 4x 4xB3x 4xH2x 4xH2x"
 _TUPLES = {  # by the length of one tuple
@@ -89,9 +92,11 @@ class Flow(NamedTuple):
 def dump_request(
     family: int | None, sequence: int, *, only_translated: bool = False, only_unanswered: bool = False
 ) -> bytes:
-    """Encode the request for the table of one address family, or of all. `only_translated` leaves out the
-    connections that keep their destination, such as those of checks; kernels before 5.15 ignore it, and
-    `only_unanswered` too."""
+    """Encode the request for the table of one address family, or with None of all families.
+
+    `only_translated` leaves out the connections that keep their destination, such as those of checks.
+    `only_unanswered` leaves out those that have seen a reply. Kernels before 5.15 ignore both filters.
+    """
     status = _DESTINATION_NAT if only_translated else 0
     body = b""
     if only_translated or only_unanswered:
@@ -107,14 +112,17 @@ def statistics_request(sequence: int) -> bytes:
 
 
 def decode_failures(raw: memoryview) -> dict[str, int]:
-    """Return those of FAILURES that the attributes of one processor have. Raises WireError."""
+    """Return the counters named in FAILURES from the attributes of one processor. Raises WireError."""
     values = attributes(raw)
     return {name: int.from_bytes(values[kind]) for kind, name in FAILURES.items() if kind in values}
 
 
 def decode(raw: memoryview | bytes, start: int, *, untranslated: bool = False) -> Flow | None:
-    """Return the entry at `start` (after the nfgenmsg), or None if its destination was not translated (unless
-    `untranslated`) or its protocol is not TCP, UDP or SCTP. Raises WireError."""
+    """Decode the entry that begins at `start`, after the nfgenmsg. Raises WireError.
+
+    Returns None if its protocol is not TCP, UDP or SCTP. Unless `untranslated` is set, it also returns None
+    if the destination was not translated.
+    """
     try:
         length = _HEAD.unpack_from(raw, start)[0]
         layout = _TUPLES.get(length)
@@ -138,7 +146,7 @@ def decode_state(raw: memoryview | bytes, start: int, end: int, protocol: int) -
     names = STATES.get(protocol)
     if names is None:
         return "ANSWERED" if status & SEEN_REPLY else "UNANSWERED", timeout
-    if status & OFFLOADED and not timeout:  # some kernels report neither
+    if status & OFFLOADED and not timeout:  # for an offloaded entry, some kernels omit timeout and state
         return "ESTABLISHED", timeout
     return names[state] if state < len(names) else "NONE", timeout
 
@@ -150,12 +158,15 @@ def decode_details(raw: memoryview | bytes, start: int, end: int) -> tuple[int, 
 
 
 def has_seen_packets(entry: memoryview) -> bool:
-    """Return False for an entry of TCP that a program has created, until it is used. Raises WireError."""
+    """Return whether a packet has used this TCP entry. Raises WireError.
+
+    An entry that a program has created by netlink lacks the flag ACK_SEEN until then.
+    """
     return any(flags & ACK_SEEN for flags in _tcp_flags(entry))
 
 
 def _tcp_flags(entry: memoryview) -> list[int]:
-    """Return those of the client's direction and of the server's."""
+    """Return conntrack's TCP flags (IP_CT_TCP_FLAG_*) for the client's direction and for the server's."""
     for kind in (_PROTOINFO, _TCP):
         entry = attributes(entry).get(kind, entry[:0])
     of_tcp = attributes(entry)
@@ -184,8 +195,9 @@ def _decode_attributes(raw: memoryview | bytes, start: int, end: int) -> tuple[i
     return status, timeout, state
 
 
-# The kernel writes entries of one kind alike. For each length of an entry: the layout of status, timeout and
-# state with the attribute headers before them, and the values of these headers.
+# A cache of layouts by the length of the entry, because the kernel writes entries of one kind alike. Each
+# value has a Struct that unpacks status, timeout and state, each with its attribute header, and then the
+# three headers to expect. Comparing the headers shows whether an entry really has this layout.
 _layouts: dict[int, tuple[struct.Struct, bytes, bytes, bytes]] = {}
 _NO_HEADER = b"\0" * 4
 
@@ -193,6 +205,7 @@ _NO_HEADER = b"\0" * 4
 def _save_layout(raw: memoryview | bytes, start: int, size: int, offsets: dict[int, int]) -> None:
     """Save where an entry of this size has its status, timeout and state."""
     status, timeout, protocol = (offsets.get(kind, 0) for kind in (_STATUS, _TIMEOUT, _PROTOINFO))
+    # The format below needs the attributes in this order. Any other entry is not cached.
     if not 0 < status < timeout or (protocol and not timeout < protocol < size - _STATE_OFFSET):
         return
     # For each of the three attributes: skip to it, and take its header and its value.
@@ -222,7 +235,8 @@ def _decode_known_layout(raw: memoryview | bytes, start: int, size: int) -> tupl
     if values[0] != status_head or values[2] != timeout_head:
         return None
     if len(values) == 4:
-        # An entry of TCP can be as long as one of UDP with more attributes. The protocol precedes the ports.
+        # The cached layout has no state, as for UDP. But a TCP entry can be as long as a UDP entry with more
+        # attributes, so check the protocol.
         tuple_length = _HEAD.unpack_from(raw, start)[0]
         is_udp = raw[start + tuple_length - _PROTOCOL_FROM_END] == Protocol.UDP
         return (values[1], values[3], 0) if is_udp else None

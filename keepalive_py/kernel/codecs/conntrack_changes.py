@@ -1,12 +1,15 @@
 """ctnetlink: requests that create, prolong, delete and find tracked connections. Pure.
 
-A connection that another node had is created with both translations, so that it needs no IPVS connection
-here. Its reply tuple is given as it would be without translation: the kernel marks a direction as translated
-only if the translation changes something. TCP windows are not checked, because this node may see one
-direction only.
+Session replication uses these requests to create a *copy* of a connection that another node handles.
 
-The requests are templates with gaps. Hundreds of them are filled with slices, each of which writes one byte
-of all requests: 0.1 us for a request, against about 300 us with pyroute2.
+- The copy has both translations, of destination and source, so that it needs no IPVS connection here.
+- Its reply tuple is given as it would be without translation, because the kernel marks a direction as
+  translated only if the translation changes the tuple.
+- Its TCP windows are not checked, because this node may see only one direction.
+
+Each kind of request is a template with *gaps* for the values. Hundreds of requests are filled together by
+slice assignments, each of which writes one byte of all requests. That takes 0.1 us for a request, against
+about 300 us with pyroute2.
 
 An entry's labels hold two values of session replication: the time at which a copy expires, and the *stamp*,
 which is the timestamp of the connection's start.
@@ -65,6 +68,7 @@ _NAT_PROTO: Final = 3
 _PORT_MIN: Final = 1
 LABEL: Final = struct.Struct("=4xId")  # expiry and stamp. The labels 0 to 31 are left to other programs
 STAMP_SIZE: Final = 8  # bytes
+# The bytes of LABEL that a change overwrites: only the stamp, or expiry and stamp.
 STAMP_MASK: Final = bytes(8) + b"\xff" * 8
 LABEL_MASK: Final = bytes(4) + b"\xff" * 12
 CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED
@@ -72,14 +76,15 @@ SEQUENCE: Final = 8  # offset in the header
 BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
 
 
-# Connections stay packed from the kernel of one node to that of the next: objects double the cost.
+# Connections stay packed as bytes on their way from one node's kernel to another's. Objects would double the
+# cost.
 Record = bytes  # the values of a Flow, and the state of TCP or 0
 Ends = bytes  # protocol, source and destination of a packet; the first half of a Record
 
 # By the size of an address.
 RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH{size}sH{size}sHB") for size in (4, 16)}
 ENDS_RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH") for size in (4, 16)}
-# By the length of a Record or of Ends.
+# The size of an address, and the position of the destination address, by the length of a Record or of Ends.
 SIZES: Final = {layout.size: size for layouts in (RECORDS, ENDS_RECORDS) for size, layout in layouts.items()}
 _DESTINATIONS: Final = {length: slice(size + 3, 2 * size + 3) for length, size in SIZES.items()}
 
@@ -94,7 +99,8 @@ def extract_server_ends(records: Collection[Record]) -> list[Ends]:
     # A record has the protocol, and then the client, the virtual address, the local address and the server,
     # each with its port: 6 bytes each with IPv4, and 18 with IPv6. A server's packet needs the protocol, the
     # server and the local address. The offsets are literal, because this runs for each connection.
-    if len(records) > 50 and sum(map(len, records)) == 26 * len(records):  # IPv4, in a third of the time
+    # An IPv4 record has 26 bytes. If there are many and all are IPv4, `rearrange` takes a third of the time.
+    if len(records) > 50 and sum(map(len, records)) == 26 * len(records):
         return rearrange(records, 26, expand((0, 1), (19, 6), (13, 6)))
     return [
         record[:1] + record[19:25] + record[13:19]
@@ -126,9 +132,15 @@ _Part = bytes | _Gap
 def create(
     records: bytes, size: int, timeout: int, sequence: int, stamps: Sequence[float] = (), expiry: int = 0
 ) -> bytes:
-    """Encode the creation of entries of one protocol, with a timeout in seconds. `records` are RECORDS for
-    this size of an address. The kernel answers EEXIST if another entry has one of these ends. `expiry` and
-    a stamp for each record go into the labels. Raises ValueError if the protocols differ."""
+    """Encode the creation of entries of one protocol. Raises ValueError if the protocols differ.
+
+    - `records`: concatenated Records whose addresses have `size` bytes.
+    - `timeout`: the lifetime of the entries in seconds.
+    - `sequence`: the netlink sequence number of the first request.
+    - `stamps` (one for each record) and `expiry` go into the labels.
+
+    The kernel answers EEXIST for an entry that has the same tuple as an existing one.
+    """
     layout = RECORDS[size]
     template = _creation(size, _common_protocol(records, layout.size))
     values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
@@ -177,7 +189,7 @@ class _Template:
     """A message whose body has gaps."""
 
     def __init__(self, command: int, flags: int, size: int, parts: Sequence[_Part]) -> None:
-        """`size` is that of an address."""
+        """`size` is the length of an address in bytes: 4 or 16."""
         family = Family.INET if size == 4 else Family.INET6
         body = [NETFILTER.pack(family, 0, 0), *parts]
         self._constants = tuple(part for part in body if isinstance(part, bytes))
@@ -208,8 +220,12 @@ class _Template:
         length: int,
         stamps: Sequence[float] = (),
     ) -> bytes:
-        """Return a message for each record of this length, with consecutive sequence numbers. `values` are
-        those of the first; the others differ in what is in the records, and in the stamp at their end."""
+        """Return one message for each record, with consecutive sequence numbers.
+
+        `records` is a concatenation of records of `length` bytes. The first message is packed from `values`
+        and then copied. In the copies, only the sequence number, the bytes that come from the record, and the
+        stamp are overwritten. The stamp is always the end of the message.
+        """
         count = len(records) // length
         first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
         step = len(first)
@@ -238,7 +254,8 @@ def _columns(body: Sequence[_Part], size: int) -> Iterator[tuple[int, int]]:
             continue
         width = struct.calcsize(">" + part.format)
         if part.position <= _STATE:
-            # the protocol, then pairs of address and port, then the state
+            # This gap is a field of the record. A record has the protocol, then pairs of address and port,
+            # then the state. Timeout and label are not in the record.
             pair, is_port = divmod(part.position - 1, 2)
             start = 1 + pair * (size + 2) + is_port * size
             yield from ((offset + i, start + i) for i in range(width))

@@ -28,24 +28,33 @@ from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
 TIMESTAMP: Final = 20  # ctattr_type
-# Offsets in the PROTOINFO of TCP, after the state and the window scales.
+# The offsets of conntrack's TCP flags in the attribute PROTOINFO. They follow the state and the window
+# scales.
 FLAGS_ORIGINAL: Final = 36
 FLAGS_REPLY: Final = 44
 NO_HEADERS: Final = bytes(HEADER.size + NETFILTER.size)
 PROTOCOLS: Final = frozenset(map(int, Protocol))
 DETAILS: Final = struct.Struct("!IIBBQ")  # status, timeout, both flags, start
 
-# A connection; the seconds until it expires; the flags of TCP for the client's and the server's direction;
-# its start in ns since 1970; the values of LABEL. Those that an entry lacks are 0. The last says whether it
-# is translated and was established.
+# The result for one entry. A value that the entry lacks is 0.
+# - the connection
+# - the seconds until the entry expires
+# - conntrack's TCP flags for the client's direction, and for the server's
+# - the start of the connection in ns since 1970
+# - the expiry and the stamp from LABEL (see `conntrack_changes`)
+# - whether it is a session: its destination is translated, and it was established
 Row = tuple[Record, int, int, int, int, int, float, bool]
 
 
 def decode_entries(
     entries: Iterable[bytes | memoryview], states: Container[int], *, attempts_too: bool = False
 ) -> Iterator[Row]:
-    """Take the attributes of entries. Yield the connections that were established, are translated and have
-    one of these states, in any order. With `attempts_too`, only the state counts."""
+    """Yield the sessions that have one of these `states`, in any order.
+
+    Each of `entries` is the attributes of one entry, without netlink headers. With `attempts_too`,
+    connections that are not translated or were never established are yielded as well.
+    """
+    # `decode_groups` expects whole messages, so prepend headers of zeros.
     messages = [NO_HEADERS + entry for entry in entries]
     for _, rows in decode_groups(messages, _find_layout):
         protocol = rows[0][0]  # the same in all rows of a group
@@ -82,7 +91,9 @@ def _find_layout(entry: bytes) -> Layout | None:
         *locate(TIMEOUT, ATTRIBUTE.size, 4),
         *locate(PROTOINFO, FLAGS_ORIGINAL, 1),
         *locate(PROTOINFO, FLAGS_REPLY, 1),
-        *locate(TIMESTAMP, -8, 8),  # padding may precede it, and an entry in the table has no stop time
+        # The start time is read as the last 8 bytes of its nest, because padding may precede it. That works
+        # because an entry that is still in the table has no stop time after it.
+        *locate(TIMESTAMP, -8, 8),
         *locate(LABELS, ATTRIBUTE.size, LABEL.size),
     )
     headers = expand(*((start, ATTRIBUTE.size) for start, _ in attributes.values()))

@@ -29,16 +29,21 @@ from keepalive_py.net import Protocol
 ADDRESS_SIZES: Final = {52: 4, 76: 16}  # by the length of a tuple with ports
 TYPE_OFFSET: Final = 4  # in the netlink header
 PORT_OFFSET: Final = 12  # of the sender, in the netlink header
-ZERO_OFFSET: Final = HEADER.size + 1  # the version of nfnetlink, which is 0
+# A byte that is always 0 (the version of nfnetlink). A layout points here for a field that the message lacks.
+ZERO_OFFSET: Final = HEADER.size + 1
 STATE_OFFSET: Final = 12  # in PROTOINFO: the first attribute in the nest of the protocol
+# Loading from this offset makes BPF search for the attribute of type X, beginning at offset A.
 FIND_ATTRIBUTE: Final = 0xFFFFF00C  # SKF_AD_OFF + SKF_AD_NLATTR
 DELETED: Final = -1
 
 
 def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
-    """Return a classic BPF program that drops the events caused by the netlink socket with this port, and
-    those of connections that were never established, as in a SYN flood."""
-    port = int.from_bytes(own_port.to_bytes(4, sys.byteorder), "big")  # as BPF loads it
+    """Return a classic BPF program that drops unwanted events in the kernel.
+
+    It drops the events caused by the netlink socket with the port `own_port`, and the events of connections
+    that were never established, such as those of a SYN flood.
+    """
+    port = int.from_bytes(own_port.to_bytes(4, sys.byteorder), "big")  # BPF loads words as big endian
     return [
         (0x20, 0, 0, PORT_OFFSET),  # ld [k]
         (0x15, 8, 0, port),  # jeq k, drop
@@ -55,9 +60,12 @@ def build_filter(own_port: int) -> list[tuple[int, int, int, int]]:
 
 
 def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Record]]]:
-    """Yield groups of connections: whether they ended, their state of TCP or 0, and their records.
-    Open ones that a program has deleted have the state DELETED. Those without ports are skipped, and so is
-    the change of labels that the kernel reports with the next packet."""
+    """Yield groups of connections as (whether they have ended, their TCP state or 0, their records).
+
+    A connection that a program deleted while it was open gets the state DELETED. Two kinds of event are
+    skipped: those of connections without ports, and those that only report a change of labels. The kernel
+    sends the latter with the connection's next packet.
+    """
     for event, records in decode_groups(events, _find_layout):
         _, kind, _, _, sender = HEADER.unpack_from(event)
         is_end = kind == (SUBSYSTEM << 8 | DELETE)
@@ -67,7 +75,7 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
         if not is_end and not state and LABELS in locate_attributes(event):
             continue
         is_open = protocol == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
-        if is_end and sender and is_open:
+        if is_end and sender and is_open:  # `sender` is 0 if the kernel itself has ended the entry
             state = DELETED
         yield is_end, state, records
 
@@ -84,7 +92,7 @@ def _find_layout(event: bytes) -> Layout | None:
 
 
 def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
-    """Return the offsets of the bytes of a Record, or none for a connection without ports."""
+    """Return the offsets of the bytes of a Record, or an empty list for a connection without ports."""
     original, length = attributes.get(TUPLE_ORIG, (0, 0))
     reply, reply_length = attributes.get(TUPLE_REPLY, (0, 0))
     if length not in ADDRESS_SIZES or reply_length != length:

@@ -1,7 +1,9 @@
 """ctnetlink: the offsets of a connection that the SYN proxy has opened. Pure.
 
-The client knows the cookie as the server's first sequence number, and a timestamp of the proxy. The kernel
-adds the differences to each packet, so a copy of the connection needs them.
+The SYN proxy answers the client before the server is contacted. So the client takes the proxy's SYN cookie
+for the server's first sequence number, and has seen the proxy's TCP timestamp. The server later chooses other
+values, and the kernel corrects each packet by the differences, the *offsets*. A replicated copy of the
+connection on another node needs the same offsets.
 
 Standard: linux/netfilter/nfnetlink_conntrack.h.
 """
@@ -28,7 +30,7 @@ FIRST_TIMESTAMP: Final = 2
 TIMESTAMP_OFFSET: Final = 3
 
 SUBSYSTEM_MASK: Final = 0xFF00  # in the type of a message
-OFFSETS: Final = struct.Struct("!III")  # of sequence numbers, the cookie, of timestamps
+OFFSETS: Final = struct.Struct("!III")  # the offset of sequence numbers, the cookie, the offset of timestamps
 
 
 def decode(entry: bytes) -> bytes:
@@ -42,9 +44,10 @@ def decode(entry: bytes) -> bytes:
 
 
 def assign(ends: Ends, offsets: bytes, size: int, sequence: int) -> bytes:
-    """Encode the change of an existing entry. `size` is that of an address."""
+    """Encode the request that gives an existing entry these offsets. `size` is the length of an address."""
     shift, cookie, timestamp = OFFSETS.unpack(offsets)
-    # The request that finds the entry names it as a change must, so it only gets another command.
+    # A change identifies its entry in the same way as a lookup. So take the lookup request, append the
+    # offsets, and replace its command by NEW.
     lookup = find(ends, size, sequence)
     _, kind, *rest = HEADER.unpack_from(lookup)
     body = lookup[HEADER.size :]

@@ -27,12 +27,15 @@ DETAILS: Final = struct.Struct("!IBIQQQQ")  # the fields of Usage after `record`
 
 
 class Usage(NamedTuple):
-    """An entry. Times are in ns since 1970, and bytes include the headers of IP. What it lacks is 0."""
+    """The usage of one connection. A field that the entry lacks is 0.
+
+    Times are in ns since 1970, and the byte counts include the IP headers.
+    """
 
     record: Record
     status: int
-    client_flags: int  # of TCP
-    sender: int  # of an event: not 0 if a program has caused it
+    client_flags: int  # conntrack's TCP flags for the client's direction
+    sender: int  # the netlink port of the program that caused the event, or 0 for the kernel
     bytes_in: int
     bytes_out: int
     start: int
@@ -55,7 +58,11 @@ def _find_layout(message: bytes) -> Layout | None:
     headers = [start for start, _ in attributes.values()]
 
     def locate_number(nest: int, wanted: int) -> list[int]:
-        """Padding may precede a number of 64 bits, so the nest is searched."""
+        """Return the offsets of the 64-bit attribute `wanted` inside `nest`, or of zeros if it is missing.
+
+        Padding may precede the attribute, so the nest is searched. The position of the attribute's header is
+        also added to `headers`, which makes it part of the layout's signature.
+        """
         start, length = attributes.get(nest, (0, 0))
         offset = start + ATTRIBUTE.size
         while offset + ATTRIBUTE.size + 8 <= start + length:

@@ -83,7 +83,8 @@ SERVICE, DEST, DAEMON, TIMEOUT_TCP, TIMEOUT_TCP_FIN, TIMEOUT_UDP = range(1, 7)
 SVC_AF, SVC_PROTOCOL, SVC_ADDR, SVC_PORT, SVC_FWMARK = range(1, 6)
 SVC_SCHEDULER, SVC_FLAGS, SVC_TIMEOUT, SVC_NETMASK, SVC_STATS = range(6, 11)
 SVC_STATS64 = 12
-SVC_BYTE_LIMIT, SVC_CONNECTION_LIMIT = 10, 11  # with `rate_limits`, where the counters are in 12
+# Only in the flavour with `rate_limits`. That kernel has its counters in attribute 12 instead of 10.
+SVC_BYTE_LIMIT, SVC_CONNECTION_LIMIT = 10, 11
 # IPVS_DEST_ATTR_*
 DEST_ADDR, DEST_PORT, DEST_FORWARDING, DEST_WEIGHT, DEST_UPPER, DEST_LOWER = range(1, 7)
 DEST_ACTIVE, DEST_INACTIVE, DEST_PERSISTENT, DEST_STATS = range(7, 11)
@@ -102,17 +103,18 @@ LOCAL_NODE: Final = 1  # IP_VS_CONN_F_LOCALNODE
 
 @dataclass(frozen=True, slots=True)
 class Flavour:
-    """The differences between kernels. None: that kernel has no such attribute."""
+    """The differences between the IPVS interfaces of mainline and patched kernels."""
 
     name: str
     forwarding: Mapping[Forwarding, int]  # IP_VS_CONN_F_*
-    persistence_engine: int | None
-    tunnels: bool
+    persistence_engine: int | None  # the number of that attribute of a service; None: there is none
+    tunnels: bool  # whether a destination can have a tunnel type
     local_addresses: bool = False
     syn_proxy: int = 0  # its bit in the flags of a service; 0: there is none
-    hides_local_method: bool = False  # a server that is this node has method LOCAL_NODE, whatever was sent
-    rate_limits: bool = False  # a service must come with two limits
-    by_number: Mapping[int, Forwarding] = field(init=False)
+    # For a real server that is this node, the kernel reports the method LOCAL_NODE, whatever was sent.
+    hides_local_method: bool = False
+    rate_limits: bool = False  # the kernel refuses a service without the two attributes for rate limits
+    by_number: Mapping[int, Forwarding] = field(init=False)  # the inverse of `forwarding`
 
     def __post_init__(self) -> None:
         reverse = {number: method for method, number in self.forwarding.items()}
@@ -126,7 +128,8 @@ MAINLINE: Final = Flavour(
     tunnels=True,
 )
 
-# A mainline kernel where nf_tables translates the source address: IPVS gets FULLNAT as NAT, and returns NAT.
+# A mainline kernel on which nf_tables translates the source address. FULLNAT is sent to IPVS as NAT. It is
+# read back as NAT too, because NAT comes later in this mapping and so wins in `by_number`.
 TRANSLATED: Final = replace(
     MAINLINE,
     forwarding={Forwarding.FNAT: 0, **MAINLINE.forwarding},
@@ -144,8 +147,8 @@ FULLNAT: Final = Flavour(
     hides_local_method=True,
 )
 
-# The port to Linux 3.10 with its patch for rate limits. It has the same commands, and shows itself only by
-# refusing a service without the limits.
+# The port of the FULLNAT patches to Linux 3.10, with its patch for rate limits. It has the same commands as
+# FULLNAT, so it can be detected only by its refusal of a service without the limits.
 FULLNAT_WITH_LIMITS: Final = replace(FULLNAT, rate_limits=True)
 
 
@@ -291,7 +294,8 @@ _DESTINATION = struct.Struct("=HH HH16s HHHxx HHHxx HHI HHi HHI HHI")
 _TUNNEL = struct.Struct("=HHBxxx HHHxx HHHxx")
 _ENDPOINT = struct.Struct("=HH HH16s HHHxx HHHxx")
 _PLAIN = Tunnel()
-# How all known kernels begin a NEW_DEST message: two headers, then the address and the port with theirs.
+# The beginning of a NEW_DEST message in all known kernels: the generic netlink header and the header of the
+# nest, then the attributes for address and port, each with its header.
 _DUMPED_ENDPOINT = struct.Struct(">8x 4s16s 4sHxx")
 _ENDPOINT_HEADERS = (ATTRIBUTE.pack(20, DEST_ADDR), ATTRIBUTE.pack(6, DEST_PORT))
 
@@ -357,8 +361,11 @@ def decode_destination(payload: memoryview, family: Family, flavour: Flavour = M
 
 
 def settings_layout(payload: memoryview) -> struct.Struct:
-    """Return the layout that unpacks a NEW_DEST message without its counters. It suits all messages of this
-    length from the same kernel. Raises WireError."""
+    """Return a Struct that unpacks the parts of a NEW_DEST message between its counters. Raises WireError.
+
+    The counters change all the time, so only these parts can be compared with those of another message. The
+    Struct suits all messages of this length from the same kernel.
+    """
     _nest(payload, DEST)  # checks the lengths
     offset = GENERIC.size + ATTRIBUTE.size
     layout = "="
@@ -376,8 +383,12 @@ Expected = Mapping[tuple[bytes, int], Destination]  # by the packed address and 
 
 
 class DestinationDecoder:
-    """Decodes many NEW_DEST messages. Most differ only in their address and port, so the rest of those is
-    decoded once. It remembers each such rest, and is made for one reading."""
+    """Decodes many NEW_DEST messages quickly.
+
+    Most destinations differ only in address and port. So the other settings are decoded once for each
+    distinct combination, and cached in `_samples`. The cache is not limited, so use a new decoder for each
+    reading of the table.
+    """
 
     def __init__(self, flavour: Flavour) -> None:
         self.flavour = flavour
@@ -389,6 +400,7 @@ class DestinationDecoder:
         """Like `decode_destination`, but return the expected object if the message agrees with it.
 
         `settings` is what the message's `settings_layout` has unpacked."""
+        # Pad a short message, so that it fails the comparison of headers instead of raising struct.error.
         head = settings[0].ljust(_DUMPED_ENDPOINT.size, b"\0")
         address_header, address, port_header, port = _DUMPED_ENDPOINT.unpack_from(head)
         if (address_header, port_header) != _ENDPOINT_HEADERS:
@@ -468,7 +480,7 @@ def decode_destination_traffic(payload: memoryview) -> DestinationTraffic:
 
 
 def _traffic(attrs: Attributes, wide: int, narrow: int) -> Traffic:
-    """Decode the 64-bit counters if the kernel has them (since 4.1): the others wrap around."""
+    """Decode the 64-bit counters (`wide`, since Linux 4.1), or else the `narrow` ones, which wrap around."""
     block = attrs.get(wide) or attrs.get(narrow)
     if block is None:
         raise WireError("IPVS: no counters")

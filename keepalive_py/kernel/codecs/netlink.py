@@ -104,6 +104,7 @@ def with_sequence(message: bytes, sequence: int, flags: int = 0) -> bytes:
 
 def filter_out_ports(ports: Sequence[int]) -> list[tuple[int, int, int, int]]:
     """Return a classic BPF program that drops the notifications which these sockets have caused."""
+    # The port in the header is in the host's byte order, but BPF loads words as big endian.
     loaded = [int.from_bytes(port.to_bytes(4, _ORDER), "big") for port in ports]
     return [
         (0x20, 0, 0, HEADER.size - 4),  # ld [k]
@@ -128,7 +129,7 @@ def messages(datagram: memoryview) -> Iterator[Message]:
 
 
 def attributes(payload: memoryview) -> Attributes:
-    """Return the attributes by number, the last one of those that are repeated. Raises WireError."""
+    """Return the attributes by number. Of a repeated attribute the last one counts. Raises WireError."""
     attrs: Attributes = {}
     offset = 0
     end = len(payload)
@@ -172,7 +173,7 @@ def outcome(message: Message) -> Outcome:
 
 
 def _echo_end(message: Message) -> int:
-    """Return where the attributes begin, behind the echo of the request."""
+    """Return the offset of the attributes. They follow the 4 bytes of the errno and the echoed request."""
     if message.type == NLMSG_DONE:
         return 4
     if len(message.payload) < 4 + HEADER.size:

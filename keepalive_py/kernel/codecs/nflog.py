@@ -44,8 +44,9 @@ NUMBERED: Final = 1  # NFULNL_CFG_F_SEQ
 TIMESTAMP = 3
 PAYLOAD = 9
 NUMBER = 12
-# An IPv6 header, the ports and the sequence number, or an IPv4 header with options for 20 bytes. A segment of
-# TCP has as many with its timestamps, so that most messages are alike.
+# The bytes copied of each packet. They suffice for the ports and the sequence number after an IPv6 header, or
+# after an IPv4 header with up to 20 bytes of options. A TCP segment with timestamps is at least this long, so
+# most messages have the same length and can be decoded together.
 COPIED_BYTES: Final = 48
 MIN_PACKET_BYTES: Final = 24  # an IPv4 header and the ports
 DONE_BYTES: Final = 20  # the NLMSG_DONE after several packets
@@ -66,8 +67,11 @@ class Segment(NamedTuple):
 
 
 def bind(group: int, *, threshold: int, delay: int, sequence: int, numbered: bool = False) -> bytes:
-    """Encode the request for the packets of a group: `threshold` in one datagram, or fewer after `delay`
-    hundredths of a second. `numbered` asks for what `decode_segments` needs."""
+    """Encode the subscription to the packets of a log group.
+
+    The kernel sends a datagram when it has `threshold` packets, or after `delay` hundredths of a second. With
+    `numbered` it numbers the packets and copies their whole TCP header, which `decode_segments` needs.
+    """
     body = (
         attribute(COMMAND, bytes([BIND]))
         + attribute(MODE, struct.pack(">IBx", SEGMENT_BYTES if numbered else COPIED_BYTES, COPY_PACKET))
@@ -79,7 +83,7 @@ def bind(group: int, *, threshold: int, delay: int, sequence: int, numbered: boo
 
 
 def unbind(group: int) -> bytes:
-    """Encode the end of `bind`, at which the kernel sends the packets that it has held back."""
+    """Encode the end of the subscription. The kernel then sends the packets that it has buffered."""
     return netfilter_message(CONFIG, 0, attribute(COMMAND, bytes([UNBIND])), resource=group)
 
 
@@ -101,7 +105,8 @@ def decode_segments(datagrams: Iterable[bytes]) -> list[Segment]:
         length = len(row) - SEGMENT_DETAILS.size
         flags, number, seconds, microseconds = SEGMENT_DETAILS.unpack_from(row, length)
         segments.append(Segment(row[:length], flags, number, (seconds * 10**6 + microseconds) * 1000))
-    # The numbers begin at 0 again after 32 bits.
+    # The 32-bit numbers wrap around. So sort by the distance from a point half the range before any one of
+    # them.
     first = segments[0].number - (1 << 31) if segments else 0
     return sorted(segments, key=lambda segment: (segment.number - first) % (1 << 32))
 
@@ -140,7 +145,8 @@ def _split_messages(datagram: bytes) -> list[bytes]:
     length = aligned(HEADER.unpack_from(datagram)[0])
     count, rest = divmod(len(datagram), length)
     table = datagram[: count * length]
-    # The first four bytes of a message are its length: check that they are equal in all rows.
+    # Fast path: if all messages have the same length, cut the datagram at fixed steps. The first four bytes
+    # of a message are its length, so check that those columns are constant.
     if rest in (0, DONE_BYTES) and all(table[i::length].count(table[i]) == count for i in range(4)):
         return split(table, length)
     messages = []
@@ -153,7 +159,7 @@ def _split_messages(datagram: bytes) -> list[bytes]:
 
 
 def _find_layout(message: bytes, *, reverse: bool, more: int = 0) -> Layout | None:
-    """Locate the ends, and so many `more` bytes after the ports."""
+    """Locate the ends of a TCP or UDP packet, followed by `more` bytes that come after the ports."""
     start, length = locate_attributes(message).get(PAYLOAD, (0, 0))
     packet = start + ATTRIBUTE.size
     end = start + length

@@ -5,8 +5,9 @@ them. A typical step loads a `Field` into the register, and the next one uses it
 
     load(SOURCE[family]) + is_in("denied") + DROP        # ip saddr @denied drop
 
-The registers are used as nft(8) uses them, so that it can list the rules, and load that list again. Plain
-numbers are constants of the kernel, such as NFT_META_MARK for the key of `meta`.
+The registers are used as nft(8) uses them, so that it can list the rules and load that listing again. That
+matters because a host may save its whole ruleset, including our tables. "What was loaded" below means the
+content of REGISTER. Plain numbers are constants of the kernel, such as NFT_META_MARK for the key of `meta`.
 
 Standard: linux/netfilter/nf_tables.h.
 """
@@ -33,7 +34,7 @@ REPLY = 1
 VERDICT_REGISTER = 0
 REGISTER = 8  # NFT_REG32_00, the first of the registers of four bytes
 DATA_REGISTER: Final = REGISTER + 8  # behind a key of up to 32 bytes
-ADD, UPDATE, DELETE = range(3)  # what a packet does to an element
+ADD, UPDATE, DELETE = range(3)  # NFT_DYNSET_OP_*: what a packet does to an element of a set
 SNAT = 0
 DNAT = 1
 # The numbers of nft(8) for data types. It needs them to list the sets.
@@ -44,7 +45,7 @@ TYPE_MARK = 19
 TYPE_INTERFACE = 20
 TYPE_DIRECTION = 27
 TYPE_INTERFACE_NAME: Final = 41
-NO_INDEX: Final = 1 << 30  # a bit that the index of no interface has
+NO_INDEX: Final = 1 << 30  # a bit that is not set in the index of any interface; see `copy_by`
 TYPE_ADDRESS: Final = {Family.INET: 7, Family.INET6: 8}
 STATUS_SNAT: Final = 1 << 4  # IPS_SRC_NAT
 STATUS_DNAT: Final = 1 << 5  # IPS_DST_NAT
@@ -83,7 +84,10 @@ def _tracked(key: int, direction: int, length: int, kind: int) -> Field:
 
 
 def _addresses(ipv4: int, ipv6: int, direction: int | None = None) -> dict[Family, Field]:
-    """Return an address in the IP header by its offsets, or one of a connection by its keys."""
+    """Return the fields of one address for both families.
+
+    Without `direction`, `ipv4` and `ipv6` are offsets in the IP header. With it, they are keys of `ct`.
+    """
     fields = {}
     for family, where in ((Family.INET, ipv4), (Family.INET6, ipv6)):
         if direction is None:
@@ -107,8 +111,8 @@ MARK: Final = _keyed("meta", 3, kind=TYPE_MARK)
 PRIORITY: Final = _keyed("meta", 2)
 INPUT_INTERFACE = _keyed("meta", 4, kind=TYPE_INTERFACE)
 OUTPUT_INTERFACE = _keyed("meta", 5, kind=TYPE_INTERFACE)
-# Rules name interfaces by these. nft(8) lists an index as a name too, but cannot load it while there is no
-# such interface, as at a boot.
+# Rules match interfaces by these names instead of by index. nft(8) lists an index as a name too, but cannot
+# load that listing while the interface does not exist, as at a boot.
 INPUT_NAME = _keyed("meta", 6, 16, TYPE_INTERFACE_NAME)
 OUTPUT_NAME = _keyed("meta", 7, 16, TYPE_INTERFACE_NAME)
 IS_TRACED = _keyed("meta", 12, 1)
@@ -118,7 +122,7 @@ NEXT_HOP: Final = {
     family: _keyed("rt", key, nft.LENGTH[family], TYPE_ADDRESS[family])
     for family, key in ((Family.INET, 1), (Family.INET6, 2))
 }
-# Of the connection, in whichever direction the packet goes.
+# Fields of the connection's conntrack entry. They are the same in whichever direction the packet goes.
 VIRTUAL = _addresses(20, 22, ORIGINAL)
 SERVER = _addresses(19, 21, REPLY)
 CLIENT = _addresses(19, 21, ORIGINAL)
@@ -180,13 +184,14 @@ def of_protocol(protocol: int) -> bytes:
 def _has_meta(field: Field, value: int) -> bytes:
     """Match a `meta` field of one byte.
 
-    Unlike `load`, this encodes the key first. That must stay, because tables in the kernel have digests of
-    these bytes.
+    Unlike `load`, this encodes the key before the register. Do not unify the two: rules are recognized by a
+    digest of their bytes, so tables that are already in the kernel would no longer match.
     """
     return expression("meta", **dict(field.arguments), dreg=REGISTER) + compare(bytes([value]))
 
 
 def mask(bits: bytes, flips: bytes = b"", register: int = REGISTER) -> bytes:
+    """Replace the register's value by `(value & bits) ^ flips`."""
     operands = {"mask": DATA(value=bits), "xor": DATA(value=flips or bytes(len(bits)))}
     return expression("bitwise", sreg=register, dreg=register, len=len(bits), **operands)
 
@@ -210,6 +215,7 @@ def lacks_bits(field: Field, bits: int) -> bytes:
 
 
 def tcp_flags(value: int, among: int, *, equal: bool = True) -> bytes:
+    """Match if the TCP flags in the mask `among` equal `value`, or without `equal` if they differ."""
     return load(TCP_FLAGS) + mask(bytes([among])) + compare(bytes([value]), equal=equal)
 
 
@@ -264,6 +270,7 @@ def hash_of(fields: tuple[Field, ...], modulus: int, offset: int) -> bytes:
 
 @cache
 def translate_destination(family: Family, *, with_port: bool) -> bytes:
+    """Apply DNAT to the address that was loaded, and `with_port` to the port in the register after it."""
     port = REGISTER + nft.LENGTH[family] // 4 if with_port else None
     return expression("nat", type=DNAT, family=nft.NFPROTO[family], reg_addr_min=REGISTER, reg_proto_min=port)
 
@@ -278,22 +285,29 @@ def translate_source(family: Family) -> bytes:
 
 
 def count_in(name: str, seconds: int = 0) -> bytes:
-    """Count the packet in the element of a set that was loaded, which is added if necessary. With `seconds`
-    the element ends so long after its last packet."""
+    """Count the packet in the set `name`, under the key that was loaded. A missing element is added.
+
+    With `seconds`, the element expires that long after its last packet.
+    """
     op, timeout = (UPDATE, (seconds * 1000).to_bytes(8)) if seconds else (ADD, None)
     counter = EXPRESSION(name="counter")
     return expression("dynset", set=name, op=op, sreg_key=REGISTER, timeout=timeout, expr=counter)
 
 
 def remember_in(name: str, value: tuple[Field, ...], seconds: int) -> bytes:
-    """Add what was loaded to a map, or prolong its element. nft(8) 1.0.6 aborts when it loads such a rule
-    with a value of more than 16 bytes."""
+    """Add the key that was loaded to a map with the fields of `value`, or renew the element's timeout.
+
+    nft(8) 1.0.6 aborts when it loads such a rule with a value of more than 16 bytes.
+    """
     return load(*value, register=DATA_REGISTER) + keep_in(name, seconds, DATA_REGISTER)
 
 
 def keep_in(name: str, seconds: float, data: int | None = None) -> bytes:
-    """Add what was loaded to a set, or prolong its element. An element keeps the timeout with which it was
-    added, and one that is prolonged beyond that cannot be loaded from a listing."""
+    """Add the key that was loaded to a set, or renew the element's timeout. `data` is a map value's register.
+
+    All rules that renew an element must use the same `seconds`. The element keeps the timeout with which it
+    was added, and if it is renewed for longer than that, nft(8) cannot load the listing of the set.
+    """
     timeout = round(seconds * 1000).to_bytes(8)
     return expression("dynset", set=name, op=UPDATE, sreg_key=REGISTER, sreg_data=data, timeout=timeout)
 
@@ -307,7 +321,7 @@ def offload_to(flowtable: str) -> bytes:
 
 
 def queue_to(number: int) -> bytes:
-    """Hand the packet to the program that reads a queue. It passes if none does."""
+    """Hand the packet to the program that reads this queue. If no program does, the packet is accepted."""
     return expression("queue", num=number.to_bytes(2), flags=(1).to_bytes(2))
 
 
@@ -322,8 +336,10 @@ def encode_name(interface: str) -> bytes:
 def copy_by(family: Family, own: int, other: int) -> bytes:
     """Send a copy of a packet that leaves by the interface `own` out of the interface `other`.
 
-    The kernel takes only an index here, which nft(8) would list as a name. So it is computed by XOR from two
-    numbers that are no index (NO_INDEX), and which nft(8) lists as numbers.
+    The kernel takes only an interface index here. nft(8) would list a constant index as a name, and could not
+    load that listing while the interface is missing. So the rule computes the index from the packet's output
+    interface, which is `own`: own ^ (own | NO_INDEX) ^ (other | NO_INDEX) == other. Neither constant is an
+    index, so nft(8) lists both as numbers.
     """
     register = REGISTER + 4
     loading = load(DESTINATION[family]) + load(OUTPUT_INTERFACE, register=register)
@@ -352,8 +368,8 @@ def set_source(family: Family, protocol: Protocol) -> bytes:
 
 def toggle_tcp_flags(flags: int) -> bytes:
     """Invert these flags, and leave the checksum as it is."""
-    # With a byte of the window: nft(8) could not load its listing of the flags alone, and newer kernels
-    # refuse to write the byte before them.
+    # Two bytes are written: the flags, and the first byte of the window, unchanged. nft(8) could not load its
+    # own listing of a write to the flags alone, and newer kernels refuse a write to the byte before them.
     word = payload(TRANSPORT_HEADER, 13, 2)
     return load(word) + mask(b"\xff\xff", bytes([flags, 0])) + _write_payload(word)
 
@@ -365,7 +381,7 @@ def has_number(field: Field, value: int, *, equal: bool = True) -> bytes:
 def on_loopback(interface: Field, port: int) -> bytes:
     """Match the datagrams for a port that pass the loopback interface."""
     is_for_port = of_protocol(Protocol.UDP) + load(DESTINATION_PORT) + compare(port.to_bytes(2))
-    return has_number(interface, 1) + is_for_port
+    return has_number(interface, 1) + is_for_port  # loopback always has the index 1
 
 
 def set_number(field: Field, value: int) -> bytes:

@@ -4,8 +4,11 @@
     postrouting, input  -> opened    first packet, translated: count it, and remember a persistent client
                         -> count     every packet: count it, and keep a persistent client remembered
 
-Each kind of service that is in use has its sets, and its rules in these three chains. Most packets take a
-shortcut past the last two: looking up a counter that exists already counts the packet.
+These chains and sets are called the *frame*. Each `Kind` of service that is in use has its own sets, and its
+own rules in these three chains.
+
+Most packets take a *shortcut* and never enter `opened` or `count`. A lookup in a set with counters already
+counts the packet if the element exists, so a single rule can count and accept it.
 """
 
 from __future__ import annotations
@@ -47,7 +50,8 @@ class Kind:
         self.in_connection: tuple[Field, ...] = (rule.VIRTUAL[family], rule.VIRTUAL_PORT)[:parts]
         if protocol is None:
             self.in_packet = self.in_connection = (rule.MARK,)
-        # Without a port of the service, clients may choose that of the server, and would fill the counters.
+        # The key of the counters: service and server. For a service without a port, the server's port is left
+        # out. Clients choose that port freely, so it would let them fill the set.
         self.counted = self.in_connection + (rule.SERVER[family], rule.SERVER_PORT)[:parts]
         self.with_client = (*self.in_connection, rule.CLIENT[family], rule.SERVER[family], rule.SERVER_PORT)
         self.key_length = rule.length_of(self.in_packet)
@@ -60,7 +64,10 @@ class Kind:
         self.packets = f"packets_{self.name}"
 
     def clients(self, seconds: int) -> str:
-        """Return the name of the copy of the persistent clients. Each timeout needs one: see `keep_in`."""
+        """Return the name of the set that keeps a backup of the persistent clients with this timeout.
+
+        Each timeout needs its own set: see `nft_expressions.keep_in`.
+        """
         return f"clients{seconds}_{self.name}"
 
     def encode(self, key: ServiceKey) -> bytes:
@@ -111,8 +118,8 @@ def target_fields(family: Family, *, with_port: bool) -> tuple[Field, ...]:
 def frame(used: frozenset[Kind], renews: bool = False, *, has_shortcuts: bool = True) -> Objects:
     """Return the shared chains and sets for the kinds of services that are in use.
 
-    `renews`: each request prolongs the persistence of its client. Without `has_shortcuts` the result is the
-    frame that release 0.5.0 wrote.
+    With `renews`, each packet from a client prolongs its persistence. Without `has_shortcuts`, the result is
+    the frame that release 0.5.0 wrote, which is needed to recognize and update such a table.
     """
     kinds = [kind for kind in KINDS.values() if kind in used]
     translated = rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
@@ -122,7 +129,9 @@ def frame(used: frozenset[Kind], renews: bool = False, *, has_shortcuts: bool = 
     count = translated + rule.jump("count")
     opened_shortcuts: list[bytes] = []
     count_shortcuts: list[bytes] = []
-    # Persistence must see the packets. So must a firewall mark, which goes before address and port.
+    # No shortcuts if each packet must reach the `count` chain to renew persistence. None either if a service
+    # is selected by firewall mark: a mark takes precedence over address and port, which are all that a
+    # shortcut tests.
     if has_shortcuts and not renews and all(kind.protocol is not None for kind in kinds):
         for kind in kinds:
             if not kind.with_port:
@@ -159,6 +168,14 @@ def _count_if_known(key: tuple[Field, ...], counters: str) -> bytes:
 
 
 def _sets(kind: Kind) -> Iterator[tuple[str, Set]]:
+    """Yield the sets and maps of one kind.
+
+    - `services`: the keys of all services.
+    - `chains`: for each service, a jump to the chain that picks a server.
+    - `persistent`: for each persistent service, a jump to the chain that remembers the client.
+    - `connections`, `packets`: the counters for each service and server, which packets add.
+    - `fallback`: for each service, the server to use if its chain has picked none.
+    """
     yield kind.services, Set(kind.in_packet)
     yield kind.chains, Set(kind.in_packet, has_verdicts=True)
     yield kind.persistent, Set(kind.in_packet, has_verdicts=True)
@@ -171,13 +188,17 @@ def _sets(kind: Kind) -> Iterator[tuple[str, Set]]:
 def _balance(kind: Kind, protocol: Protocol) -> Iterator[bytes]:
     key = rule.load(*kind.in_packet)
     is_ours = key + rule.is_in(kind.services)
-    if protocol is Protocol.TCP:  # the connection was removed with its server, or has expired
+    # A TCP packet that is not a SYN gets here only if its connection was removed with its server, or has
+    # expired. Reset it.
+    if protocol is Protocol.TCP:
         yield rule.tcp_flags(rule.SYN, rule.SYN | rule.ACK, equal=False) + is_ours + rule.RESET
     yield key + rule.dispatch(kind.chains)
     if kind.with_port:
-        # After an empty slot the next one has a server, unless another processor has just taken it.
+        # The service's chain returns if it has hit an empty slot of its map of servers. The next slot has a
+        # server, so try again. If another processor has just taken that slot, use the fallback server.
         yield key + rule.dispatch(kind.chains)
         yield key + rule.look_up(kind.fallback) + rule.translate_destination(kind.family, with_port=True)
+    # No server was found: refuse the connection.
     yield is_ours + (rule.RESET if protocol is Protocol.TCP else rule.PORT_UNREACHABLE)
 
 

@@ -42,10 +42,11 @@ VALUE_ORDER = 1
 KEY_TYPEOF = 3
 VALUE_TYPEOF = 4
 MAX_DYNAMIC_ELEMENTS: Final = 1 << 20
-MAX_ELEMENTS: Final = 256  # of one message: an attribute holds at most 64 KiB
+MAX_ELEMENTS: Final = 256  # in one message, because an attribute holds at most 64 KiB
 CREATE: Final = NLM_F_CREATE | NLM_F_ACK
 SLOT: Final = Field("numgen", (), 4, TYPE_INTEGER)  # the key of a map for `next_number` and `hash_of`
-# A counter as the kernel writes it without padding: its name, and the heads of its data and of its bytes.
+# For the fast path of `decode_counter`: the beginning of a counter that the kernel has written without
+# padding. That is the name, the header of the nest with its data, and the header of the byte count.
 COUNTER_HEAD: Final = b"counter\0" + ATTRIBUTE.pack(28, 2) + ATTRIBUTE.pack(12, 1)
 COUNTER: Final = struct.Struct(">16xQ4xQ")
 # nft(8)'s own numbers for kinds of expressions. TYPEOF has for each field that number and its arguments,
@@ -59,12 +60,14 @@ TYPEOF: Final[dict[Field, tuple[int, ...]]] = {
     rule.DESTINATION[Family.INET6]: (7, 13, 9),
 }  # fmt: skip
 
-# What an element has beside its key: the value (bytes), the chain to jump to (str) or b""; and its comment.
+# The content of an element, apart from its key: (data, comment). The data is the value of a map (bytes), the
+# chain to jump to in a verdict map (str), or b"" in a plain set.
 Content = tuple[bytes | str, str]
 Elements = dict[bytes, Content]
 Ranges = dict[tuple[bytes, bytes], bytes]  # of a map with SET_CONCATENATION: values by first and last key
 MEMBER: Final[Content] = (b"", "")
-INTERVAL_END: Final[Content] = (b"", "end")  # of SET_INTERVAL: the first key behind an interval
+# In a set with SET_INTERVAL, this content marks the first key after an interval.
+INTERVAL_END: Final[Content] = (b"", "end")
 
 
 class Chain(NamedTuple):
@@ -99,8 +102,12 @@ class Timeouts(NamedTuple):
 
 @dataclass(slots=True)
 class Objects:
-    """A part of a table, by names. `elements` and `ranges` may be in sets of another part. `timeouts` are
-    never changed. `flowtables`, which have their interfaces, are never changed or removed."""
+    """A table or a part of one. Each dictionary is keyed by the name of the object.
+
+    - `elements` and `ranges` are by set. The set may be declared in another part.
+    - `timeouts` are added and removed, but never changed in place.
+    - `flowtables` has the interfaces of each flowtable. A flowtable is never changed or removed.
+    """
 
     chains: dict[str, Chain] = field(default_factory=dict)
     sets: dict[str, Set] = field(default_factory=dict)
@@ -119,8 +126,11 @@ class Objects:
 
 
 class TableCodec:
-    """Encodes the messages for the table with this name. In the kernel, the names of its sets end with
-    `suffix`."""
+    """Encodes the messages for the table with this name.
+
+    `suffix` is appended to the name of each set in the kernel. `nft_table.NamedTable.replacement` explains
+    why.
+    """
 
     def __init__(self, name: str, family: int = nft.NFPROTO_INET) -> None:
         self.name = name
@@ -129,7 +139,7 @@ class TableCodec:
         self._table = nft.TABLE_OF(table=name)
 
     def deletion(self) -> list[bytes]:
-        """Encode the removal of the table, whether it exists or not."""
+        """Encode the removal of the table. It is created first, so that a missing table is no error."""
         return [self.creation(), self._message(nft.DELETE_TABLE, flags=NLM_F_ACK)]
 
     def replacement(self) -> list[bytes]:
@@ -137,11 +147,18 @@ class TableCodec:
         return [*self.deletion(), self.creation()]
 
     def creation(self, flags: int | None = None) -> bytes:
-        """The kernel removes a table with TABLE_OWNER when the sender's socket is closed (Linux 5.13)."""
+        """Encode the creation of the table.
+
+        With the flag TABLE_OWNER (Linux 5.13), the kernel removes the table when the sender's socket is
+        closed.
+        """
         return self._message(nft.NEW_TABLE, nft.TABLE_OF(flags=flags))
 
     def changes(self, old: Objects, new: Objects) -> Iterator[bytes]:
-        """Encode the difference. A set or a hook does not change while it has the same name."""
+        """Encode the messages that turn `old` into `new`: first the deletions, then the additions.
+
+        A set's declaration and a chain's hook are not compared. To change either, give the object a new name.
+        """
         added = dict(new.elements)
         for name, elements in old.elements.items():
             if name in added:
@@ -173,12 +190,14 @@ class TableCodec:
             if name not in old.sets:
                 yield self._message(nft.NEW_SET, nft.SET(name=name + self.suffix) + _encode_set(definition))
                 if definition.flags & SET_ANONYMOUS:
+                    # An anonymous set cannot change once a rule uses it, so fill it before the rules.
                     del later[name]
                     yield from self.add_elements(name, new.elements[name])
         for name, chain in new.chains.items():
             if name not in old.chains:
                 yield self._message(nft.NEW_CHAIN, nft.CHAIN(name=name) + _encode_hook(chain.hook))
-        # Rules come first: for each new rule the kernel checks all elements of its maps.
+        # Add the rules before the elements. For each new rule the kernel validates all elements of its maps,
+        # which is cheap while the maps are still empty.
         for name, chain in new.chains.items():
             if old.chains.get(name) == chain:
                 continue
@@ -203,8 +222,10 @@ class TableCodec:
     def add_expiring(
         self, name: str, elements: Sequence[tuple[bytes, bytes, int]], seconds: int
     ) -> Iterator[bytes]:
-        """Encode elements of a map: key, value, and the milliseconds that they last. `seconds` is that of the
-        rule which prolongs them: see `keep_in`."""
+        """Encode elements of a map that expire, each given as (key, value, milliseconds left).
+
+        `seconds` must be the timeout of the rule that renews them: see `nft_expressions.keep_in`.
+        """
         full = seconds * 1000
         items = [
             _element(key, value, timeout=full.to_bytes(8), expiration=min(left, full).to_bytes(8))
@@ -228,7 +249,9 @@ class TableCodec:
         return self._message(nft.DELETE_ELEMENT, nft.ELEMENTS(set=name + self.suffix), NLM_F_ACK)
 
     def _elements(self, kind: int, name: str, elements: Mapping[bytes, Content]) -> Iterator[bytes]:
-        # `key.join((head, tail))` puts each key between the two parts of its cached frame.
+        # `_around_key` returns the cached bytes before and after a key, and `key.join((head, tail))` puts the
+        # key between them. Written with `map`, this needs no Python call for an element whose bytes are
+        # cached.
         frames = map(_around_key, map(len, elements), elements.values())
         return self._listed(kind, name, list(map(bytes.join, elements, frames)))
 
@@ -243,7 +266,7 @@ class TableCodec:
         return next(self._elements(nft.GET_ELEMENT, name, {key: MEMBER}))
 
     def dump(self, kind: int, set_name: str | None = None) -> bytes:
-        """Encode a dump. For tables and chains the kernel also returns those of others."""
+        """Encode a dump request. For tables and chains, the kernel also returns those of other tables."""
         return self._message(kind, nft.ELEMENTS(set=set_name), NLM_F_DUMP)
 
     def _message(self, kind: int, body: bytes = b"", flags: int = CREATE) -> bytes:
@@ -258,6 +281,7 @@ def _without_common(old: Elements, new: Elements) -> tuple[Elements, Elements]:
 
     def part_of(elements: Elements) -> Elements:
         keys = [key for key in differing if key in elements]
+        # `differing` is unordered. Ordering takes a pass over all elements, so skip it for one key.
         if len(keys) > 1:
             keys = [key for key in elements if key in differing]
         return {key: elements[key] for key in keys}
@@ -285,11 +309,13 @@ def _expression_with_suffix(raw: bytes, suffix: str) -> bytes:
 
 
 def _user_data(kind: int, *parts: bytes | int) -> bytes:
+    """Encode one item of libnftnl's user data: a byte for the type, a byte for the length, and the value."""
     value = b"".join(struct.pack("=I", part) if isinstance(part, int) else part for part in parts)
     return bytes([kind, len(value)]) + value
 
 
 def _comment(comment: str) -> bytes:
+    """Encode a comment as user data: type 0, the length, and the text with a final NUL byte."""
     content = encode_text(comment)
     return b"\0%c%s\0" % (len(content) + 1, content)
 
@@ -344,11 +370,12 @@ def _encode_set(definition: Set) -> bytes:
         concat=list_of(lengths) if flags & SET_CONCATENATION else None,
     )
     user_data = b"".join(
-        _user_data(kind, 1)  # the order of the host
+        _user_data(kind, 1)  # tells nft(8) that the key or value is in the host's byte order
         for kind, fields in ((KEY_ORDER, key), (VALUE_ORDER, value))
         if len(fields) == 1 and fields[0].name in ("meta", "numgen")
     )
-    if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:  # nft(8) has no name for that type
+    # nft(8) has no name for the integer type, so it must list such a set with `typeof`.
+    if key[-1].type == TYPE_INTEGER and not flags & SET_ANONYMOUS:
         user_data += _user_data(KEY_TYPEOF, _typeof(key))
         if value:
             user_data += _user_data(VALUE_TYPEOF, _typeof(value))
@@ -374,13 +401,13 @@ def _type_of(fields: tuple[Field, ...]) -> int:
 
 
 def _raw_payload(field: Field) -> tuple[int, ...]:
-    """Return the numbers for a text such as `@nh,288,32`."""
+    """Return nft(8)'s numbers, as in TYPEOF, for a field that it lists in raw form, such as `@nh,288,32`."""
     base, offset, length = (value for _, value in field.arguments if isinstance(value, int))
     return 7, 0, 0, base + 1, 8 * offset, 8 * length
 
 
 def _typeof(fields: tuple[Field, ...]) -> bytes:
-    """Encode a text such as `numgen inc mod 2` or `ip daddr . th dport`."""
+    """Encode the user data from which nft(8) prints a `typeof` clause, such as `ip daddr . th dport`."""
     parts: tuple[bytes | int, ...] = TYPEOF.get(fields[0]) or _raw_payload(fields[0])
     if len(fields) > 1:
         parts = (CONCATENATION, *(_typeof((part,)) for part in fields))
@@ -417,7 +444,8 @@ def split_elements(body: bytes) -> Iterator[tuple[bytes, bytes]]:
 def decode_content(raw: bytes) -> Content:
     size = len(raw)
     if size > 8 and raw[:8] == ATTRIBUTE.pack(size, 2) + ATTRIBUTE.pack(size - 4, 1):
-        return raw[8:], ""  # nothing but the `value` in `data`, as in the many slots of services
+        # Fast path: the element has only a plain value, like the many slots in the maps of servers.
+        return raw[8:], ""
     fields = ELEMENT.read(raw)
     data = DATA.read(fields["data"]) if "data" in fields else {}
     if "verdict" in data:

@@ -21,7 +21,7 @@ XT_NAT_STATES: Final = 0xC0
 
 
 class Change(enum.Enum):
-    """What a rule does to a packet that it lets pass."""
+    """What a rule does to a packet that it does not drop. The value completes a sentence about the rule."""
 
     NOTRACK = "takes it from conntrack or its zone"
     DNAT = "translates its destination"
@@ -66,8 +66,9 @@ class Verdict(NamedTuple):
 class Set(NamedTuple):
     """The content of a set or map.
 
-    `elements` has the verdicts of a verdict map. `bounds` has the sorted starts (True) and ends of the
-    intervals of a set that has them. `keys` has all keys of both, sorted.
+    - `elements`: the keys, each with its verdict if this is a verdict map, else None.
+    - `bounds`: only for a set of intervals, their sorted bounds, with True for a start and False for an end.
+    - `keys`: all keys in sorted order, including the ends of intervals.
     """
 
     key_length: int
@@ -77,7 +78,10 @@ class Set(NamedTuple):
 
 
 class Test(NamedTuple):
-    """A value of a packet has to be in one of the ranges, or in none of them."""
+    """A condition on one value of a packet, the `subject`, as an iptables match tests it.
+
+    The value, masked with `mask`, must be in one of the `ranges`. If `is_inverted`, it must be in none.
+    """
 
     subject: str
     ranges: Sequence[tuple[int, int]]
@@ -85,7 +89,7 @@ class Test(NamedTuple):
     mask: int = 0xFFFF
 
     def passes(self, value: int | None) -> bool | None:
-        """None is unknown."""
+        """Return whether the value passes, or None if that depends on a value that is unknown (None)."""
         if value is None and (0, 0xFFFF) not in self.ranges:
             return None
         masked = (value or 0) & self.mask
@@ -105,11 +109,13 @@ def is_about(field: Field, name: str, fields: Fields) -> bool:
 
 
 def change_of(rule: Rule) -> Change | None:
+    """Return how a rule changes a packet, judged by its last expression that does. None if it does not."""
     for name, fields in reversed(rule.expressions):
         target = name_of(name, fields)
         if name == "nat":
             return Change.DNAT if number_in(fields, "type") else Change.SNAT
         is_zone = "sreg" in fields and is_about(ours.ZONE, name, fields)
+        # The lowest bit in the flags of the target CT is XT_CT_NOTRACK.
         if is_zone or (target == "CT" and int.from_bytes(fields["info"][:2], sys.byteorder) & 1):
             return Change.NOTRACK
         if name == "payload" and "sreg" in fields:  # with a source register it writes
@@ -132,6 +138,7 @@ def sets_value(rule: Rule, value: bytes) -> bool:
 
 
 def keeps_port(rule: Rule) -> bool:
+    """Return whether a rule has a NAT expression that sets no port."""
     return any(name == "nat" and "reg_proto_min" not in fields for name, fields in rule.expressions)
 
 
@@ -141,7 +148,11 @@ def jumps_of(rule: Rule) -> list[str]:
 
 
 def offload_of(rule: Rule) -> str:
-    """Return the flowtable to which a rule adds connections; "" if none, or after `ct status & snat == 0`."""
+    """Return the flowtable to which a rule adds connections, or "" if there is none.
+
+    The result is also "" if the rule tests `ct status & snat == 0`, because it then leaves connections with
+    source NAT alone.
+    """
     steps = rule.expressions
     for load, (_, bitwise), (_, test) in zip(steps, steps[1:], steps[2:], strict=False):
         bits = int.from_bytes(value_in(bitwise, "mask"), sys.byteorder)
@@ -152,7 +163,7 @@ def offload_of(rule: Rule) -> str:
 
 
 def rule_name(table: Table, chain: str, handle: int) -> str:
-    """The handle 0 stands for the policy."""
+    """Describe a rule for a message. The handle 0 stands for the chain's policy."""
     rule = f"the rule with handle {handle} in" if handle else "the policy of"
     return f"{rule} chain {chain} of table {FAMILY_NAMES.get(table.family, table.family)} {table.name}"
 
@@ -182,13 +193,18 @@ def decode_match(fields: Fields) -> list[Test] | None:
             return [Test("target_port" if direction else "source_port", ranges, is_inverted=bool(info[47]))]
     if (name, revision) == ("addrtype", 1):
         source, target, flags = struct.unpack_from("=HHI", info)
-        if not source and not flags & ~2:  # nothing but the type of the destination, which 2 inverts
+        # Only a test of the destination's type is understood. The flag 2 negates it. "Has one of these bits"
+        # is expressed as "the masked value is not 0", so the plain test is the inverted one.
+        if not source and not flags & ~2:
             return [Test("target_type", [(0, 0)], not flags, target)]
-    if name == "rt":  # a client's packet has no routing header
+    # A test without ranges never passes. That is right for `rt`: a client's packet has no routing header.
+    if name == "rt":
         return [Test("family", [], False)]
     if name == "conntrack" and revision >= 2:
+        # match_flags, invert_flags and state_mask of struct xt_conntrack_mtinfo2.
         matched, inverted, states = struct.unpack_from("=3H", info, 146)
-        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:  # nothing but the state
+        # Only a test of the state alone is understood. As above, it is expressed as "not 0 after the mask".
+        if matched & 0xFFF == 1 and not states & XT_NAT_STATES:
             return [Test("state", [(0, 0)], not inverted & 1, states)]
     return None
 

@@ -1,7 +1,8 @@
 """Splits a change of an nf_tables table that is too large for one transaction. Pure.
 
-A step is a list of messages that the kernel must apply together. Packets pass between two transactions, so
-the steps first build what is new, then lead the packets there, and remove what is old last.
+A *step* is a list of messages that the kernel must apply together. Packets keep flowing between two
+transactions, so the table must work after every step. The steps therefore first build what is new, then
+direct the packets there, and remove what is old last.
 """
 
 from __future__ import annotations
@@ -41,7 +42,11 @@ def singly(messages: Iterable[bytes]) -> Iterator[Step]:
 
 
 def steps(codec: TableCodec, old: Objects, new: Objects) -> Iterator[Step]:
-    """Yield steps with the effect of `codec.changes`. An anonymous set must have the name of its chain."""
+    """Yield steps that together have the effect of `codec.changes(old, new)`.
+
+    An anonymous set must be written in one step with the rule that uses it. To be found, it must have the
+    same name as that rule's chain.
+    """
     named = {name: declared for name, declared in new.sets.items() if not declared.flags & SET_ANONYMOUS}
     anonymous = new.sets.keys() - named.keys()
     added = [name for name in new.chains if name not in old.chains]
@@ -85,7 +90,10 @@ def steps(codec: TableCodec, old: Objects, new: Objects) -> Iterator[Step]:
 
 
 def _change_elements(codec: TableCodec, name: str, old: Objects, new: Objects) -> Iterator[Step]:
-    """A key that gets another value is deleted and added in one step, so that no packet misses it."""
+    """Yield the steps that update the elements of one set.
+
+    A key that gets another value is deleted and added in one step, so that no packet finds it missing.
+    """
     before = old.elements.get(name, {})
     after = new.elements.get(name, {})
     yield from singly(codec.delete_elements(name, [key for key in before if key not in after]))

@@ -1,11 +1,14 @@
 """Rules that make nf_tables trace a few connections, and the kernel's reports about their packets. Pure.
 
-    first_ingress*, first_prerouting -> select   a first packet of a service: note its client
+    first_ingress*, first_prerouting -> select   a first packet of a service: add its client to a set
     first_*                          -> follow   a packet from or to such a client: trace it
                                      -> errors   an ICMP error that asks for smaller packets: trace it
-    last_postrouting                             note the source that NAT has given to a client's packet
+    last_postrouting                             record the source that NAT has given to a client's packet
 
-The chains at both ends of each hook also show how far a packet got. No rule changes or drops a packet.
+The chains `first_HOOK` and `last_HOOK` are at the beginning and the end of each netfilter hook. Their
+trace events also show how far a packet got. No rule changes or drops a packet.
+
+`tracing` builds the rules, `decode` reads one event, and `Traces` groups the events by packet.
 
 Standard: linux/netfilter/nf_tables.h (enum nft_trace_attributes).
 """
@@ -58,12 +61,14 @@ HOOKS: Final = {
     "ingress": INGRESS, "prerouting": PREROUTING, "input": INPUT,
     "forward": FORWARD, "output": OUTPUT, "postrouting": POSTROUTING,
 }  # fmt: skip
-NEW_PER_SECOND: Final = 8  # connections of one service
-MAX_CONNECTIONS: Final = 64  # of one family
-MAX_IN_FLIGHT: Final = 64  # traced packets whose events can be mixed, by several processors
-FIRST_PACKETS: Final = 16  # of each direction of a connection; then one a second
-FINS_PER_SECOND: Final = 200  # of the clients, beyond those; each counts at two hooks
-ERRORS_PER_SECOND: Final = 200  # of ICMP; each counts at two hooks
+NEW_PER_SECOND: Final = 8  # connections of one service that are selected for tracing
+MAX_CONNECTIONS: Final = 64  # traced connections of one family
+MAX_IN_FLIGHT: Final = 64  # recent packets whose events may be interleaved, as they come from several CPUs
+FIRST_PACKETS: Final = 16  # traced in each direction of a connection; after them, one packet a second
+# Rate limits for the clients' FINs, which are traced even after FIRST_PACKETS, and for ICMP errors. Each
+# packet counts twice, because it passes two hooks.
+FINS_PER_SECOND: Final = 200
+ERRORS_PER_SECOND: Final = 200
 # The protocol of ICMP, and the type and code that ask for smaller packets.
 TOO_BIG: Final = {Family.INET: (1, 3, 4), Family.INET6: (58, 2, 0)}
 
@@ -74,8 +79,11 @@ TOO_BIG: Final = {Family.INET: (1, 3, 4), Family.INET6: (58, 2, 0)}
 def tracing(
     services: Sequence[ServiceKey], client: Address | None, devices: Iterable[str], *, with_conntrack: bool
 ) -> Objects:
-    """Return the content of the table. `with_conntrack` finds the answers after source NAT, but would switch
-    conntrack on if it is not in use."""
+    """Return the content of the table that traces connections to `services`, optionally of one `client`.
+
+    `with_conntrack` adds rules that also find the answers after source NAT. Set it only if conntrack is
+    already in use, because these rules would switch it on.
+    """
     families = sorted({key.family for key in services})
     table = Objects()
     _add_hook_chains(table, families, devices, with_conntrack=with_conntrack)
@@ -136,7 +144,11 @@ def _add_sampling(table: Objects, family: Family) -> None:
 
 
 def _skip_noted(family: Family) -> bytes:
-    """Count a connection once for the rate, although its SYN passes two hooks and may be repeated."""
+    """Return the rule that skips clients which are already selected.
+
+    A SYN passes two hooks and may be retransmitted, but its connection must count only once for the rate
+    limit.
+    """
     is_noted = rule.load(*rule.ENDS[family][:2]) + rule.is_in(f"clients{nft.DIGIT[family]}")
     return rule.only(family) + is_noted + rule.RETURN
 
@@ -183,16 +195,22 @@ def _follow(family: Family) -> Iterator[bytes]:
 
 
 def _trace_fin(family: Family) -> bytes:
-    """A client's FIN acknowledges all that it has got, so it shows the answer that follows a large upload."""
+    """Return the rule that traces a client's FIN even when the sample of its packets is used up.
+
+    A FIN acknowledges all that the client has received. So it shows that an answer has arrived, even if the
+    answer came after a large upload and was not traced.
+    """
     is_fin = rule.only(family, Protocol.TCP) + rule.tcp_flags(rule.FIN, rule.FIN)
     return is_fin + rule.within_rate(FINS_PER_SECOND) + rule.store(rule.IS_TRACED, b"\1") + rule.RETURN
 
 
 def _note_source(family: Family, protocol: Protocol) -> bytes:
+    """Return the rule that records the translated source of a traced client, to which answers will go."""
     digit = nft.DIGIT[family]
     is_request = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.ORIGINAL]))
     is_chosen = rule.load(rule.CLIENT[family], rule.CLIENT_PORT) + rule.is_in(f"clients{digit}")
-    # With the packet's port in the same rule, nft(8) would list it in a form that it cannot load.
+    # The recording is in a chain of its own. If this rule also loaded the packet's port, nft(8) would list it
+    # in a form that it cannot load.
     return rule.only(family, protocol) + is_request + is_chosen + rule.jump(f"translated{digit}")
 
 
@@ -200,7 +218,10 @@ def _note_source(family: Family, protocol: Protocol) -> bytes:
 
 
 class Header(NamedTuple):
-    """The headers of a traced packet. Ports are 0 for a protocol without them; from `flags` on it is TCP."""
+    """The headers of a traced packet.
+
+    The ports are 0 for a protocol without ports. The fields from `flags` on are set only for TCP.
+    """
 
     protocol: int
     source: Endpoint
@@ -273,9 +294,13 @@ def _header(network: bytes, transport: bytes) -> Header | None:
 
 
 class Trace:
-    """The events of one packet. `first` and `last` are its header at the first and at the last of them,
-    `routed` and `mark` are as routing has found them. `places` are the chains at the ends of hooks that it
-    has reached, such as `first_input`."""
+    """The events of one packet.
+
+    - `first`, `last`: the packet's headers at its first and at its latest event.
+    - `routed`, `mark`: its headers and firewall mark at the end of prerouting, as the routing decision saw
+      them.
+    - `places`: our chains at the ends of hooks that it has reached, such as `first_input`.
+    """
 
     def __init__(self, header: Header, seen_at: float) -> None:
         self.first = self.routed = self.last = header
@@ -286,7 +311,7 @@ class Trace:
 
     @property
     def incoming(self) -> int:
-        """The interface on which IP has received it, which can be above the one on which it came in."""
+        """The interface on which IP has received the packet, such as a bond or VLAN above the port."""
         return next((event.incoming for event in reversed(self.events) if event.incoming), 0)
 
     @property
@@ -317,18 +342,25 @@ class Traces:
         self._by_packet: dict[int, Trace] = {}
 
     def add(self, event: Event, now: float, *, may_begin: bool = True) -> None:
+        """Add an event to the trace of its packet.
+
+        Without `may_begin`, packets that are first seen now are not added to `all`.
+        """
         is_own = event.table == self._table
         trace = self._by_packet.get(event.packet)
-        # The kernel's number stands for a buffer and a connection, and so comes again. But only a packet that
-        # was not traced before has its header in the event of the rule that switches tracing on.
+        # The kernel derives `event.packet` from a buffer and a connection, so later packets reuse the number.
+        # A new packet is recognized otherwise: the event of the rule that switches tracing on has a header
+        # only if the packet was not being traced before.
         if is_own and event.header and event.chain.startswith(("requests", "answers", "errors")):
             trace = Trace(event.header, now)
             if may_begin:
                 self.all.append(trace)
         elif is_own and event.header and event.chain.startswith(("first_ingress", "first_prerouting")):
-            # The number changes with the interface, from a port to its bridge, bond or VLAN.
+            # The number changes when the packet moves from a port to its bridge, bond or VLAN. So find the
+            # trace by the packet's headers.
             trace = next((recent for recent in self._recent() if recent.last == event.header), None)
         elif is_own and event.header and event.chain == "first_output":
+            # IPVS takes a packet at input and sends it through output, possibly in a new buffer.
             trace = trace if trace and trace.is_taken_at_input else self._copied()
         if trace is None:
             self._by_packet.pop(event.packet, None)
@@ -336,7 +368,7 @@ class Traces:
         self._by_packet[event.packet] = trace
         trace.events.append(event)
         trace.last = event.header or trace.last
-        position = "_".join(event.chain.split("_")[:2])
+        position = "_".join(event.chain.split("_")[:2])  # "first_ingress_3" becomes "first_ingress"
         if is_own and position.startswith(("first_", "last_")) and trace.places[-1:] != [position]:
             trace.places.append(position)
             if position == "last_prerouting":

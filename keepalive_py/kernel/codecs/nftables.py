@@ -47,7 +47,7 @@ Value = int | str | bytes | None
 
 
 class Nested(bytes):
-    """Encoded attributes, as the value of another."""
+    """Encoded attributes that are the value of another attribute. That attribute gets the flag NESTED."""
 
 
 class Layout:
@@ -61,12 +61,12 @@ class Layout:
         self._numbers = {name: kind for kind, name in self._names.items()}
 
     def __call__(self, **values: Value) -> Nested:
-        """Encode those that are not None, in this order."""
+        """Encode the arguments as attributes, in the order in which they are given. None is left out."""
         parts = [_encode(self._numbers[name], value) for name, value in values.items() if value is not None]
         return Nested(b"".join(parts))
 
     def read(self, raw: bytes) -> Fields:
-        """Raises WireError."""
+        """Return the raw values of the known attributes by name. Raises WireError."""
         return {self._names[kind]: value for kind, value in attributes(raw) if kind in self._names}
 
 
@@ -136,6 +136,7 @@ def number(kind: int, value: int) -> bytes:
 
 
 def list_of(values: Iterable[str | bytes]) -> Nested:
+    """Encode a list. Each item is an attribute of type 1 (NFTA_LIST_ELEM)."""
     return Nested(b"".join([_encode(1, value) for value in values]))
 
 
@@ -164,9 +165,13 @@ def without_acknowledgement(item: bytes) -> bytes:
 
 
 def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True, generation: int = 0) -> bytes:
-    """Combine the messages into one transaction, which is applied completely or not at all. The kernel undoes
-    a transaction without an end: so `nft --check` works. With a `generation` it answers ERESTART if another
-    transaction has come since."""
+    """Combine the messages into one transaction, which is applied completely or not at all.
+
+    Without `commit` the end marker is left out. The kernel then checks the messages and rolls them back, as
+    for `nft --check`.
+
+    With a `generation`, the kernel answers ERESTART if any transaction was committed since that generation.
+    """
     condition = number(1, generation) if generation else b""
     begin = netfilter_message(BATCH_BEGIN, 0, condition, resource=SUBSYSTEM, sequence=sequence)
     end = netfilter_message(BATCH_END, 0, b"", resource=SUBSYSTEM, sequence=sequence)
@@ -174,8 +179,10 @@ def batch(messages: Iterable[bytes], sequence: int = 0, *, commit: bool = True, 
 
 
 def attributes(raw: bytes) -> Iterator[tuple[int, bytes]]:
-    """Yield the number (without flags) and the payload of each attribute; many are repeated. Raises
-    WireError."""
+    """Yield the number (without flags) and the payload of each attribute. Raises WireError.
+
+    The result is not a dictionary, because lists repeat the same number.
+    """
     offset = 0
     end = len(raw)
     while offset + 4 <= end:

@@ -75,9 +75,12 @@ Place = tuple[Address, int]  # an address on the interface of that index
 
 
 class Mark(NamedTuple):
-    """A kind of address. The kernel stores `proto` (IFA_PROTO, since Linux 5.18; it uses values up to 3
-    itself). A `deprecated` IPv6 address is not chosen for connections of this host, but can be bound (RFC
-    6724 section 5, rule 3)."""
+    """The tag by which the daemon recognizes its addresses of one kind. It is not a firewall mark.
+
+    The kernel stores `proto` with the address (IFA_PROTO, since Linux 5.18), and itself uses the values up to
+    3. A `deprecated` IPv6 address is not chosen as the source of this host's connections, but can be bound
+    (RFC 6724 section 5, rule 3).
+    """
 
     proto: int
     deprecated: bool = False
@@ -88,8 +91,11 @@ LOCAL: Final = Mark(0x4D, deprecated=True)  # a local address of a FULLNAT servi
 
 
 class AddressOptions(NamedTuple):
-    """How an address is set. `length` None: of a host. `flags` are IFA_F_ flags; `preferred_lifetime` is in
-    seconds."""
+    """The properties of an address on an interface.
+
+    `length` is the prefix length, and None means /32 or /128. `flags` are IFA_F_ flags. `preferred_lifetime`
+    is in seconds.
+    """
 
     length: int | None = None
     flags: int = 0
@@ -105,7 +111,10 @@ HOST_ADDRESS6: Final = AddressOptions(flags=IFA_F_NODAD)  # usable at once, with
 
 
 class AddressChange(NamedTuple):
-    """The addition of an address with `mark`, or its removal (None). `options` None: a host address."""
+    """The addition of an address with `mark`, or its removal if `mark` is None.
+
+    Without `options`, it is a host address (/32 or /128).
+    """
 
     address: Address
     ifindex: int
@@ -134,7 +143,7 @@ def encode_change(change: AddressChange, *, sequence: int, flags: int = 0) -> by
 
 def _encode_options(options: AddressOptions) -> bytes:
     body = b""
-    if options.flags > 0xFF:
+    if options.flags > 0xFF:  # the message header has room for only eight flags
         body += attribute(IFA_FLAGS, struct.pack("=I", options.flags))
     if options.label:
         body += attribute(IFA_LABEL, encode_text(options.label) + b"\0")
@@ -222,8 +231,11 @@ def decode_place(payload: memoryview) -> Place | None:
 
 
 def decode_link(payload: memoryview) -> LinkEntry | None:
-    """Decode an RTM_NEWLINK or RTM_DELLINK message. Return None for one of a bridge, whose RTM_DELLINK means
-    that a port was removed and not the link. Raises WireError."""
+    """Decode an RTM_NEWLINK or RTM_DELLINK message. Raises WireError.
+
+    Returns None for the messages that a bridge sends about its ports (family AF_BRIDGE). Their RTM_DELLINK
+    means that the port has left the bridge, and not that the link is gone.
+    """
     if len(payload) < _IFINFO.size:
         raise WireError("rtnetlink: a link message is cut short")
     family, _, ifindex, flags, _ = _IFINFO.unpack_from(payload)
