@@ -1,4 +1,4 @@
-"""Change a configuration's files, and keep every other byte. The commands and the library use it.
+"""Edit the files of a configuration, and keep every other byte. The commands and the library use this.
 
 | file | contents |
 |---|---|
@@ -8,11 +8,14 @@
 | `scopes` | services, servers and inner blocks by name, with their parts in the side file |
 | `values` | how a value is written, so that it is read as that value |
 | `keywords`, `servers`, `services` | the operations, which turn a request into splices of text |
-| `copies` | the text of a block that is like another |
+| `copies`, `mentions` | the copy of a block for `--like`, and the addresses to replace in it |
 | `session` | applies operations in memory for each node, and validates the result with the parser |
 | `storage`, `preview` | the files as they were read, their replacement, and its preview |
 
-An operation looks at the text and not at the model, so the files may be invalid between two operations. It
-changes nothing if its result is there already. That is also how it serves several nodes: it is repeated for
-each, and adds what that one still lacks.
+A splice replaces one range of a file's text. The side file is a second configuration file for the keywords
+that keepalived does not know, so that keepalived can still read the main file.
+
+Operations work on the text and not on the parsed model, so the files may be invalid between two of them. They
+are idempotent: if the result is there already, nothing changes. That is how an edit serves several nodes,
+which may read different lines. The operation is repeated for each node, and adds what that node still lacks.
 """

@@ -19,7 +19,9 @@ from keepalive_py.cli.editing.scopes import SERVER_KEYWORDS
 
 __all__ = ["copy_of"]
 
-OTHER_HOSTS: Final = (*SERVER_KEYWORDS, "sorry_server", "bindto")  # their address need not follow the head
+# Keywords whose address may be meant to stay when the head changes. If one of them names the original's
+# address, it is not clear whether to replace it, so the copy is refused.
+OTHER_HOSTS: Final = (*SERVER_KEYWORDS, "sorry_server", "bindto")
 NUMBERS: Final = re.compile(r"[-\d. ]*|[0-9A-Fa-f]{32}")  # a value such as a weight or a digest
 
 
@@ -31,8 +33,12 @@ def copy_of(
     renaming: Renaming,
     overridden: Collection[Entry],
 ) -> str:
-    """Return the text of a copy. `values` are new values of lines in the block. The caller will set the lines
-    that are `overridden`, so they may name the original."""
+    """Return the text of a copy of `block` with the new `head`. Raises EditError.
+
+    - `values`: new values for some lines of the block.
+    - `renaming`: replaces the original's address and port in all lines.
+    - `overridden`: lines that the caller will set afterwards, so it does not matter what they name.
+    """
     layout.require_whole(block)
     for inner in block.descendants():
         is_copied = inner not in overridden and inner not in values
@@ -45,20 +51,26 @@ def copy_of(
 
 
 def _is_unclear(block: Entry, inner: Entry, renaming: Renaming) -> bool:
-    """Tell whether a line may mean the original in a way that cannot be rewritten."""
+    """Tell whether the line `inner` may refer to the original in a way that cannot be rewritten safely.
+
+    `leaves_address` and `leaves_port` say that the old address or port would remain after the renaming.
+    """
     text = inner.line.raw
     if inner.keyword in OTHER_HOSTS:
         return renaming.leaves_address(text) or renaming.applied(text) != text
     if renaming.leaves_address(text):
         return True
+    # The old port matters only if the check's `connect_ip` is the original's address.
     if inner.keyword == "connect_port" and inner.parent is not None:
         targets = inner.parent.named("connect_ip")
         return renaming.leaves_port(text) and any(
             renaming.mentions_address(target.line.raw) for target in targets
         )
+    # A plain number, such as `weight 80`, equals the port only by chance.
     if NUMBERS.fullmatch(" ".join(inner.line.texts[1:])):
         return False
-    # Within a real server, a port alone is that of the server.
+    # A bare port is taken for the original's in a real server's block, in a service's own lines, and beside
+    # the old address. Deeper in a service's block, it belongs to one of the real servers.
     is_own = block.keyword in SERVER_KEYWORDS or inner.parent is block or renaming.mentions_address(text)
     return is_own and renaming.leaves_port(text)
 
@@ -93,10 +105,14 @@ def _require_in_text(layout: Layout, block: Entry, inner: Entry) -> None:
 
 
 def _body(layout: Layout, block: Entry, values: Mapping[Entry, str]) -> str:
-    """Return the text after the head. A comment on its line describes the original, and is left out."""
+    """Return the block's text after its head, with the new `values`.
+
+    A comment after the head or the opening brace describes the original, and is left out.
+    """
     assert block.opening is not None
     document = layout.document(block.file)
     start = document.end_of(block.line)
+    # Their positions count from `start`, because they are applied to the body alone.
     splices = []
     for entry, value in values.items():
         words = entry.line.words

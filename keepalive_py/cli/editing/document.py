@@ -21,7 +21,8 @@ __all__ = ["Document", "NewLine", "Splice", "nested", "spliced"]
 
 BLANKS: Final = " \t"
 DEFAULT_INDENT: Final = "    "
-IDLE_REST: Final = re.compile(r"[ \t\r]*(?:[#!][^\n]*)?(?:\n|\Z)")  # of a line: blanks and a comment
+# The rest of a physical line that has no code: blanks, perhaps a comment, and the line end.
+IDLE_REST: Final = re.compile(r"[ \t\r]*(?:[#!][^\n]*)?(?:\n|\Z)")
 FIRST_INDENTATION: Final = re.compile(r"^([ \t]+)[^\s#!]", re.MULTILINE)
 
 
@@ -35,7 +36,10 @@ class Splice(NamedTuple):
 
 
 class NewLine(NamedTuple):
-    """A line to insert, `depth` blocks below its place. A copied block is one such line."""
+    """A line to insert, indented `depth` levels deeper than the place of the insertion.
+
+    The text may itself have several lines, as a copied block does.
+    """
 
     text: str
     depth: int = 0
@@ -81,12 +85,14 @@ class Document:
         return self.text[self.text.rfind("\n", 0, position) + 1 : position]
 
     def idle_rest(self, position: int) -> str | None:
-        """Return the rest of the physical line with its end, if it has only blanks and a comment."""
+        """Return the rest of the physical line, including its line end, or None if more code follows on
+        it.
+        """
         rest = IDLE_REST.match(self.text, position)
         return None if rest is None else rest[0]
 
     def insert_after(self, anchor: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
-        """Insert after the physical line of `anchor`, or within it if it goes on."""
+        """Insert below the physical line of `anchor`, or right after `anchor` if more code follows it."""
         position = self.end_of(anchor)
         rest = self.idle_rest(position)
         if rest is None:
@@ -94,6 +100,7 @@ class Document:
         return self._insert_lines(position + len(rest), indent, lines)
 
     def insert_before(self, closing: LogicalLine, indent: str, lines: Sequence[NewLine]) -> Splice:
+        """Insert above a closing brace, or right before it if other code precedes it on its line."""
         position = self.start_of(closing)
         before = self.before(position)
         end_of_code = position - len(before) + len(before.rstrip(BLANKS))
@@ -131,6 +138,7 @@ class Document:
 
     @cached_property
     def indent_unit(self) -> str:
+        """One level of indentation: that of the file's first indented line."""
         first = FIRST_INDENTATION.search(self.text)
         return DEFAULT_INDENT if first is None else first[1]
 
@@ -143,7 +151,7 @@ class Document:
         return not self.before(self.start_of(line)).strip(BLANKS)
 
     def remove(self, entry: Entry) -> Splice:
-        """Remove an entry. If it has its lines to itself, remove them, with a comment at the end."""
+        """Remove an entry. If no other code shares its physical lines, remove those, with a final comment."""
         start = self.start_of(entry.line)
         end = self.end_of(entry.last_line)
         before = self.before(start)
@@ -153,6 +161,7 @@ class Document:
             return Splice(self.file, line_start + len(before.rstrip(BLANKS)), end)
         if rest is None:
             return self._remove_start_of_line(entry, start, end)
+        # The file's last line has no line end, so remove the line end before the entry instead.
         if not rest.endswith("\n") and line_start > 0:
             line_start -= len(self._newline_near(line_start))
         return Splice(self.file, line_start, end + len(rest))

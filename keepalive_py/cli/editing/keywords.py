@@ -30,6 +30,8 @@ __all__ = ["Settings", "overridden_by", "require_settings", "set_in", "set_keywo
 
 Settings = Mapping[str, Value]
 
+# Blocks that cannot be steps of a path, because they have their own options and commands. Each has its
+# remedy.
 OWN_OPERATIONS: Final = {
     "virtual_server": "select it as the service, or add or remove the service",
     "real_server": "select it as the server, or add or remove the server",
@@ -56,7 +58,10 @@ def set_in(layout: Layout, scopes: Iterable[Scope], path: str, value: Value) -> 
 
 
 def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry]:
-    """Return the lines of a block that these settings would replace or remove in a copy of it."""
+    """Return the lines of the block `scope` that `settings` would replace or remove in a copy of the
+    block.
+    """
+    # The copy gets the shared parts as its own, so treat them as ordinary parts of the side file.
     whole = Scope(scope.grammar, scope.parent, scope.main, [*scope.side, *scope.shared])
     overridden: set[Entry] = set()
     for path, value in settings.items():
@@ -76,7 +81,10 @@ def overridden_by(layout: Layout, scope: Scope, settings: Settings) -> set[Entry
 
 
 def require_settings(layout: Layout, scope: Scope, settings: Settings) -> None:
-    """Refuse to add a block that exists with other settings."""
+    """Raise EditError unless an existing block already has these settings.
+
+    A request to add a block that exists succeeds only if it would change nothing.
+    """
     for path, value in settings.items():
         if _set(layout, scope, path, value):
             where = layout.position(scope.first.line.span)
@@ -121,7 +129,11 @@ def _is_keyword(grammar: Grammar, entry: Entry, keyword: Keyword) -> bool:
 
 
 def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple[list[Entry], list[Entry]]:
-    """Return the entries that a step selects in the main file, and those in the side file."""
+    """Return the entries that a step selects in the main file, and those in the side file.
+
+    Raises EditError if the keyword is set in a side block that also extends a service which is not selected,
+    because a change there would affect that service too.
+    """
     selector = step.split()[1:]  # the words of the block's name, or its number
     has_name = getattr(keyword.kind, "head", None) is not None
 
@@ -134,6 +146,7 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple
         return [entry for entry in entries if entry.line.texts[1 : len(selector) + 1] == selector]
 
     for entry in matching(scope.shared):
+        # In the side file, `protocol` only says which service a block extends.
         if keyword.name != "protocol":
             where = layout.position(entry.line.span)
             raise EditError(
@@ -144,6 +157,7 @@ def _entries(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> tuple
     if scope.parent is None:
         for entry in (*main, *side):
             layout.require_braces(entry, scope.grammar)
+    # Blocks without a name are selected by number, from 1, counting the main file first.
     if selector and not has_name:
         number = int(selector[0]) if selector[0].isdecimal() else 0
         chosen = [*main, *side][number - 1 : number]  # empty if there is no such block
@@ -161,6 +175,7 @@ def _inner_scope(layout: Layout, scope: Scope, keyword: Keyword, step: str) -> S
         positions = ", ".join(layout.position(entry.line.span) for entry in entries)
         choice = f"{keyword.name} 1" if keyword.kind.head is None else entries[0].line.raw
         raise EditError(f"`{step}` is ambiguous ({positions}): name one, as in `{choice}`")
+    # The side file can add to a top-level block only if repeated blocks are merged, as for `global_defs`.
     side_head = keyword.name if keyword.kind.merged and scope.parent is None else ""
     return Scope(scope.grammar.inner(keyword), scope, main, side, side_head=side_head) if entries else None
 
@@ -200,6 +215,7 @@ def _unset(layout: Layout, scope: Scope, path: str) -> list[Splice]:
 
 
 def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
+    """Return the splices that give the keyword at `path` this value; none if it has the value already."""
     steps = path.split("/")
     keywords = _declarations(scope.grammar, steps)
     keyword = keywords[-1]
@@ -213,12 +229,14 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
         main, side = _entries(layout, scope, keyword, steps[-1])
         if main or side:
             return _change(layout, scope, keyword, line, [*main, *side])
+    # The line does not exist. Build it, and wrap it in the blocks of the path that are missing too.
     lines = [NewLine(line.raw)]
     if isinstance(keyword.kind, Block):
         _require_plain_block(layout, scope, keyword, steps[-1])
         lines = nested(keyword.name, [])
     for missing in reversed(keywords[depth:-1]):
         lines = nested(missing.name, lines)
+    # `since` is "ours" for a keyword that keepalived does not know.
     is_extension = any(declared.since == "ours" for declared in keywords[depth:])
     if scope.main and not is_extension:
         _require_known_value(layout, scope.first, keyword, line)
@@ -228,8 +246,12 @@ def _set(layout: Layout, scope: Scope, path: str, value: Value) -> list[Splice]:
 def _change(
     layout: Layout, scope: Scope, keyword: Keyword, line: LogicalLine, entries: Sequence[Entry]
 ) -> list[Splice]:
-    """Give the first entry the value, and remove the others."""
-    effective = entries[-1:] if keyword.name == "lb_kind" else entries  # FNAT in the side file overrides it
+    """Give the first of the existing `entries` the value of `line`, and remove the others.
+
+    Nothing changes if the keyword is a block, or has this value already.
+    """
+    # For `lb_kind` only the last entry counts: FNAT in the side file overrides the main file's method.
+    effective = entries[-1:] if keyword.name == "lb_kind" else entries
     is_single = len(entries) == 1 or not keyword.repeated
     if isinstance(keyword.kind, Block):
         return []
@@ -269,7 +291,8 @@ def _with_value(
     else:
         start += old[0].span.end_column - old[0].span.column
         text = value
-    if entry.line.cut_text:  # the rest of the old value was a comment by accident
+    # The old value contained a `#` or `!`, which began a comment. Keep that comment apart from the new value.
+    if entry.line.cut_text:
         text += " "
     return Splice(entry.file, start, end, text)
 
@@ -307,15 +330,19 @@ def _insert(
     assert block.opening is not None
     document = layout.document(block.opening.span.file)
     has_own_line = document.idle_rest(document.end_of(block.opening)) is not None
-    # The forwarding method holds only for the servers below it.
+    # Insert at the top if the `{` ends an editable line. The forwarding method has to go there in any case,
+    # because it applies only to the servers below it.
     if (has_own_line and not layout.source_of(block.opening)) or keyword.into == "forwarding":
         return layout.insert_first(block, lines)
     return layout.insert_last(block, lines)
 
 
 def _anchor(layout: Layout, block: Entry, keyword: Keyword) -> Entry | None:
-    """Return the line that a new one follows: the one that it refines, as `sorry_server_inhibit` does, or
-    else the last one above the inner blocks."""
+    """Return the entry after which a new keyword is inserted, or None.
+
+    That is the keyword which the new one refines, as `sorry_server_inhibit` follows `sorry_server`. Otherwise
+    it is the last line above the inner blocks.
+    """
     candidates = [entry for entry in block.children if keyword.name.startswith(f"{entry.keyword}_")]
     if not candidates:
         candidates = list(takewhile(lambda entry: not entry.is_block, block.children))

@@ -24,6 +24,8 @@ from keepalive_py.config.schema.value_types import Block, Ignored, Lines
 
 __all__ = ["Layout"]
 
+# The preprocessor's syntax: `@ID` conditions, `~SEQ` and `~LST` loops, `$NAME` references, `$NAME=`
+# definitions.
 CONDITION: Final = re.compile(r"(?:^|[{}])\s*(@\S*)")
 SEQUENCE: Final = re.compile(r"(~(?:SEQx?|LST))\b")
 REFERENCE: Final = re.compile(r"\$\{?(\w+)")
@@ -31,11 +33,11 @@ DEFINITION: Final = re.compile(r"^[ \t]*(?:@\S+[ \t]+)?(\$\w+)=", re.MULTILINE)
 
 
 class Layout:
-    """The outlines of a node's files, with methods that return splices.
+    """The outlines of a node's files, with methods that return splices (replacements of text).
 
-    `main` and `side` are the top levels of the main file and the side file. With `extensions_in_main`,
-    keywords that keepalived does not know may be written to the main file. `config` supplies the members of
-    groups.
+    `main` and `side` are the top levels of the main file and of the side file, which has the keywords that
+    keepalived does not know. With `extensions_in_main`, such keywords may be written to the main file.
+    `config` supplies the members of groups. A layout is valid only until one of the texts changes.
     """
 
     def __init__(self, files: NodeFiles, config: Config, *, extensions_in_main: bool) -> None:
@@ -43,7 +45,7 @@ class Layout:
         self.extensions_in_main = extensions_in_main
         self.defined: set[str] = set()  # the names of variables
         self._files = files
-        self._readings: Counter[str] = Counter()
+        self._readings: Counter[str] = Counter()  # how often each file is included, by real path
         self._documents: dict[str, Document] = {}
         self.main = self._outline(files.main)
         self.side = self._outline(files.side)
@@ -61,6 +63,7 @@ class Layout:
         return self._documents[file]
 
     def position(self, span: Span) -> str:
+        """Return "FILE:LINE" for a message. For a rendered text, that is the position in its template."""
         original = self._files.place(span)
         return f"{original.file}:{original.line}"
 
@@ -77,6 +80,7 @@ class Layout:
         written = document.text[start : document.end_of(line)]
         if sequence := SEQUENCE.search(before):
             return f"comes from `{sequence[1]}`: edit that line by hand"
+        # If the parser has read the line as it is written, a `$` in it is plain text, and does not count.
         if variable := REFERENCE.search(before if written == line.raw else before + written):
             return f"comes from the variable `${variable[1]}`: edit its definition, or that line, by hand"
         if condition := CONDITION.search(before):
@@ -89,6 +93,7 @@ class Layout:
         return ""
 
     def is_editable(self, entry: Entry) -> bool:
+        """Tell whether an entry's first and last line are both editable, and in the same file."""
         has_one_file = entry.line.span.origin is entry.last_line.span.origin
         return has_one_file and not self.source_of(entry.line) and not self.source_of(entry.last_line)
 
@@ -107,7 +112,11 @@ class Layout:
             raise EditError(f"{where} defines `{definition[1]}`, which later lines can use: edit it by hand")
 
     def require_braces(self, entry: Entry, outer: Grammar) -> None:
-        """Refuse an entry whose braces are not those of its blocks. The parser sees other blocks there."""
+        """Raise EditError if the braces in an entry do not match what its keywords need.
+
+        `outer` is the grammar of the enclosing block. The outline follows the braces alone, whereas the
+        parser follows the keywords. If they disagree, an edit would land in another block than it seems to.
+        """
         keyword = outer.find(entry.keyword)
         kind = None if keyword is None else keyword.kind
         needs_braces = isinstance(kind, Block | Lines)
@@ -163,6 +172,7 @@ class Layout:
         return self.document(top.file).append(lines)
 
     def _inner_indent(self, block: Entry, brace: LogicalLine) -> str:
+        """Return the indentation for a new line in a block: that of its lines, or one level below `brace`."""
         document = self.document(brace.span.file)
         for child in block.children:
             if child.file == document.file and document.starts_line(child.line):

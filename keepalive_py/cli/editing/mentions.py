@@ -14,8 +14,10 @@ from keepalive_py.net import Address, parse_address
 
 __all__ = ["Renaming"]
 
-# Also as in `10-0-0-1`, and with the escaped dots of a regular expression.
+# An IPv4 address, also spelt `10-0-0-1`, `10_0_0_1`, or with the escaped dots of a regular expression. Group
+# 1 is the address and group 2 its separator. The lookahead lets matches overlap.
 IPV4: Final = re.compile(r"(?<!\d)(?=(\d{1,3}([._-]|\\+\.|\[\.\])\d{1,3}\2\d{1,3}\2\d{1,3})(?!\d))")
+# A run of hexadecimal digits with at least two colons. It may be longer than the address in it.
 IPV6: Final = re.compile(r"[0-9A-Fa-f]*:[0-9A-Fa-f]*:[0-9A-Fa-f:]*(?:(?:\.\d+){3})?")
 WORD_START: Final = re.compile(r"(?<![\w.])|(?<=[\s\"']-[A-Za-z])")  # also after an option such as `-h`
 WORD_END: Final = re.compile(r"(?!\w|\.\w)")
@@ -33,8 +35,9 @@ class Mention(NamedTuple):
 class Renaming(NamedTuple):
     """The change of address and port between an original block and its copy.
 
-    `address` replaces the old `addresses`. If it is None, they have no counterpart. A port is 0 if there is
-    none.
+    - `addresses`: the old addresses; there are several for a group.
+    - `address`: their replacement. With None, mentions are found but not replaced.
+    - `old_port`, `new_port`: 0 if there is no port.
     """
 
     addresses: Container[Address]
@@ -56,12 +59,13 @@ class Renaming(NamedTuple):
         return any(self._mentions(text))
 
     def leaves_address(self, text: str) -> bool:
-        """Tell whether the text would still name the old address."""
+        """Tell whether the text would still name the old address after `applied`, although it has changed."""
         is_kept = self.address is not None and self.address in self.addresses
         return not is_kept and self.mentions_address(self._rest(text))
 
     def leaves_port(self, text: str) -> bool:
-        """Tell whether the text would still have the number of the old port."""
+        """Tell whether the text would still have the old port after `applied`, although it has changed."""
+        # The port as a whole number, and not as a part of a dotted address.
         number = rf"(?<!\d)(?<!\d\.){self.old_port}(?!\d|\.\d)"
         return self.changes_port and re.search(number, self._rest(text)) is not None
 
@@ -86,7 +90,10 @@ class Renaming(NamedTuple):
                 yield start, end, new
 
     def _needs_other_brackets(self, text: str, start: int, end: int) -> bool:
-        """In a URL and before a port, only an IPv6 address has brackets."""
+        """Tell whether the replacement would have to add or remove brackets, which is not attempted.
+
+        In a URL and before a port, an IPv6 address has brackets and an IPv4 address has none.
+        """
         assert self.address is not None
         is_same_family = (":" in text[start:end]) == (self.address.version == 6)
         return not is_same_family and (text[:start].endswith(("[", "//", "@")) or text.startswith(":", end))
@@ -106,7 +113,12 @@ class Renaming(NamedTuple):
                 yield Mention(start, end, is_clear=False)
 
     def _contains_old(self, run: str, *, is_word: bool) -> bool:
-        """Search a match of IPV6 for the old address: letters and colons beside it are matched too."""
+        """Tell whether a match of IPV6 contains the old address together with adjacent characters.
+
+        The pattern also takes hexadecimal letters and colons beside an address, such as a `:80` after it. So
+        try the run without such an end, and from each start. A word that is a valid address itself is tried
+        only from its first character: otherwise `2001:db8::1` would seem to contain `db8::1`.
+        """
         is_other_address = is_word and _address(run) is not None
         starts = range(1 if is_other_address else len(run))
         for core in (run, run.removesuffix(":"), run.removesuffix(f":{self.old_port}")):

@@ -1,4 +1,7 @@
-"""The logical lines of a text as a tree, by their braces. Pure."""
+"""The logical lines of a text as a tree, by their braces. Pure.
+
+A logical line is a setting or a single brace, as the parser reads it; a physical line can have several.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ __all__ = ["Entry", "outline"]
 
 
 class Entry:
-    """A line, with the block that it opens. The top level of a file is an entry without a parent."""
+    """A line, with the block that it opens, if any. The top level of a file is an entry without a parent.
+
+    `opening` and `closing` are the braces of the block. `closing` is also None if the brace is missing.
+    """
 
     __slots__ = ("children", "closing", "line", "opening", "parent")
 
@@ -49,12 +55,14 @@ class Entry:
 
 def outline(path: str, lines: Iterable[LogicalLine]) -> Entry:
     """Return the top level of the file at `path`, with the lines of its includes in their places."""
+    # `block` is the innermost open block. A `}` at the top level is ignored.
     top = block = Entry(LogicalLine((), "", Span(Origin(path), 1)), None)
     for line in lines:
         if not line.brace:
             block.children.append(Entry(line, block))
         elif line.brace == "{":
-            if not block.children or block.children[-1].is_block:  # no keyword stands before it
+            # No keyword stands before this brace, so the brace itself becomes the entry.
+            if not block.children or block.children[-1].is_block:
                 block.children.append(Entry(line, block))
             block = block.children[-1]
             block.opening = line

@@ -26,11 +26,14 @@ def unified_diff(old: Mapping[str, str], new: Mapping[str, str]) -> str:
         if text == before:
             continue
         parts += [f"--- {name if name in old else '/dev/null'}\n", f"+++ {name}\n"]
+        # Compare the real lines and print the redacted ones, so that a changed secret still shows as a
+        # change.
         old_lines = _lines(before)
         new_lines = _lines(text)
         redacted_old = _lines(shown_old.get(name, ""))
         redacted_new = _lines(shown_new[name])
-        # Redaction turns a secret of several lines into one. Then only the redacted texts can be compared.
+        # Redaction turns a secret of several lines into one line. The line numbers then no longer correspond,
+        # so compare the redacted texts instead.
         if len(old_lines) != len(redacted_old) or len(new_lines) != len(redacted_new):
             old_lines = redacted_old
             new_lines = redacted_new
@@ -48,9 +51,10 @@ def _lines(text: str) -> list[str]:
 def _hunks(
     old: Sequence[str], new: Sequence[str], shown_old: Sequence[str], shown_new: Sequence[str]
 ) -> Iterator[str]:
-    """Compare `old` with `new`, and yield the hunks with the lines of `shown_old` and `shown_new`.
+    """Compare `old` with `new`, and yield the hunks with the same lines of `shown_old` and `shown_new`.
 
-    The equal lines at both ends are left out of the comparison, which takes minutes for many similar lines.
+    The equal lines at both ends are cut off first, except for the context, because difflib takes minutes for
+    many similar lines. `head` and `tail` are the numbers of lines that are cut off.
     """
     head = _common_length(old, new)
     tail = _common_length(old[head:][::-1], new[head:][::-1])
@@ -78,4 +82,5 @@ def _common_length(one: Sequence[str], other: Sequence[str]) -> int:
 
 
 def _range(start: int, end: int) -> str:
+    """Format a range of a hunk header. An empty range is given by the line before it, as in diff(1)."""
     return f"{start + 1 if end > start else start},{end - start}"

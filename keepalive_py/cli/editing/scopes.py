@@ -47,11 +47,13 @@ def inner_grammar(outer: Grammar, name: str) -> Grammar:
 
 @dataclass(slots=True)
 class Scope:
-    """One block, with its entries in the main file (`main`) and in the side file (`side`).
+    """One block, with its parts in the main file and in the side file.
 
-    `shared` are the entries of the side file that also extend a service which is not being edited.
-    `side_head` is the line that opens the block in the side file, and `side_lines` identify it there. Without
-    a head, the side file cannot add to the block.
+    - `main`, `side`: the entries that open the block in each file. Either list may be empty.
+    - `shared`: entries of the side file that also extend a service which is not being edited, such as a block
+      without `protocol` that extends both a TCP and a UDP service. They must not be changed for this one.
+    - `side_head`: the line that would open the block in the side file; "" if that file cannot extend it.
+    - `side_lines`: lines that such a new side block needs to identify its service, namely `protocol`.
     """
 
     grammar: Grammar
@@ -70,7 +72,10 @@ class Scope:
         return declaration(self.grammar, name)
 
     def remove_from_side(self, layout: Layout, entry: Entry) -> Splice:
-        """Remove an entry of the side file, and the blocks that were only there to hold it."""
+        """Remove an entry of the side file, and the enclosing blocks that this leaves without a purpose.
+
+        A block goes too if it only extends one of the main file, and has no other setting and no comment.
+        """
         block = entry.parent
         assert block is not None
         others = [child for child in block.children if child is not entry and child.keyword != "protocol"]
@@ -80,6 +85,7 @@ class Scope:
         return layout.remove(entry)
 
     def add_to_side(self, layout: Layout, lines: Sequence[NewLine]) -> Splice:
+        """Insert lines into this block's part in the side file, and create that part if it is missing."""
         if self.side:
             return layout.insert_last(self.side[-1], lines)
         assert self.parent is not None
@@ -87,6 +93,10 @@ class Scope:
 
 
 def _has_comment(layout: Layout, block: Entry) -> bool:
+    """Tell whether removing a block could lose text: a comment, or an `@ID` line of another node.
+
+    A block that is not editable counts too, so that it stays.
+    """
     if not layout.is_editable(block):
         return True
     return any(mark in layout.document(block.file).text_of(block) for mark in "#!@")
@@ -132,7 +142,7 @@ class ServerBlock:
 
 
 def _value(kind: Kind, entry: Entry) -> object:
-    """Return the value that the parser uses, or None."""
+    """Return the value that the parser takes from a line: for an invalid one, its substitute, or None."""
     try:
         return kind.parse(entry.line)
     except BadValue as bad:
@@ -153,7 +163,11 @@ def _headed(top: Entry) -> Iterator[tuple[Entry, Service]]:
 
 
 def all_services(layout: Layout) -> list[ServiceBlock]:
-    """Return the services of both files. The side file extends those with the same head, as in `build`."""
+    """Return the services of both files, in the way that `config.build` combines them.
+
+    A side block extends each main block with the same head, or only the one with its `protocol` if it has
+    that line. A side block that extends none is a service of its own.
+    """
     top = top_scope(layout)
     grammar = inner_grammar(top_grammar(), "virtual_server")
     blocks = [
@@ -172,6 +186,7 @@ def all_services(layout: Layout) -> list[ServiceBlock]:
         if not extended:
             scope = Scope(grammar, top, [], [entry])
             blocks.append((head, protocol, scope))
+    # Several services can use one group. Their names in the API differ by their index among those.
     group_uses: Counter[str | None] = Counter()
     services = []
     for head, protocol, scope in blocks:
@@ -189,6 +204,7 @@ def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group
         fwmark=head.fwmark,
         group=head.group,
         group_index=group_index,
+        # UDP is the parser's default.
         protocol=protocol or Protocol.UDP,
         family=_family(scope),
         name=names[-1] if names else None,
@@ -200,7 +216,10 @@ def _service_block(head: Service, protocol: Protocol | None, scope: Scope, group
 
 
 def _family(scope: Scope) -> Family:
-    """Return the family of a firewall mark, which a name such as `FWM 1 IPv6` has."""
+    """Return the address family from `ip_family` or the first real server.
+
+    Only a service with a firewall mark needs it, to be selected by a name such as `FWM 1 IPv6`.
+    """
     for entry in scope.first.children:
         if entry.keyword == "ip_family":
             return Family.INET6 if entry.line.text(1) == "inet6" else Family.INET
@@ -249,7 +268,10 @@ def select_services(layout: Layout, name: str | None, *, server: str | None = No
 
 
 def require_no_member(layout: Layout, name: str) -> None:
-    """Refuse the name of a group's member: the block of its service also serves the other members."""
+    """Raise EditError if `name` is one address of a virtual server group.
+
+    The group's service has one block for all members, so an edit would change the other members too.
+    """
     for service in all_services(layout):
         if service.head.group is not None and is_service(service.vs, name, layout.config):
             group = f"group {service.head.group}"
@@ -287,6 +309,8 @@ def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock
     """Tell whether `name` selects a DR or TUN server by the port of its service.
 
     These methods cannot change the port, so the API shows such a server with that port.
+
+    The method is the server's own, or else the last one above it, or else the last one of its service.
     """
     own = service.head.endpoint
     if own is None or not is_server(service.vs, Endpoint(written.address, own.port), name):
@@ -302,6 +326,7 @@ def _is_named_as_in_table(entry: Entry, written: Endpoint, service: ServiceBlock
 
 
 def find_servers(services: Iterable[ServiceBlock], name: str) -> list[ServerBlock]:
+    """Return the real servers that `name` selects in these services, each with its parts in both files."""
     servers: list[ServerBlock] = []
     for service in services:
         outer = service.scope
@@ -320,7 +345,10 @@ def find_servers(services: Iterable[ServiceBlock], name: str) -> list[ServerBloc
 
 
 def select_servers(layout: Layout, service: str | None, server: str) -> list[ServerBlock]:
-    """Raises UnknownTarget if there is none."""
+    """Return the real servers that `server` selects, in `service` or in all.
+
+    Raises UnknownTarget for none.
+    """
     require_server_name(server)
     servers = find_servers(select_services(layout, service, server=server), server)
     if not servers:

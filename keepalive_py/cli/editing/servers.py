@@ -2,6 +2,9 @@
 
 A new server is an empty block, or with `like` a copy of another server's block. Its settings are applied
 afterwards, as by `config set`. Adding a server that exists with the same settings changes nothing.
+
+A block can have parts in the main file and in the side file, and one side block can be shared by several
+services (see `scopes.Scope`).
 """
 
 from __future__ import annotations
@@ -38,6 +41,7 @@ Addition = tuple[ServiceBlock, Endpoint, ServerBlock | None]
 
 
 def add_server(node: Node, server: str, service: str | None, like: str | None, settings: Settings) -> None:
+    """Add a real server in two phases: insert its blocks, and then apply each setting to the new blocks."""
     for name in filter(None, (server, like)):
         require_server_name(name)
     layout = node.layout
@@ -75,7 +79,8 @@ def add_server(node: Node, server: str, service: str | None, like: str | None, s
 def _present(service: ServiceBlock, endpoint: Endpoint) -> ServerBlock | None:
     """Return the service's server with this endpoint, or None.
 
-    A `real_server` of the side file that extends none of the main file does not count.
+    If the service is in the main file, a `real_server` in the side file can only extend a server of the main
+    file. Without such a server it defines nothing, and does not count.
     """
     for server in find_servers([service], str(endpoint)):
         if server.scope.main or not service.scope.main or server.scope.first.keyword != "real_server":
@@ -97,6 +102,7 @@ def _plain(layout: Layout, server: str, service: str) -> Addition:
         raise EditError(f"`{service}` selects several services: name one of {names}, or a server to copy")
     virtual = blocks[0].head.endpoint
     endpoint = _endpoint(server, 0 if virtual is None else virtual.port)
+    # The service may be written in several blocks. Use the one that has the server already, or else the last.
     for block in blocks:
         if _present(block, endpoint):
             return block, endpoint, None
@@ -106,7 +112,9 @@ def _plain(layout: Layout, server: str, service: str) -> Addition:
 def _like(layout: Layout, server: str, service: str | None, like: str) -> list[Addition]:
     """Return an addition for each service in which `like` selects a server to copy."""
     originals = find_servers(select_services(layout, service, server=like), like)
-    if not originals:  # a repeated deployment has removed it already
+    # A deployment may add a server like an old one, remove the old one, and then be run again. That is no
+    # error as long as the new server exists.
+    if not originals:
         present = find_servers(select_services(layout, service, server=server), server)
         if not present:
             within = "" if service is None else f" in `{service}`"
@@ -132,7 +140,10 @@ def _empty(layout: Layout, service: ServiceBlock, endpoint: Endpoint) -> Splice:
 def _copies(
     layout: Layout, original: ServerBlock, endpoint: Endpoint, settings: Settings
 ) -> Iterator[Splice]:
-    """Copy the server in the main file and in the side file, unless that has the new one already."""
+    """Yield the splices that copy a server's parts in the main file and in the side file.
+
+    The side parts are not copied if the side file has a block for the new server already.
+    """
     scope = original.scope
     service = original.service
     in_side = any(servers_in((*service.scope.side, *service.scope.shared), service, str(endpoint)))
@@ -142,6 +153,7 @@ def _copies(
         entries += [*scope.side, *scope.shared]
     for entry in entries:
         lines = [NewLine(_copy(layout, entry, original.endpoint, endpoint, overridden))]
+        # A copy in the shared block would reach the other services too, so use this service's own block.
         if entry in scope.shared:
             yield service.scope.add_to_side(layout, lines)
         else:
@@ -153,11 +165,13 @@ def _copy(layout: Layout, entry: Entry, old: Endpoint, new: Endpoint, overridden
 
     Otherwise the copy's checks would still go to the original.
     """
+    # `Renaming` replaces a port only after an address, so each `connect_port` gets its new value here.
     ports = {}
     for inner in entry.descendants():
         has_old_port = inner.keyword == "connect_port" and inner.line.text(1) == str(old.port)
         if has_old_port and old.port != new.port and not _asks_another_host(inner, old):
             ports[inner] = str(new.port)
+    # The original's head may leave the port out. The copy does the same unless its port differs.
     has_port = len(entry.line.texts) > 2 or old.port != new.port
     head = ServerHead().write(new) if has_port else str(new.address)
     renaming = Renaming({old.address}, new.address, old.port, new.port)
@@ -185,7 +199,10 @@ def remove_server(node: Node, server: str, service: str | None) -> None:
 
 
 def _unused(layout: Layout, removed: ServerBlock, all_removed: Sequence[ServerBlock]) -> list[Entry]:
-    """Return a removed server's entries in a shared side block, unless another service needs them."""
+    """Return the entries of a removed server in a shared side block, if they can be removed too.
+
+    They stay if a service that is not being edited still has that server.
+    """
     if not removed.scope.shared:
         return []
     edited = {server.service.key for server in all_removed}

@@ -39,13 +39,18 @@ __all__ = ["add_service", "remove_service"]
 
 FWMARK: Final = re.compile(r"(?:FWM|fwmark) ([1-9][0-9]{0,9})")
 GROUP: Final = re.compile(r"group ([\w.:+-]+)(?: (?:TCP|UDP|SCTP))?")
-# These are the defaults, but `-t` requires the lines.
+# A new service gets these lines. They have the default values, but `-t` complains if they are missing.
 REQUIRED_LINES: Final = (NewLine("lb_algo wlc"), NewLine("lb_kind NAT"))
 
 
 def add_service(
     node: Node, service: str, like: str | None, servers: Sequence[str], settings: Settings
 ) -> None:
+    """Add a service, and then apply its settings and servers.
+
+    If the service exists, nothing changes. It must then have these settings and servers, or the edit is
+    refused.
+    """
     head, protocol = _head_of(service)
     layout = node.layout
     if "protocol" in settings:
@@ -76,6 +81,7 @@ def add_service(
 
 
 def _head_of(service: str) -> tuple[Service, Protocol | None]:
+    """Parse the name of a new service into its head and, if the name has one, its protocol."""
     name = parse_name(service)
     if name.address is not None and name.port is not None and name.port <= 0xFFFF and "%" not in service:
         return Service(Endpoint(name.address, name.port)), name.protocol
@@ -95,6 +101,7 @@ def _name_of(service: ServiceBlock) -> str:
 
 
 def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[ServiceBlock]:
+    """Return the services with this head and protocol, prepared for an edit. None matches any protocol."""
     services = all_services(layout)
     same = [
         service for service in services if service.head == head and protocol in (None, service.vs.protocol)
@@ -103,14 +110,17 @@ def _find(layout: Layout, head: Service, protocol: Protocol | None) -> list[Serv
 
 
 def _original(layout: Layout, head: Service, protocol: Protocol | None, like: str) -> ServiceBlock | None:
-    """Return the service to copy, or None if it no longer exists but the copy does."""
+    """Return the service that `like` selects.
+
+    Return None if it no longer exists but the copy does, so that a repeated request still succeeds.
+    """
     try:
         selected = select_services(layout, like)
     except UnknownTarget:
         if _find(layout, head, protocol):
             return None
         raise
-    # A copy keeps the name, so a repeated request finds it too.
+    # A copy keeps the original's `name`, so in a repeated request `like` also selects the copy. Leave it out.
     others = [
         service for service in selected if service.head != head or protocol not in (None, service.vs.protocol)
     ]
@@ -140,9 +150,10 @@ def _copies(
     has_other_protocol = protocol not in (None, original.vs.protocol)
     for entry in (*scope.main, *scope.side, *scope.shared):
         lines = entry.named("protocol")
+        # Whether this is a side block that extends a block of the main file.
         extends = bool(scope.main) and entry not in scope.main
         if extends and head == original.head and not lines:
-            continue  # it extends the copy too
+            continue  # without a `protocol` line, it also extends a copy with the same head
         values = {}
         if protocol is not None and has_other_protocol:
             if not all(map(layout.is_editable, lines)) or not (lines or extends):
@@ -179,7 +190,11 @@ def _renaming(layout: Layout, old: Service, new: Service) -> Renaming:
 
 
 def _set_servers(node: Node, service: ServiceBlock, servers: Sequence[str]) -> None:
-    """Replace the real servers of a new service. If it is a copy, they are like its first one."""
+    """Replace the real servers of a new service by `servers`.
+
+    In a copied service, the new servers are copies of its first server, and the old ones are removed
+    afterwards.
+    """
     name = _name_of(service)
     copied = [_server_name(entry) for entry in service.scope.first.named("real_server")]
     for server in servers:
@@ -198,7 +213,11 @@ def _server_name(entry: Entry) -> str:
 
 
 def _is_misspelt(layout: Layout, service: str) -> bool:
-    """Tell a typo from a repeated removal. `web1` is no typo for `web2`."""
+    """Tell whether an unknown service name is probably a typo, rather than a service that was removed before.
+
+    It is a typo if an existing name is similar. Names that differ only in digits, as `web1` and `web2`, do
+    not count.
+    """
     stem = re.sub(r"\d", "", service)
     names = [block.vs.name for block in all_services(layout) if block.vs.name]
     return bool(nearest(service, [name for name in names if re.sub(r"\d", "", name) != stem]))

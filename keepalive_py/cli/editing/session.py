@@ -3,6 +3,9 @@
 With `@ID` conditions, each node of a cluster reads the same files differently. So a `Session` has a `Node`
 for each, and runs every operation on all of them. They share one `Storage`, which holds the edited texts. An
 edit is refused if it would change anything else for one of the nodes.
+
+An operation is a function that takes a `Node`, and changes the texts through `Node.apply`. The caller of a
+session calls `apply` for each operation, then perhaps `diff` and `changes`, and finally `save`.
 """
 
 from __future__ import annotations
@@ -32,16 +35,21 @@ from keepalive_py.text import decode_text, encode_text
 
 __all__ = ["Node", "Session"]
 
-EMPTY_FILE: Final = b"# This file is empty on purpose.\n"  # a reload treats a blank file as an accident
+# Written in place of a file that an edit has emptied, because a reload takes a blank file for an accident.
+EMPTY_FILE: Final = b"# This file is empty on purpose.\n"
 
 
 class Node:
-    """The files as one node reads them. `before` is what they meant when they were last read or saved."""
+    """The files as one node reads them.
+
+    `before` is the parsed result from when they were last read or saved.
+    """
 
     def __init__(self, options: Options, storage: Storage, extensions_in_main: bool) -> None:
         self._options = options
         self.files = NodeFiles(options, storage)
         self.before = self.load()
+        # If the main file has a keyword that keepalived does not know, more such keywords may go there.
         has_extensions = any(diagnostic.code == "own-keyword" for diagnostic in self.before.diagnostics)
         self._extensions_in_main = extensions_in_main or has_extensions
         self._layout: Layout | None = None
@@ -85,6 +93,10 @@ class Node:
         return self._layout
 
     def _hides_blocks(self, diagnostic: Diagnostic) -> bool:
+        """Tell whether a problem of the encoding keeps the parser from seeing blocks that are written there.
+
+        A byte order mark does so only if it spoils a keyword on the first line.
+        """
         if diagnostic.code == "byte-order-mark" and diagnostic.subject is not None:
             first_line = self.files.text(diagnostic.subject.file).partition("\n")[0]
             return first_line.lstrip("\ufeff \t\r")[:1].isalpha()
@@ -109,10 +121,12 @@ class Session:
         self._storage = Storage()
         nodes = select_nodes(options, lambda node: Node(node, self._storage, extensions_in_main), every=True)
         own = nodes.get(node_of(options))
-        if own is not None and own.before.config is not None:  # a node need not have the files of the others
+        # On a node itself, ignore the other nodes whose files cannot be read: this host need not have them.
+        if own is not None and own.before.config is not None:
             nodes = {name: node for name, node in nodes.items() if node.before.config is not None}
         self._nodes = nodes
         self._files = next(iter(self._nodes.values())).files
+        # A cache of `_validate`: the changed texts, and the result of parsing them for each node.
         self._validated: tuple[dict[str, bytes], dict[str, build.Loaded]] | None = None
         unusable = {name: node.before for name, node in self._nodes.items() if node.before.config is None}
         if unusable:
@@ -120,6 +134,10 @@ class Session:
 
     def apply(self, operation: Callable[[Node], None]) -> bool:
         """Run an operation for each node, and return whether it has changed a text.
+
+        The operation is first tried for each node alone. If all nodes that change a file arrive at the same
+        text, those texts are taken. Otherwise it is run for one node after the other, and no node may end up
+        with another configuration than it would have got alone.
 
         The operation's target may be missing on some nodes. After an exception, all texts are as before.
         """
@@ -165,7 +183,7 @@ class Session:
         return results
 
     def _require_wanted_by_all(self, results: Mapping[str, Mapping[str, bytes]]) -> None:
-        """Refuse to change a file for one node if another that reads it has nothing to change in it."""
+        """Refuse to change a file for one node if another node reads that file but needs no change in it."""
         for name, result in results.items():
             for path, text in result.items():
                 others = [
@@ -176,6 +194,7 @@ class Session:
                 if others:
                     old = self._storage.read(path)
                     texts = [decode_text(old) if isinstance(old, bytes) else "", decode_text(text)]
+                    # The first line that differs.
                     line = os.path.commonprefix(texts).count("\n") + 1
                     raise EditError(
                         f"{self._storage.names[path]}:{line}: the edit is for {describe_nodes([name])}, but "
@@ -229,7 +248,11 @@ class Session:
         return tuple(self._storage.names[path] for path in contents)
 
     def _contents(self) -> dict[str, bytes]:
-        """Return the files to write, in an order in which the side file never extends what is not there."""
+        """Return the files to write, in the order of writing.
+
+        The side file must never extend a block that the main file lacks, even between two writes. So it comes
+        first if it has shrunk, and last otherwise.
+        """
         side = self._files.identity(self._files.side)
         original = self._storage.original
         contents = {
@@ -243,6 +266,7 @@ class Session:
         return {side: new, **contents} if has_shrunk else {**contents, side: new}
 
     def _validate(self) -> dict[str, build.Loaded]:
+        """Parse the edited texts for each node, and return the results. Raises EditError for new errors."""
         changed = self._storage.changed()
         if not changed:
             return {name: node.before for name, node in self._nodes.items()}
@@ -264,9 +288,11 @@ class Session:
 
 
 def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnostic]:
-    """Yield the newly ignored settings, for which a reload is refused, and new errors of `keepalived -t`.
+    """Yield the errors that the edit has introduced.
 
-    A copy may have the harmless errors of its original.
+    These are the settings that would newly be ignored (losses), for which a reload is refused, and the new
+    errors of `keepalived -t`. An error with the same text as an old one is tolerated, because a copied block
+    repeats the harmless errors of its original.
     """
     if after.config is None:
         yield from errors_of({"": after})
@@ -277,9 +303,9 @@ def _new_errors(before: build.Loaded, after: build.Loaded) -> Iterator[Diagnosti
     for diagnostic in new_diagnostics(before.diagnostics, after.diagnostics):
         if (
             diagnostic.exit_class
-            and diagnostic.code != SECURITY  # advice, which any first script causes
-            and not diagnostic.omitted
-            and not diagnostic.is_loss
+            and diagnostic.code != SECURITY  # only advice; adding the first script always causes it
+            and not diagnostic.omitted  # the closing "and N more"
+            and not diagnostic.is_loss  # handled above
             and (diagnostic.code, diagnostic.summary) not in known
         ):
             yield diagnostic

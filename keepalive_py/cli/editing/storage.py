@@ -25,6 +25,7 @@ from keepalive_py.text import decode_text
 
 __all__ = ["NodeFiles", "Storage"]
 
+# The text that a missing side file is taken to have, and so the first line of a new one.
 NEW_SIDE_FILE: Final = "# Settings of keepalive-py that keepalived does not know.\n"
 Content = bytes | SourceProblem
 
@@ -49,7 +50,11 @@ class Storage:
         return self.edited.get(real, self.original[real])
 
     def changed(self) -> dict[str, bytes]:
-        """Return the new contents. A new side file that has lost its settings again is not created."""
+        """Return the contents that differ from the originals.
+
+        A missing side file that has got settings and lost them again counts as unchanged, so it is not
+        created.
+        """
         changed = {}
         for path, content in self.edited.items():
             original = self.original[path]
@@ -59,7 +64,10 @@ class Storage:
         return changed
 
     def save(self, contents: Mapping[str, bytes], main: str) -> None:
-        """Replace the files in this order, or none. A new file gets the owner and mode of `main`."""
+        """Replace the files in the order of `contents`. If one fails, restore the earlier ones.
+
+        A new file gets the owner and mode of the file `main`. Raises EditError, and FilesChanged.
+        """
         with _locked(os.path.dirname(real_path(main))):
             self._require_unchanged()
             written: list[str] = []
@@ -92,13 +100,15 @@ class Storage:
 
 
 def real_path(path: str) -> str:
+    """Resolve symbolic links. A path with a NUL, which a broken include can have, would raise ValueError."""
     return path if "\0" in path else os.path.realpath(path)
 
 
 def _replace(path: str, content: bytes, model: str) -> None:
     """Write a file with the owner, mode and attributes of `model`. Raises OSError if one cannot be kept."""
     status = os.stat(model)
-    if path == model and not os.access(path, os.W_OK):  # a rename would not ask the file itself
+    # The rename that replaces a file needs only the directory's permission. Respect a read-only file anyway.
+    if path == model and not os.access(path, os.W_OK):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), path)
     write_atomic(
         path,
@@ -123,8 +133,11 @@ def _locked(directory: str) -> Iterator[None]:
 
 
 class NodeFiles:
-    """A `Source` with the edited files, as one node reads them. Random numbers are fixed, so that two
-    readings can be compared."""
+    """The parser's `Source` of files for one node, which returns the edited texts from `storage`.
+
+    `main` and `side` are the paths of the main file and the side file. `rendered` is set if the main file
+    comes from a template. The preprocessor's random numbers are fixed, so two readings can be compared.
+    """
 
     def __init__(self, options: Options, storage: Storage) -> None:
         self.storage = storage
@@ -144,9 +157,11 @@ class NodeFiles:
         return self._source.glob(pattern)
 
     def _local(self, path: str) -> str:
+        """Return where a file is on the disk: in a checkout, /etc/keepalived stands for that directory."""
         return path if self._checkout is None else self._checkout.path(path)
 
     def identity(self, path: str) -> str:
+        """Return the key of a file in `Storage`, which is the same for all paths to it."""
         return real_path(self._local(path))
 
     def is_rendered(self, path: str) -> bool:

@@ -1,4 +1,8 @@
-"""Write a value so that the parser reads it as that value, and as nothing else. Pure."""
+"""Write a value so that the parser reads it as that value, and as nothing else. Pure.
+
+The language cannot quote every text. So the new line is read back with the real preprocessor, and refused
+unless that gives the same words again.
+"""
 
 from __future__ import annotations
 
@@ -30,6 +34,7 @@ __all__ = ["Value", "is_off", "line_for"]
 Word = str | int | float
 Value = bool | Word | Sequence[Word]
 
+# What the preprocessor could expand: any `${`, or `$NAME` at the end of a word. Group 1 is NAME.
 REFERENCE: Final = re.compile(r"\$\{|\$([A-Za-z_]\w*)(?=[ \t,)]|\Z)", re.ASCII)
 
 
@@ -65,8 +70,11 @@ def _words(keyword: Keyword, value: Value) -> list[str]:
 
 
 def line_for(keyword: Keyword, value: Value, defined: Collection[str]) -> LogicalLine:
-    """Return the line that sets a keyword. `defined` are the variables of the files. No message quotes the
-    value of a secret."""
+    """Return the line that sets a keyword to a value. Raises EditError.
+
+    `defined` are the names of the files' variables, which the value must not seem to refer to. The error
+    messages never quote the value of a secret.
+    """
     words = _words(keyword, value)
     kind = _kind_of(keyword)
     if isinstance(kind, Flag | Block) and len(words) == 1 and words[0] in TRUE_WORDS:
@@ -107,12 +115,13 @@ def _quoted_command(command: str) -> str:
 
 
 def _read_back(text: str, defined: Collection[str]) -> LogicalLine | None:
-    """Return the one line that the preprocessor makes of a text, if it leaves the text as it is."""
+    """Return the text as a logical line, or None if the preprocessor would change, split or reject it."""
     for reference in REFERENCE.finditer(text):
         name = reference[1]  # None for `${`
         if name is None or name in defined:
             return None
-    if re.search("[\ud800-\udc7f\udd00-\udfff]", text):  # these surrogates cannot be encoded as a byte
+    # Only the surrogates DC80 to DCFF stand for bytes (surrogateescape). No others can be written to a file.
+    if re.search("[\ud800-\udc7f\udd00-\udfff]", text):
         return None
     reader = LineReader("value", Documents({"value": text}), ReadOptions())
     lines = list(reader)
