@@ -31,7 +31,8 @@ from keepalive_py.pools.members import fill_pools_from_table
 __all__ = ["Baseline"]
 
 POLL_INTERVAL: Final = 0.3  # s
-RESULT_TIME: Final = 30.0  # s for first results, beside the timeouts of tracked scripts
+# Seconds to wait for the new daemon's first results. The longest timeout of a tracked script is added.
+RESULT_TIME: Final = 30.0
 FORCE_HINT: Final = "fix the cause, or accept the difference with --force"
 MAX_SHOWN: Final = 20  # differences in one message
 EVENT_CHECKS: Final = ("FILE_CHECK", "BFD_CHECK")  # They have no result until something happens.
@@ -46,15 +47,21 @@ class Difference(NamedTuple):
 
 
 class Baseline:
-    """Remembers keepalived's VRRP state and IPVS table, to compare the new daemon with and to undo it.
+    """Remembers keepalived's VRRP state and IPVS table, to compare the new daemon with and to undo its
+    changes.
 
-    All methods raise KeepaliveError and OSError."""
+    It is created while keepalived runs. `lost` and `table_changes` then describe what will differ. Once
+    keepalived is paused, `read_table` is called again. `compare` follows the start of the new daemon, and
+    `restore` a failure. All methods raise KeepaliveError and OSError.
+    """
 
     def __init__(self, old: Running, config: Config) -> None:
         self._config = config
         self._namespace = config.global_defs.net_namespace_ipvs
         self._has_ipvs = (thread_net() / "ip_vs").exists()  # Opening IPVS would load its module.
+        # The nftables tables with our names that exist already. `restore` removes only those added later.
         self._own_tables = self._read_own_tables()
+        # keepalived's VRRP state as names with values, such as {"vrrp_script nginx": "GOOD"} (`vrrp_facts`).
         # Empty if keepalived runs no VRRP, and None if it does but has written no dump.
         self.facts: Facts | None = None
         with contextlib.suppress(KeepaliveError):
@@ -86,7 +93,9 @@ class Baseline:
             )
 
     def lost(self) -> list[str]:
-        """Return what keepalived runs and the configuration lacks."""
+        """Return the VRRP instances, addresses and trackers that keepalived runs and our configuration
+        lacks.
+        """
         return sorted((self.facts or {}).keys() - configured_facts(self._config))
 
     def table_changes(self) -> Iterator[str]:
@@ -133,6 +142,7 @@ class Baseline:
             return
         facts = read_facts(new, self._config)
         expected = self.facts
+        # Without keepalived's dump, its results are unknown, so require that every tracked script succeeds.
         if expected is None:
             expected = {name: "GOOD" for name in facts if name.startswith("vrrp_script ")}
         for name, old_value in expected.items():
@@ -140,6 +150,7 @@ class Baseline:
                 facts.setdefault(name, "0")  # That is keepalived's value of a file that does not exist.
             if name not in facts:
                 yield Difference(f"{name} has no result, and was {old_value or 'there'}", is_certain=False)
+            # An old value of "" only requires that the thing exists.
             elif old_value and facts[name] != old_value:
                 new_value = facts[name] or f"not {old_value}"
                 yield Difference(f"{name} is {new_value}, and was {old_value}", is_certain=True)
@@ -164,7 +175,11 @@ class Baseline:
     # ------------------------------------------------------------ undoing
 
     def restore(self) -> None:
-        """Give keepalived the table that it believes to have: it never reads it again."""
+        """Restore the IPVS table as keepalived has left it, and remove the nftables tables that we have
+        added.
+
+        keepalived never reads the table again, so it would not notice or repair our changes.
+        """
         if self._wanted:
             asyncio.run(self._restore_table())
         added_tables = self._read_own_tables() - self._own_tables
@@ -210,7 +225,11 @@ def _run_all_checks(client: Client) -> None:
 
 
 def _unconfirmed_servers(client: Client) -> Iterator[Difference]:
-    """A server in keepalived's table begins as healthy. Yield its health checks that have not passed."""
+    """Yield a difference for each health check of a live server that has not passed yet.
+
+    The new daemon starts with the servers in keepalived's table as healthy. So an equal table does not prove
+    that its own checks pass.
+    """
     suspended = {row["service"] for row in client.get("/v1/services")["services"] if row["suspended"]}
     for server in client.get("/v1/servers")["servers"]:
         if server["alive"] and server["service"] not in suspended:

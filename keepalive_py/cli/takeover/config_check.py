@@ -58,7 +58,7 @@ def _require_real_keepalived() -> None:
 
 
 def _check_start_of_keepalived(config: Config) -> None:
-    """Look for the keywords with which keepalived interrupts the traffic when it starts."""
+    """Warn of `alpha` and refuse `lvs_flush`: with these, keepalived interrupts traffic when it starts."""
     servers = [rs for vs in config.virtual_servers for rs in vs.real_servers]
     if any(check.alpha for rs in servers for check in rs.checks):
         step("Warning: keepalived takes servers with `alpha` out until their first check has passed")
@@ -67,10 +67,11 @@ def _check_start_of_keepalived(config: Config) -> None:
 
 
 def _run_test_of_keepalived(arguments: Sequence[str], diagnostics: Iterable[Diagnostic]) -> None:
+    """Raise KeepaliveError if `keepalived -t` finds errors that would change what the node does."""
     result = _run_keepalived(*arguments, "--config-test")
     if result.returncode in (NO_ERRORS, LACKS_SCRIPT_SECURITY):
         return
-    # keepalived loses nothing if it ignores only lines that have no effect here either.
+    # keepalived would ignore some lines. That is harmless if keepalive-py ignores all of them too.
     if result.returncode == IGNORES_LINES and _lines_named_in(result.stderr) <= _wrong_lines(diagnostics):
         return
     errors = result.stderr.strip()
@@ -83,7 +84,11 @@ def _lines_named_in(complaints: str) -> set[tuple[str, str]]:
 
 
 def _wrong_lines(diagnostics: Iterable[Diagnostic]) -> set[tuple[str, str]]:
-    """Return the lines that are wrong for us too, each with and without its file."""
+    """Return the lines for which keepalive-py has a diagnostic, as (file, number).
+
+    Each is also listed with the file "", to match a complaint of keepalived that names no file. Notes about
+    keywords that only keepalive-py knows do not count, because those lines work here.
+    """
     lines = set()
     for shown in diagnostics:
         for diagnostic in (shown, *shown.omitted):

@@ -40,13 +40,15 @@ from keepalive_py.system.subprocesses import script_environment
 
 __all__ = ["Preparation"]
 
-# systemd sets these for each start, and the options are already on the command line.
+# Variables of the old program that the new one does not get. systemd sets some anew for each start. The
+# others hold options, which are already expanded on the command line that is copied.
 NOT_INHERITED: Final = re.compile(
     r"INVOCATION_ID|PIDFILE|(RUNTIME|STATE|CACHE|LOGS|CONFIGURATION)_DIRECTORY|DAEMON_ARGS|KEEPALIVED_OPTIONS"
     r"|KEEPALIVE_PY_STATE_DIRECTORY"
 )
 RELEASE_IPVS: Final = "--release-ipvs"
-# The tools with which a script does not reach our daemon under the name of keepalived's unit.
+# A script may address keepalived's unit with these tools, and would then miss our daemon. If our unit has
+# keepalived's name as an alias, only journalctl fails.
 FAIL_WITH_ALIAS: Final = r"journalctl"
 FAIL_WITHOUT_ALIAS: Final = r"journalctl|systemctl|service|init\.d|rc\.d"
 
@@ -55,7 +57,13 @@ class Preparation:
     """The plan of a takeover: the command of the new program, its configuration, and the units to switch.
 
     The constructor raises KeepaliveError or OSError if the takeover cannot work. It moves this process into
-    the directory and environment of the old program, because the configuration may depend on them."""
+    the directory and environment of the old program, because the configuration may depend on them.
+
+    `extra` are the operator's further options for the new program. `_prepare` sets these attributes:
+    - `command`: the command line that starts the new program, and `options`, the same parsed.
+    - `config`: the configuration as the new program will read it.
+    - `control`: the path of keepalive-py's control socket with these options, or None.
+    """
 
     def __init__(self, old: Running, new: Program, extra: Sequence[str], *, is_forced: bool) -> None:
         pids = find_pids(new)
@@ -83,6 +91,7 @@ class Preparation:
         old_arguments = new.arguments(old.words)
         our_unit = None
         if new is KEEPALIVE_PY:
+            # The first argument is the name under which our daemon runs (see `programs.UNDER_A_NAME`).
             program.append(old.started_as())
             if is_read_only(self.environment.get("TMPDIR", "/tmp")):
                 old_arguments.append(f"--dump-dir={RUN_DIR}")  # The comparison needs a dump.
@@ -94,6 +103,7 @@ class Preparation:
 
         self._enter_surroundings_of_old()
         self.config = check_config(new, self._arguments, self.options, is_forced=self.is_forced)
+        # Later options win, so this undoes the unit's --dont-release-ipvs, and the operator's can undo it.
         if self._would_lose_omega(unit_arguments):
             extra = [RELEASE_IPVS, *extra]
             self._arguments = [*old_arguments, *unit_arguments, *extra]
@@ -110,7 +120,10 @@ class Preparation:
             self.units = UnitSwitch(old.unit, replaced_unit(), {})
 
     def _would_lose_omega(self, unit_arguments: Sequence[str]) -> bool:
-        """Tell whether the options of our unit would keep `omega` from running the scripts of a stop."""
+        """Tell whether `omega` works under the old program, but would not with the options of our unit.
+
+        `omega` runs the down scripts when the daemon stops. It has no effect with --dont-release-ipvs.
+        """
         if self._old_keeps_table() or not any(vs.omega for vs in self.config.virtual_servers):
             return False
         return command_line.parse(unit_arguments).options.keep_table
@@ -124,10 +137,14 @@ class Preparation:
         os.environ.update(self.environment, PATH=":".join(search_paths))
 
     def _carry_over(self, old: Unit, ours: Unit, command: list[str], extra: Sequence[str]) -> dict[Path, str]:
-        """Return the files with which our unit continues that of keepalived, and note what they change."""
+        """Return the drop-ins and the environment file that give our unit the settings of keepalived's unit.
+
+        Also store the notes about them that `differences` prints.
+        """
         variables = self._variables_for_unit()
         has_scripts = any(all_scripts(self.config)) or any(map(old.hooks, HOOKS))
-        # A script that kills keepalived wants the node to stay out, unless the old unit restarted it.
+        # A script may kill keepalived to take the node out of service. Unless the old unit restarted it then,
+        # our unit must not undo that by a restart either.
         is_restarted = old.last_value("Restart") not in ("", "no")
         stays_killed = not is_restarted and bool(
             find_locations(all_scripts(self.config), addresses_keepalived)
@@ -207,7 +224,11 @@ class Preparation:
                 yield f"process: {name} (pid {pid}) continues in {units.new}"
 
     def masters_without_address(self) -> list[str]:
-        """Return the masters that only the dump shows. Their scripts claim the address, as in a cloud."""
+        """Return the VRRP instances that are master but have no virtual address.
+
+        Their scripts claim the address in another way, as in a cloud. So their state cannot be seen on the
+        interfaces, and comes from the old program's dump.
+        """
         instances = self.config.vrrp_instances
         names = [name for name, instance in instances.items() if not instance.virtual_addresses]
         if not names:
@@ -216,7 +237,7 @@ class Preparation:
         return [name for name in names if facts.get(f"vrrp_instance {name}") == "MASTER"]
 
     def _facts_of_old(self) -> Facts:
-        """Return no facts if the old program writes no dump."""
+        """Return the VRRP state from the old program's dump, or {} if it writes none."""
         if self.baseline is not None:
             return self.baseline.facts or {}
         try:
@@ -234,6 +255,7 @@ class Preparation:
 def _describe_carrying(
     old: Unit, variables: Mapping[str, str], *, has_scripts: bool, stays_killed: bool
 ) -> Iterator[str]:
+    """Yield the operator's notes on what our unit takes from the unit `old`, and what it does not."""
     yield f"files: the options and settings of {old.name} are copied to {START.parent}"
     if variables:
         yield f"environment: {ENVIRONMENT.name} gets {', '.join(sorted(variables))}"

@@ -36,7 +36,7 @@ __all__ = [
 START_TIMEOUT: Final = 120.0  # s
 POLL_INTERVAL: Final = 0.05  # s
 SYSTEMD_RUNS: Final = Path("/run/systemd/system")  # sd_booted(3)
-PID_FILES: Final = ("/run", "/run/keepalived")
+PID_FILES: Final = ("/run", "/run/keepalived")  # the directories that are searched for pid files
 ASIDE: Final = ".takeover"  # appended to the pid files and the unit file of the old program
 
 
@@ -63,13 +63,14 @@ class Program:
         ]
 
 
-# As in packaging/keepalived.c, the first argument is the name under which it runs.
+# Python code that runs our daemon with its first argument as the program's name, as packaging/keepalived.c
+# does. Under the name `keepalived`, the daemon imitates keepalived's process name and version.
 UNDER_A_NAME: Final = "import sys; del sys.argv[0]; from keepalive_py.__main__ import run; run()"
-# -P: not from the working directory of keepalived, in which it is started.
+# It is started in keepalived's working directory. -P keeps Python from importing modules from there.
 KEEPALIVE_PY: Final = Program(
     OURS, (sys.executable, "-P", "-c", UNDER_A_NAME), (*command_line.FLAGS, *command_line.OWN_FLAGS)
 )
-# Debian builds keepalived without log files.
+# Debian's build of keepalived does not know --log-file, so that option is not passed on.
 KEEPALIVED_PROGRAM: Final = Program(
     KEEPALIVED, (KEEPALIVED,), [flag for flag in command_line.FLAGS if flag.long != "log-file"]
 )
@@ -88,7 +89,8 @@ class Running:
     def processes(self) -> list[int]:
         """Return the main process and its children of the same program, but not scripts."""
         executables = [os.readlink(f"/proc/{self.pid}/exe")]
-        if self.program is KEEPALIVE_PY:  # see packaging/keepalived.c
+        # The main process may be the launcher packaging/keepalived.c, while its children run Python itself.
+        if self.program is KEEPALIVE_PY:
             executables.append(os.path.realpath(sys.executable))
         own_children = [pid for pid in children(self.pid) if executable_of(pid) in executables]
         return [self.pid, *own_children]
@@ -98,12 +100,17 @@ class Running:
         return {name: value for name, _, value in (word.partition("=") for word in words) if name}
 
     def started_as(self) -> str:
-        """Return the first word of keepalived's command line, for those who search for it."""
+        """Return the program name for our daemon: keepalived's own first word, so that `pgrep -f` still
+        matches.
+        """
         first = os.fsdecode(Path(f"/proc/{self.pid}/cmdline").read_bytes()).partition("\0")[0]
         return first if os.path.basename(first) == KEEPALIVED else KEEPALIVED
 
     def readers_of(self, fifos: Collection[str]) -> list[int]:
-        """Return the scripts of these FIFOs with their subshells, but not the services that they started."""
+        """Return the pids of the scripts that read these notify FIFOs, with their subshells.
+
+        Services that such a script has started are not included.
+        """
         own = self.processes()
         if not fifos:
             return []
@@ -116,15 +123,18 @@ class Running:
         return readers
 
     def _is_beside(self, process: Path) -> bool:
-        """Return whether a process has the same files and the same unit. Raises OSError."""
+        """Tell whether a process has the mount namespace and cgroup of this program. Raises OSError."""
         main = Path(f"/proc/{self.pid}")
         if not (process / "ns/mnt").samefile(main / "ns/mnt"):
             return False
         return (process / "cgroup").read_bytes() == (main / "cgroup").read_bytes()
 
     def set_watchdog(self, seconds: int | None) -> None:
-        """Change the time after which systemd ends the silent daemon; None restores that of its unit. Root
-        may report for another process (sd_pid_notify(3))."""
+        """Set the timeout of systemd's watchdog for this daemon. None restores the timeout of its unit.
+
+        A paused daemon sends no heartbeats, so systemd would end it. The message is sent in the daemon's
+        name, which root may do (sd_pid_notify(3)). Without a watchdog, nothing happens.
+        """
         with (
             contextlib.suppress(KeyError, OSError),
             socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as channel,
@@ -137,16 +147,23 @@ class Running:
             channel.sendmsg([text.encode()], [sender], 0, re.sub("^@", "\0", address))
 
     def stop(self) -> None:
-        """Stop the main process first: it would start a missing child again."""
+        """Pause all processes by SIGSTOP. The main process comes first, or it could restart a child."""
         send(self.processes(), signal.SIGSTOP)
 
     def kill(self) -> None:
-        """End the children first: they get SIGTERM when the main process ends, and would clean up."""
+        """Kill all processes, and wait for their end.
+
+        The children come first. They get SIGTERM when the main process ends, and would then remove services
+        and addresses.
+        """
         pids = [] if has_ended(self.pid) else self.processes()
         send(reversed(pids), signal.SIGKILL)
         wait_until(lambda: all(map(has_ended, pids)), f"the end of {self.program.name}")
 
     def pid_files(self) -> Iterator[Path]:
+        """Yield the files that contain one of this program's pids, from its options and the usual
+        directories.
+        """
         pids = {str(pid) for pid in self.processes()}
         named = [argument for flag, argument in command_line.parse(self.words).flags if "pid" in flag.long]
         files = [Path(self.directory, name) for name in named if name]
@@ -171,12 +188,14 @@ def _uses_fifo(process: Path, fifos: Collection[str], parents: Collection[int]) 
 def find_running(program: Program) -> Running:
     """Return the program in this network namespace. Raises KeepaliveError."""
     pids = find_pids(program)
+    # A pid of 0 stands for a process in another container.
     if len(pids) != 1 or not pids[0]:
         how = f"runs {len(pids)} times" if len(pids) > 1 else "does not run"
         raise KeepaliveError(f"{program.name} {how} in this network namespace and container")
     pid = pids[0]
     first, *words = Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
     if os.path.basename(first) == KEEPALIVED and program.name == OURS:
+        # Our daemon under keepalived's name. Empty words of its command line are not arguments.
         words = list(filter(None, words))
     elif program.name == OURS:  # the first words are for the interpreter
         names = [os.path.basename(word) for word in words]
@@ -197,9 +216,13 @@ def find_pids(program: Program) -> list[int]:
 
 
 def is_part_of(program: Program, process: Path) -> bool:
-    """Return whether this folder of /proc is a child of the program's main process. Raises OSError."""
+    """Tell whether `process`, a directory of /proc, is a child of the program's main process. Raises OSError.
+
+    A node that only runs VRRP manages no table, so `find_pids` finds its main process through this child.
+    """
     if program is KEEPALIVE_PY:
         words = (process / "cmdline").read_text(errors="replace").split("\0")
+        # Our processes may be named keepalived. Unlike keepalived's, they catch our signal for an upgrade.
         is_renamed = os.path.basename(words[0]) == KEEPALIVED and all(
             identity.catches_our_signal(pid) for pid in (int(process.name), parent_of(int(process.name)))
         )
@@ -208,7 +231,8 @@ def is_part_of(program: Program, process: Path) -> bool:
     child = read_process(int(process.name))
     if child is None or child.name != program.name or child.main_pid == child.pid:
         return False
-    return read_process(parent_of(child.parent)) is None  # else it is about to execute a script
+    # If the grandparent is keepalived too, this is a fork of a child that is about to execute a script.
+    return read_process(parent_of(child.parent)) is None
 
 
 def parent_of(pid: int) -> int:
@@ -228,7 +252,10 @@ def unit_of(pid: int) -> str:
 
 
 def own_unit_of(pid: int) -> str:
-    """Return "" if the daemon only lives in the unit of what has started it, such as cron or rc.local."""
+    """Return the systemd unit whose daemon this process is, or "".
+
+    A daemon that cron or rc.local has started lives in their unit, which does not count.
+    """
     unit = unit_of(pid)
     if not unit or "keepalive" in unit:
         return unit
@@ -280,12 +307,13 @@ def send(pids: Iterable[int], number: signal.Signals) -> None:
 
 
 def has_ended(pid: int) -> bool:
-    """A zombie has no program any more."""
+    """Tell whether a process is gone or a zombie. A zombie has no link `exe` any more."""
     return not os.path.exists(f"/proc/{pid}/exe")
 
 
 def step(text: str) -> None:
-    with contextlib.suppress(OSError):  # the terminal was closed
+    """Print a line of progress. A closed terminal must not interrupt the takeover."""
+    with contextlib.suppress(OSError):
         print(text, flush=True)
 
 

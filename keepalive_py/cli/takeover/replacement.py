@@ -36,8 +36,8 @@ from keepalive_py.errors import KeepaliveError
 
 __all__ = ["replace"]
 
-# Seconds for which systemd's watchdog spares the paused program. keepalived may wait for three adverts of
-# 255 s before it becomes master.
+# The watchdog's timeout for the paused program, in seconds. It has to cover the start of keepalived, which
+# may wait for three advertisement intervals of 255 s before it becomes master.
 MAX_PAUSE: Final = 1200
 
 
@@ -61,6 +61,8 @@ def replace(
         bridge.learn()
     if is_dry_run:
         return
+    # In the block below, a daemon that starts can tell that a takeover is under way, and systemd does not
+    # react to the end of either program. `bridge` keeps the virtual addresses on this node.
     units_held = plan.units.held() if plan.units else contextlib.nullcontext()
     with announced_takeover(), uninterrupted(), units_held:
         with bridge, contextlib.ExitStack() as undo:
@@ -69,6 +71,7 @@ def replace(
             try:
                 try_new(plan, bridge, undo)
             finally:
+                # Whether the attempt has worked or not, what follows must not be cut short.
                 ignore_interruptions()
             undo.pop_all()  # The new program has proved itself, so nothing is undone from here on.
         retire_old(plan, fifo_readers, pid_files)
@@ -77,7 +80,11 @@ def replace(
 def pause_old(
     plan: Preparation, readers: list[int], bridge: VrrpBridge, undo: contextlib.ExitStack
 ) -> list[Path]:
-    """Stop the old program and the `readers` of its FIFOs by SIGSTOP. Return where its pid files are now."""
+    """Pause the old program and the `readers` of its FIFOs by SIGSTOP. Return where its pid files are now.
+
+    The callbacks on `undo` run in reverse order: restore the pid files, the table and the addresses, continue
+    the old program, wait until it has recovered, and restore its unit.
+    """
     old = plan.old
     undo.callback(restart_if_ended, old)
     if plan.units:
@@ -93,6 +100,7 @@ def pause_old(
     bridge.discard_received()
     undo.callback(bridge.restore_addresses)
     if plan.baseline:
+        # Read the table again: keepalived could still change it until it was paused.
         plan.baseline.read_table()
         undo.callback(plan.baseline.restore)
     return move_pid_files(old, undo)
@@ -137,8 +145,11 @@ def ignore_interruptions() -> None:
 
 @contextlib.contextmanager
 def uninterrupted() -> Iterator[None]:
-    """Continue if the terminal closes, and undo after Ctrl-C or SIGTERM: otherwise the old program would stay
-    stopped. Handlers, unlike SIG_IGN, are not inherited by the new program."""
+    """Ignore SIGHUP, and turn SIGINT and SIGTERM into an exception, so that the steps are undone.
+
+    If a signal simply ended this process, the old program would stay paused. SIGHUP gets an empty handler,
+    because the new program would inherit SIG_IGN.
+    """
 
     def interrupt(*_: object) -> None:
         raise KeepaliveError("interrupted")
@@ -156,8 +167,10 @@ def uninterrupted() -> Iterator[None]:
 
 
 def move_pid_files(old: Running, undo: contextlib.ExitStack) -> list[Path]:
-    """Rename the pid files, with which the new program would take the old one for running. Returns the new
-    paths."""
+    """Rename the old program's pid files, and return their new paths.
+
+    Otherwise the new program would find them, and exit as "already running".
+    """
     moved = []
     for file in list(old.pid_files()):
         aside = file.with_name(file.name + ASIDE)
@@ -168,7 +181,10 @@ def move_pid_files(old: Running, undo: contextlib.ExitStack) -> list[Path]:
 
 
 def is_ready(plan: Preparation) -> bool:
-    """Return whether the new program runs; ours has also compared the IPVS table."""
+    """Tell whether the new program has started.
+
+    If keepalive-py was started without systemd and has a control socket, its table must also be in sync.
+    """
     try:
         find_running(plan.new)
         if plan.new is not KEEPALIVE_PY or plan.units or plan.control is None:
@@ -179,7 +195,7 @@ def is_ready(plan: Preparation) -> bool:
 
 
 def kill_new(plan: Preparation, old_readers: list[int]) -> None:
-    """End a program that has not taken over, without a clean-up of the table."""
+    """Kill a program that has not taken over, with its FIFO scripts, so that it cannot clean up the table."""
     with contextlib.suppress(KeepaliveError, OSError):
         new = find_running(plan.new)
         readers = set(plan.fifo_readers(new)).difference(old_readers)

@@ -1,4 +1,8 @@
-"""What systemd knows of a unit, and the files with which our unit continues that of keepalived."""
+"""Read systemd units, and write the drop-ins that give our unit the settings of keepalived's unit.
+
+To carry a setting means to copy it from keepalived's unit to ours. There are three files: SETTINGS has the
+carried settings, START the commands, and ENVIRONMENT the variables.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +23,22 @@ from keepalive_py.sources.template import rendered
 __all__ = ["ENVIRONMENT", "HOOKS", "LOCAL_UNITS", "SETTINGS", "START", "Unit", "carried_files", "show"]
 
 LOCAL_UNITS: Final = Path("/etc/systemd/system")
-# Drop-ins apply in the order of their names, and those of keepalived's unit apply through the alias. The
-# operator's own may override the settings, but none may start keepalived.
+# Drop-ins apply in the order of their names. Those of keepalived's unit apply to ours too, once ours has its
+# name as an alias. SETTINGS sorts first, so that the operator's drop-ins can override it. START sorts last,
+# so that no drop-in can make the unit start keepalived again.
 SETTINGS: Final = LOCAL_UNITS / f"{KEEPALIVE_PY.unit}.d/00-takeover.conf"
 START: Final = SETTINGS.with_name("zz-takeover.conf")
 ENVIRONMENT: Final = SETTINGS.with_name("takeover.env")
 HEADING: Final = "# Written by `keepalive-ctl takeover`. `keepalive-ctl takeover --back` removes it."
 
 HOOKS: Final = ("ExecStartPre", "ExecStartPost", "ExecStop", "ExecStopPost")
+# Keys that are not copied as they are. They describe keepalived itself, or START and ENVIRONMENT replace
+# them.
 NOT_CARRIED: Final = frozenset({
     "Description", "Documentation", "SourcePath", "Type", "NotifyAccess", "BusName", "PIDFile",
     "GuessMainPID", "RemainAfterExit", "ExecStart", "ExecReload", "Environment", "EnvironmentFile", *HOOKS,
 })  # fmt: skip
+# The daemon in an ExecStart line, under any of its names.
 OUR_PROGRAM: Final = re.compile(
     r"(?<!\S)(?:\S*/)?(?:keepalive-py|keepalived|python\S* .*?-m keepalive_py)(?!\S)"
 )
@@ -88,7 +96,10 @@ class Unit:
         return values[-1] if values else ""
 
     def hooks(self, key: str) -> list[str]:
-        """Return the commands around the daemon. An init script would call systemd again."""
+        """Return the commands of a key such as ExecStartPre.
+
+        Calls of keepalived's init script are left out, because that script would call systemd again.
+        """
         return [command for command in self.values(key) if "init.d/keepalived" not in command]
 
     def carried(self, section: str) -> list[str]:
@@ -164,9 +175,12 @@ def carried_files(
     has_scripts: bool,
     stays_killed: bool,
 ) -> dict[Path, str]:
-    """Return the files that make `ours` run `command`, its own options and `extra` as `old` ran keepalived.
+    """Return the texts of the three files, by path. Raises KeepaliveError, ValueError.
 
-    With `stays_killed`, systemd does not undo the SIGKILL of a script. Raises KeepaliveError, ValueError."""
+    With them, the unit `ours` has the settings of `old`, and starts `command`, followed by its own options
+    and `extra`. With `has_scripts`, its hardening is lifted, so that scripts keep their rights. With
+    `stays_killed`, systemd does not restart the daemon after a script has killed it by SIGKILL.
+    """
     lines_by_file = {
         ENVIRONMENT: _environment_lines(environment),
         SETTINGS: _settings_lines(old, has_scripts=has_scripts, stays_killed=stays_killed),
@@ -196,6 +210,7 @@ def _settings_lines(old: Unit, *, has_scripts: bool, stays_killed: bool) -> list
 
 
 def _start_lines(old: Unit, ours: Unit, command: Sequence[str], extra: Sequence[str]) -> list[str]:
+    # systemd ignores keys that begin with X-. `takeover --back` reads this one to find the unit to return to.
     lines = ["[Unit]", f"X-Replaces={old.name}", "[Service]", "Type=notify", "PIDFile="]
     if not old.values("SyslogIdentifier"):
         lines.append("SyslogIdentifier=keepalived")

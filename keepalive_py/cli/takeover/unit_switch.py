@@ -1,4 +1,8 @@
-"""Change from one systemd unit to the other, together with the name keepalived.service."""
+"""Switch from one systemd unit to the other in a takeover.
+
+After a takeover, the name keepalived.service is an alias of our unit, so that scripts and tools which use
+that name keep working. `takeover --back` removes the alias again.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +22,14 @@ from keepalive_py.system.atomic_write import write_atomic, write_setting
 __all__ = ["UnitSwitch", "replaced_unit"]
 
 RUNTIME_UNITS: Final = Path("/run/systemd/system")
-# `systemctl enable` refuses an alias in /etc, and `disable` removes it. Neither happens here.
+# The preferred directory for the alias. With the link in /etc, `systemctl enable` would refuse the name, and
+# `systemctl disable` would remove the link. In this directory neither happens.
 ALIASES: Final = Path("/usr/local/lib/systemd/system")
 CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
 PLACEHOLDER: Final = "keepalived-former.service"
 HOLDING_DROP_IN: Final = "zzz-takeover.conf"
-# A unit whose daemon is killed stays active: systemd neither restarts it, nor cleans up, nor ends the other
-# processes or the units that are bound to it.
+# A temporary drop-in for both units (see `held`). With it, a unit whose daemon is killed stays active:
+# systemd neither restarts it, nor cleans up, nor ends the other processes or the units that are bound to it.
 INERT: Final = """[Service]
 Restart=no
 SuccessExitStatus=SIGKILL
@@ -33,10 +38,12 @@ KillMode=process
 ExecStop=
 ExecStopPost=
 """
-# The pid file and the runtime directory belong to the new program now. systemd 219 ignores an empty PIDFile=,
-# and would take that program for the old unit's own.
+# For the old unit, whose pid file and runtime directory belong to the new program now. PIDFile names an
+# unused path, because systemd 219 ignores an empty value, and would take the new program for the old unit's
+# own.
 WITHOUT_RUNTIME_FILES: Final = "PIDFile=/run/keepalived-former.pid\nRuntimeDirectory=\n"
-WITHOUT_HOOKS: Final = "ExecStartPre=\nExecStartPost=\n"  # they have run when keepalived started
+# For our unit, which inherits keepalived's start hooks. They have already run when keepalived started.
+WITHOUT_HOOKS: Final = "ExecStartPre=\nExecStartPost=\n"
 
 
 def replaced_unit() -> str:
@@ -77,7 +84,11 @@ class UnitSwitch:
 
     @contextlib.contextmanager
     def held(self) -> Iterator[None]:
-        """Keep systemd from reacting to the end of either program."""
+        """Keep systemd from reacting to the end of either program, by drop-ins that last for the block.
+
+        They take effect with the reload in `prepare`. At the end, the units in `bound` are started, in case
+        they have stopped with the old unit.
+        """
         for_new_unit = INERT if self._is_back else INERT + WITHOUT_HOOKS
         files = {
             RUNTIME_UNITS / f"{self.old}.d" / HOLDING_DROP_IN: INERT + WITHOUT_RUNTIME_FILES,
@@ -104,7 +115,7 @@ class UnitSwitch:
         _reload()
 
     def stop_new(self) -> None:
-        """End a unit that has not taken over. What its scripts have started stays."""
+        """Stop the new unit after a failure. Processes that its scripts have started move to the old unit."""
         _move_processes(show(self.new, "ControlGroup"), self._old_group)
         _stop(self.new)
 
@@ -124,10 +135,12 @@ class UnitSwitch:
                 _remove(file)
 
     def _create_alias(self) -> None:
-        """Give our unit the name of keepalived's. Files of that name are put aside for a later return.
+        """Give our unit the name of keepalived's unit. Existing files of that name are renamed, for a return.
 
-        In a reload, systemd can give a running unit the saved state of its new alias. So the alias first
-        names a placeholder, which takes that state."""
+        In a `daemon-reload`, systemd can apply the saved state of keepalived's dead unit to the running unit
+        that its name now points to. So the alias first points to a placeholder unit, which absorbs that
+        state, and only in a second reload to our unit.
+        """
         link = self._directory_for_alias() / self.alias
         for path in {LOCAL_UNITS / self.alias, link}:
             if os.path.lexists(path):
@@ -166,7 +179,10 @@ class UnitSwitch:
 
 
 def _is_in_state(unit: str, state: str) -> bool:
-    """Ask whether a unit is "active" or "enabled". The exit status would also accept "static" and "alias"."""
+    """Tell whether a unit is "active" or "enabled".
+
+    This compares the output, because the exit status of `is-enabled` is also 0 for "static" and "alias".
+    """
     answer = subprocess.run(["systemctl", f"is-{state}", unit], capture_output=True, text=True).stdout
     return answer.strip() == state
 
@@ -176,7 +192,10 @@ def _reload() -> None:
 
 
 def _stop(unit: str) -> None:
-    """Stop only this unit. The commands fail if it is not active, because systemd has then forgotten it."""
+    """Stop this unit but not those that depend on it, and clear its failed state.
+
+    Errors are ignored: both commands fail for an inactive unit that systemd has already unloaded.
+    """
     with contextlib.suppress(KeepaliveError):
         run("systemctl", "--job-mode=ignore-dependencies", "stop", unit)
     with contextlib.suppress(KeepaliveError):
@@ -205,7 +224,10 @@ def _process_lists(group: str) -> dict[Path, Path]:
 
 
 def _move_processes(source: str, target: str) -> None:
-    """Give what scripts have started to the unit that runs the scripts now."""
+    """Move all processes from the control group `source` to `target`.
+
+    They are what notify scripts have started. They belong to the unit that runs the scripts from now on.
+    """
     targets = _process_lists(target)
     for root, file in _process_lists(source).items():
         if root not in targets:

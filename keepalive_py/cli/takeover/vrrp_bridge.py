@@ -6,8 +6,8 @@ addresses, and only becomes master after three advertisement intervals. Meanwhil
 - has the addresses on the loopback interface, so that packets to them still reach the IPVS table, and
 - repeats the last advertisements of the old program, so that no other node becomes master.
 
-Our own frames do not come back to the socket that sent them (packet(7)), so an advertisement that it receives
-shows that the new program is master.
+The bridge's packet socket sees the advertisements that other programs of this node send, but not its own
+(packet(7)). So once the old program is paused, an outgoing advertisement shows that the new one is master.
 """
 
 from __future__ import annotations
@@ -73,7 +73,14 @@ class Repetition:
 class VrrpBridge:
     """Stands in for the master of this node's VRRP instances while neither program is.
 
-    Use it as a context: it ends the repetition and removes what it has added."""
+    The calls, in order:
+    1. `learn` records an advertisement of each master, while the old program still runs.
+    2. Entering the `with` block puts the addresses on loopback, and starts repeating the advertisements.
+    3. `discard_received` follows when the old program is paused, and `wait_replaced` when the new one has
+       started.
+    4. After a failure, `restore_addresses` runs before the old program continues, and `wait_recovered` after.
+    5. Leaving the block stops the repetition, and removes the addresses from loopback.
+    """
 
     def __init__(self, instances: Iterable[VrrpInstance], masters: Collection[str] = ()) -> None:
         """Find the instances of which this node is master: their addresses are set, or they are among
@@ -97,18 +104,22 @@ class VrrpBridge:
                 self.masters[instance.interface, version, instance.virtual_router_id] = instance.name
                 self._longest_interval = max(self._longest_interval, instance.advert_interval)
                 self._addresses += [address for address in held if LOOPBACK not in interfaces_of[address]]
+        # The virtual addresses on their real interfaces, as the old program has set them.
         self._placed = self._find_placed()
-        self._was_disturbed = False
+        self._was_disturbed = False  # `restore_addresses` has found one of them missing
         self._repetitions: dict[Key, Repetition] = {}
+        # While one of these sockets is open, a keepalive-py that starts begins as master of that instance.
         self._offers: list[socket.socket] = []
-        self._lock = threading.Lock()
+        self._lock = threading.Lock()  # guards `_repetitions` against the thread that repeats them
         self._is_closed = threading.Event()
         self._socket = open_socket() if self.masters else None
 
     def learn(self) -> None:
-        """Wait for an advertisement of each master. Raises KeepaliveError: without it another node would take
-        over."""
-        self.discard_received()  # which came before the filter
+        """Record an advertisement of each master, to repeat it later.
+
+        Raises KeepaliveError if one is missing, because another node would become master during the takeover.
+        """
+        self.discard_received()  # frames that arrived before the socket had its filter
         missing = self._wait(self.masters, self._longest_interval + MARGIN, self._remember)
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
@@ -124,12 +135,13 @@ class VrrpBridge:
         return self
 
     def discard_received(self) -> None:
-        """Forget the frames until now: one of the old program would count as the first of the new one."""
+        """Drop the frames received so far, or an old advertisement would be taken for the new program's."""
         while self._socket is not None and select.select([self._socket], [], [], 0)[0]:
             self._socket.recv(1)
 
     def wait_replaced(self) -> None:
         """Wait until the new program is master everywhere. Raises KeepaliveError."""
+        # A backup becomes master after less than four intervals.
         missing = self._wait(self._repetitions, 4 * self._longest_interval + 10 * MARGIN, self._forget)
         if missing:
             names = ", ".join(self.masters[key] for key in missing)
@@ -147,11 +159,15 @@ class VrrpBridge:
         missing = self._placed - placed
         self._was_disturbed = bool(missing)
         removals = placed - self._placed
+        # An `AddressChange` with a mark is an addition, and Mark(0) adds a plain address.
         additions = [change._replace(mark=Mark(0)) for change in missing]
         self._kernel.change_addresses([*removals, *additions])
 
     def wait_recovered(self) -> None:
-        """Keep the addresses on loopback during an election: keepalived begins one if an address was gone."""
+        """Wait for the old program's election, so that the addresses stay on loopback until it is over.
+
+        keepalived begins an election when it finds that one of its addresses was removed.
+        """
         if self._was_disturbed:
             time.sleep(4 * self._longest_interval + MARGIN)
 
@@ -176,6 +192,7 @@ class VrrpBridge:
         self._kernel.change_addresses(changes)
 
     def _remember(self, key: Key, frame: bytes, advert: vrrp.Advert) -> None:
+        # VRRP version 2 gives the interval in seconds, and version 3 in centiseconds.
         seconds = float(advert.interval) if advert.version == 2 else advert.interval / 100
         self._repetitions[key] = Repetition(key[0], frame, seconds / REPEATS_PER_INTERVAL)
 
@@ -198,6 +215,7 @@ class VrrpBridge:
                 frame, (interface, _protocol, direction, *_rest) = self._socket.recvfrom(MAX_FRAME)
                 version, advert = read_frame(frame)
                 key = (interface, version, advert.virtual_router_id)
+                # Only this node's own advertisements count. Priority 0 means that a master resigns.
                 if direction == socket.PACKET_OUTGOING and advert.priority and key in missing:
                     on_advert(key, frame, advert)
                     missing.discard(key)

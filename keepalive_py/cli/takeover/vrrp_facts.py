@@ -1,4 +1,7 @@
-"""The instances, addresses and tracker results of a running program, from the dump that both can write."""
+"""Read the VRRP state of a running program: its instances, addresses and tracker results.
+
+Both keepalived and keepalive-py write this state to a dump file when they get SIGUSR1.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,11 @@ SECTIONS: Final = {
 
 
 def read_facts(running: Running, config: Config) -> Facts:
-    """Ask for a dump. Raises KeepaliveError if none appears, and OSError."""
+    """Have the program write a dump, and return its facts. Raises KeepaliveError if none appears, and
+    OSError.
+
+    A dump is recognised as new by a changed modification time.
+    """
     owner = os.stat(f"/proc/{running.pid}").st_uid
     files = sorted(set(_possible_dump_files(running, config)), key=len, reverse=True)
     written_before = {file: _written_at(file, owner) for file in files}
@@ -66,8 +73,10 @@ def read_facts(running: Running, config: Config) -> Facts:
 
 
 def _possible_dump_files(running: Running, config: Config) -> Iterator[str]:
-    """The directory depends on the program's version. The paths lead through /proc, because its unit may have
-    a /tmp of its own."""
+    """Yield the paths at which the dump may appear, because the directory depends on the program's version.
+
+    The paths lead through /proc/PID, because the program's unit may have a private /tmp.
+    """
     options = command_line.parse(running.words).options
     for directory in (options.dump_dir, running.environment().get("TMPDIR"), "/tmp"):
         if directory:
@@ -83,7 +92,7 @@ def _is_complete(dump: str, written_at: float) -> bool:
 
 
 def _written_at(file: str, owner: int) -> float:
-    """Return 0 for a file that is missing, or that another user has put into /tmp."""
+    """Return the modification time, or 0 if the file is missing or another user has put it into /tmp."""
     with contextlib.suppress(OSError):
         status = os.lstat(file)
         if status.st_uid == owner:
@@ -92,7 +101,10 @@ def _written_at(file: str, owner: int) -> float:
 
 
 def parse_dump(text: str) -> Facts:
-    """A section has the line ` TITLE = NAME`, and then lines that are indented further."""
+    """Return the facts in a dump. Each section has the line ` TITLE = NAME`, and then lines indented further.
+
+    An instance that is not master gets the value "". A tracker without a result is left out.
+    """
     facts = {}
     titles = "|".join(SECTIONS)
     for title, name, body in re.findall(rf"(?m)^ ({titles}) = (.*)\n((?:  .*\n)*)", text):
