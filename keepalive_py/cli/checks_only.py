@@ -1,4 +1,8 @@
-"""`keepalive-py --checks-only`: try a file's health checks in the foreground, also beside a daemon."""
+"""`keepalive-py --checks-only`: try a file's health checks in the foreground, also beside a daemon.
+
+This mode runs the normal `DaemonRuntime`, but with a dataplane in memory and a control socket of its own. So
+it needs no root, and does not disturb the real daemon on the same host.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,10 @@ __all__ = ["run_checks_only"]
 
 
 def run_checks_only(given: Options) -> int:
-    """Return the exit status. Raises UsageError."""
+    """Run the health checks until the process is stopped, and return the exit status.
+
+    `given` are the options as the user has typed them. Raises UsageError.
+    """
     late_imports.guard()
     process.fill_standard_descriptors()
     options = confined(given)
@@ -45,6 +52,7 @@ def run_checks_only(given: Options) -> int:
     try:
         log.info(f"Running only the health checks of {options.template or options.config_file}; Ctrl-C stops")
         if options.control != NO_CONTROL:
+            # The hint repeats --control only if the user has given it; --checks-only finds the default.
             option = f"--control {shlex.quote(given.control)}" if given.control else "--checks-only"
             log.info(f"See them with `keepalive-ctl {option} status` or `keepalive-ctl {option} dashboard`")
         for remark in ready.remarks:
@@ -78,9 +86,11 @@ def confined(options: Options) -> Options:
         control=control,
         dump_dir=options.dump_dir or os.path.dirname(own_socket),
     )
+    # --installed-includes has set `checkout`. Otherwise includes are read from the file's own directory.
     return options if options.checkout else with_checkout(options)
 
 
 async def run_until_stopped(options: Options, ready: LoadedConfig) -> int:
+    # An empty path means no pid file for VRRP. The empty environment means no notifications to systemd.
     files = replace(paths(options, ready.settings), vrrp_pid="")
     return await DaemonRuntime(options, ready, files, ServiceNotifier({}), ChecksOnlyHost()).run()

@@ -22,6 +22,7 @@ from keepalive_py.daemon.paths import control_name
 from keepalive_py.errors import KeepaliveError
 
 REPLY_TIMEOUT: Final = 30.0  # seconds
+# The environment variable that names the control socket.
 VARIABLE: Final = "KEEPALIVE_CONTROL"
 
 
@@ -40,15 +41,19 @@ class RequestRejected(KeepaliveError):
 
 
 class UnixConnection(http.client.HTTPConnection):
+    """An HTTP connection to the Unix socket at `path`."""
+
     def __init__(self, path: str, timeout: float) -> None:
         super().__init__("localhost", timeout=timeout)
         self.path = path
 
     def connect(self) -> None:
         self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        # Only a blocking connect(2) waits while the backlog is full; with Python's timeout it fails at once.
+        # While the daemon's backlog is full, a socket with Python's timeout (which is non-blocking) fails at
+        # once. So connect in blocking mode, and let the kernel limit the wait through SO_SNDTIMEO.
         seconds = math.ceil(self.timeout or 0)
-        # struct timeval has two numbers of 32 or 64 bits, whatever the size of a long.
+        # The two fields of struct timeval have 32 or 64 bits, whatever the size of a long. Reading the option
+        # tells which.
         size = len(self.sock.getsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, 16))
         timeval = struct.pack("qq" if size == 16 else "ii", seconds, 0)
         self.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeval)
@@ -68,7 +73,8 @@ class Client:
     def __init__(self, path: str, timeout: float = REPLY_TIMEOUT, *, is_checks_only: bool = False) -> None:
         self.path = path
         self.timeout = timeout
-        self.is_checks_only = is_checks_only  # the commands in its hints must not address the real daemon
+        # True if the socket is that of `keepalive-py --checks-only`. `request` then rewrites hints.
+        self.is_checks_only = is_checks_only
 
     def get(self, resource: str, **query: object) -> Any:
         return self.request("GET", with_query(resource, query))
@@ -86,8 +92,8 @@ class Client:
                 data = response.read()
             except (OSError, http.client.HTTPException) as error:
                 raise NotAnswered(f"{self.path}: the response is incomplete: {error}") from None
-        # Point the commands in hints at the checks-only daemon. The history contains users' files, which must
-        # stay unchanged.
+        # Hints in a response suggest commands. Add --checks-only to them, or the user would send them to the
+        # real daemon. The history is exempt: it contains users' files, which must stay unchanged.
         if self.is_checks_only and not resource.startswith("/v1/config/history"):
             data = data.replace(b"`keepalive-ctl reload", b"`keepalive-ctl --checks-only reload")
             data = data.replace(b"keepalive-ctl config ", b"keepalive-ctl --checks-only config ")
@@ -109,7 +115,9 @@ class Client:
         text = None if body is None else json.dumps(body)
         with contextlib.closing(UnixConnection(self.path, self.timeout)) as connection:
             try:
-                with contextlib.suppress(BrokenPipeError):  # a refusal can come before the body
+                # The daemon may reject a request and close before it has read the body. Its response is still
+                # there to be read.
+                with contextlib.suppress(BrokenPipeError):
                     connection.request(
                         method, resource, text, {"Content-Type": "application/json", **(header or {})}
                     )
@@ -149,6 +157,7 @@ def with_query(resource: str, query: Mapping[str, object]) -> str:
 
 
 def error_in(data: bytes) -> dict[str, str]:
+    """Return the object `error` of an error response, or {} if the body has another form."""
     try:
         error = json.loads(data)["error"]
     except (ValueError, KeyError, TypeError):
@@ -162,19 +171,26 @@ def checks_only_socket() -> str:
     with contextlib.suppress(FileExistsError):
         os.mkdir(directory, 0o700)
     status = os.lstat(directory)
+    # Another user could have created this predictable path, and could then replace the socket.
     if not stat.S_ISDIR(status.st_mode) or status.st_uid != os.geteuid() or status.st_mode & 0o022:
         raise OSError(errno.EPERM, "not a private directory of this user", directory)
     return os.path.join(directory, "control.sock")
 
 
 class UseChecksOnly(argparse.Action):
+    """The option --checks-only: use the control socket of this user's `keepalive-py --checks-only`."""
+
     def __call__(self, parser: object, namespace: argparse.Namespace, *_: object, **__: object) -> None:
         namespace.control = checks_only_socket()
         namespace.checks_only = True
 
 
 def control_argument(parser: argparse.ArgumentParser, default: str = argparse.SUPPRESS) -> None:
-    """Add --control. It is accepted before the command, where it has a default, and after it."""
+    """Add --control, which is accepted both before and after the command.
+
+    Only the top parser passes a `default`. A default in a command's parser would overwrite a value that was
+    given before the command.
+    """
     parser.add_argument(
         "--control",
         metavar="PATH",

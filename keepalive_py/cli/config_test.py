@@ -21,7 +21,9 @@ from keepalive_py.sources.checkout import CONFIG_DIRECTORY, is_installed, is_los
 EXIT_COMMAND_LINE = 1
 EXIT_NO_CONFIG = 6
 MAX_NAMED_FILES = 10
-DIALECT_NOTES = ("own-keyword", "other-home", "no-effect")  # `config check` shows each with its line
+# The codes of notes about differences from keepalived's language. `-t` combines these notes into one line,
+# whereas `config check` shows each with its source line.
+DIALECT_NOTES = ("own-keyword", "other-home", "no-effect")
 
 
 def config_test(options: Options) -> int:
@@ -40,8 +42,13 @@ def config_test(options: Options) -> int:
 
 
 def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
-    """With --strict, every error and each feature without effect fails the test; keepalived returns 0 for
-    some errors."""
+    """Print the diagnostics and remarks, and return the exit status.
+
+    The status is keepalived's if that is not 0. Otherwise it is EXIT_NO_CONFIG in these cases:
+    - A setting would serve no client with this dataplane.
+    - With --strict: there is any error (keepalived returns 0 for some), a feature has no effect, or an
+      include is missing as described below.
+    """
     diagnostics = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code not in DIALECT_NOTES]
     print_diagnostics(diagnostics, out)
     notes = [diagnostic for diagnostic in ready.diagnostics if diagnostic.code in DIALECT_NOTES]
@@ -61,6 +68,8 @@ def report(ready: LoadedConfig, options: Options, out: TextIO) -> int:
     for text in unused:
         print(f"warning: {text}", file=out)
     has_errors = any(diagnostic.severity is Severity.ERROR for diagnostic in ready.diagnostics)
+    # The file is outside /etc/keepalived, and an include from that directory could not be read. The user is
+    # probably testing a checkout of the configuration's repository.
     lacks_includes = any(map(is_lost_include, ready.diagnostics)) and not is_installed(
         main_directory(options)
     )
@@ -88,6 +97,7 @@ def one_line(notes: list[Diagnostic]) -> str:
     """Combine the notes about differences from keepalived's language into one line."""
     expanded: list[Diagnostic] = []
     for note in notes:
+        # A closing "and N more" stands for the diagnostics in its `omitted`.
         expanded += note.omitted or (note,)
     own = ", ".join(f"`{note.keyword}`" for note in expanded if note.code == "own-keyword")
     parts = list(dict.fromkeys(note.summary for note in expanded if note.code != "own-keyword"))
@@ -100,6 +110,7 @@ def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]
     """Return the settings that would serve no client with this dataplane, and those without effect."""
     if config is None or not config.virtual_servers:
         return [], []
+    # Skip the slow import below if the configuration has nothing that these dataplanes could object to.
     is_plain = "flowtable" not in config.extensions and not any(vs.syn_proxy for vs in config.virtual_servers)
     if is_plain and dataplane in (AUTO, MEMORY):
         return [], []
@@ -109,6 +120,7 @@ def misfits(config: Config | None, dataplane: str) -> tuple[list[str], list[str]
 
 
 def script_remarks(config: Config | None) -> list[str]:
+    """Return a warning for each thing that the configured scripts need and do not get."""
     if config is None or not any(all_scripts(config)):
         return []
     from keepalive_py.notify.script_needs import unmet_needs  # imports ctypes
@@ -117,13 +129,14 @@ def script_remarks(config: Config | None) -> list[str]:
 
 
 def omega_remarks(config: Config | None, options: Options) -> list[str]:
+    """Return a warning if `omega` has no effect because of --dont-release-ipvs."""
     if config is None:
         return []
     return [f"warning: {problem}; {problem.remedy}" for problem in ignored_omega(config, options)]
 
 
 def fullnat_remarks(config: Config | None, dataplane: str = AUTO) -> list[str]:
-    """Tell whether real servers will not get the client's address. DPVS sends it."""
+    """Return a remark if FULLNAT servers will not learn the client's address. DPVS always sends it."""
     if config is None or dataplane == DPVS or not config.local_address_groups:
         return []
     from keepalive_py.client_address.ebpf.inserter import missing_insertion  # imports the kernel side

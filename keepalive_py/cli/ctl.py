@@ -68,8 +68,8 @@ FILES = (
     "lab",
 )
 EDITING_WORDS = ("add-server", "remove-server", "add-service", "remove-service", "set", "unset")
-# For commands that no file is named after. The other commands of `config` and `announcer` are former names,
-# which need all files.
+# The files to import for a command, if its name does not give the file (see `commands`). A command of
+# `config` or `announcer` that is neither here nor the name of a file is a former name, and needs all files.
 FILES_OF_COMMAND = {
     **dict.fromkeys(("services", "servers"), ("daemon.lists",)),
     **dict.fromkeys(("drain", "undrain", "disable", "enable", "weight"), ("daemon.overrides",)),
@@ -91,13 +91,15 @@ WORKSTATION_FILES = (
     "ecmp",
     "completion",
 )
+# The commands that are refused on other systems, with a message that they need Linux.
 LINUX_COMMANDS = {name for names in TASKS.values() for name in names} - {
     "config",
     "render",
     "ecmp",
     "completion",
 }
-# These commands read or change the kernel or the installed daemon, whichever control socket is named.
+# These commands read or change the kernel or the installed daemon, whichever control socket is named. So they
+# refuse --checks-only, which would suggest that they leave the host alone.
 HOST_COMMANDS = (
     "announcer",
     "clean-up",
@@ -138,8 +140,10 @@ def status_of(words: Sequence[str] | None) -> int:
         try:
             return run(sys.argv[1:] if words is None else words)
         finally:
-            sys.stdout.flush()  # an error at the end of the interpreter could not be reported
+            # Flush here: a write error during the interpreter's exit could not be reported.
+            sys.stdout.flush()
     except KeyboardInterrupt:
+        # 128 + SIGINT, as in a shell.
         return 130
     except (KeepaliveError, OSError) as error:
         if isinstance(error, OSError) and error.errno in (errno.EPIPE, errno.ENOSPC):
@@ -215,8 +219,10 @@ def refuse_socket_option(parser: argparse.ArgumentParser, words: Sequence[str]) 
 
 
 def reopen_std_streams() -> None:
-    """Open streams that the parent process closed, as with `>&-`. Standard output comes first, so that each
-    gets its own number."""
+    """Open /dev/null for each output stream that the parent process has closed, as with `>&-`.
+
+    A new descriptor gets the lowest free number, so stdout is opened before stderr.
+    """
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:
             setattr(sys, name, os.fdopen(open_null(), "w", encoding="utf-8"))
@@ -229,9 +235,13 @@ def discard_output() -> None:
 
 
 def commands(word: str = "", second: str = "") -> Iterator[Command]:
-    """Yield the commands of the files that implement the command `word second`, or all if none does.
+    """Yield the commands that the parser needs for a command line that begins with `word second`.
 
-    Importing all files takes longer than most commands run.
+    Importing all files takes longer than most commands run. So only these files are imported:
+    - those that FILES_OF_COMMAND lists for the command, or else the file `word.second`, as `config.fmt`;
+    - a file that is named after `word`, as `daemon.status` or `clean_up`.
+
+    If none of them has a command that begins with `word` (a typo, a former name, --help), yield all commands.
     """
     files = FILES if IS_LINUX else WORKSTATION_FILES
     names = FILES_OF_COMMAND.get(word) or FILES_OF_COMMAND.get(f"{word} {second}") or (f"{word}.{second}",)
@@ -255,13 +265,16 @@ def commands_of(file: str) -> tuple[Command, ...]:
 class Parser(argparse.ArgumentParser):
     """An argument parser that suggests the nearest word for a misspelt one.
 
-    `below` holds the commands below a command that also works alone, such as `checks run`."""
+    `below` has the parsers of subcommands whose parent is a command with arguments of its own: `checks run`
+    beside `checks [SERVER]`. These are not argparse subparsers; `parse_known_args` dispatches to them.
+    """
 
     def __init__(self, *args: Any, **more: Any) -> None:
         super().__init__(*args, **more)
         self.below: dict[str, Parser] = {}
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
+        """Override argparse's test of choices, to add the suggestion."""
         known = [str(choice) for choice in action.choices or ()]
         if action.choices is None or value in action.choices:
             return
@@ -272,7 +285,11 @@ class Parser(argparse.ArgumentParser):
         raise argparse.ArgumentError(action, f"`{value}` is not known: {hint}")
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
-        """Report unknown words here, where the options of their command are known."""
+        """Parse the arguments, and reject unknown ones at once.
+
+        argparse would leave them to the top parser, which does not know this command's options and so could
+        not suggest one.
+        """
         if args and args[0] in self.below:
             return self.below[args[0]].parse_known_args(args[1:], namespace)
         arguments, unknown = super().parse_known_args(args, namespace)

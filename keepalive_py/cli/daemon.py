@@ -26,8 +26,10 @@ EXIT_MEMORY = 204
 
 
 def main(words: Sequence[str] | None = None, *, is_whole_program: bool = False) -> int:
-    """Run the program, and return its exit status. With `is_whole_program`, the process has no threads, and
-    ends with this function.
+    """Run the program, and return its exit status.
+
+    `is_whole_program` promises that the process has no threads and ends after this function. Only then may
+    the daemon fork early (see `first_steps`).
     """
     if words is None:
         is_genhash = os.path.basename(sys.argv[0]) == "genhash"
@@ -44,7 +46,8 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
             print(note, file=sys.stderr)
         status = act(line, words, is_whole_program)
         if sys.stdout is not None:
-            sys.stdout.flush()  # an error at the end of the interpreter could not be reported
+            # Flush here: a write error during the interpreter's exit could not be reported.
+            sys.stdout.flush()
         return status
     except UsageError as error:
         print(error, file=sys.stderr)
@@ -54,6 +57,7 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
     except BrokenPipeError:
         from keepalive_py.system.atomic_write import open_null
 
+        # Send the rest of stdout's buffer to /dev/null, or the flush at the exit would fail again.
         with contextlib.suppress(OSError):
             os.dup2(open_null(), 1)
         return EXIT_FATAL
@@ -68,8 +72,10 @@ def status_of(words: Sequence[str], is_whole_program: bool = False) -> int:
 
 
 def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False) -> int:
-    """Perform the action. Each one imports only what it needs: the daemon takes longer to import than `-t` to
-    run."""
+    """Do what the command line asks for, and return the exit status.
+
+    Each branch imports only what it needs, because importing the daemon takes longer than all of `-t`.
+    """
     if line.action == "help":
         print(command_line.usage())
         return EXIT_OK
@@ -112,7 +118,10 @@ def act(line: CommandLine, words: Sequence[str], is_whole_program: bool = False)
 
 
 def protect_files(options: Options) -> None:
-    """Raise UsageError if an option would write to a configuration, as nginx's `-c FILE` would."""
+    """Raise UsageError if a pid file or a log file would overwrite a configuration.
+
+    That mistake is easy: `-c FILE` names the configuration for nginx, but a pid file for keepalived.
+    """
     hint = "name the configuration with -f FILE"
     for path in filter(None, (options.pid_file, options.checkers_pid_file, options.vrrp_pid_file)):
         from keepalive_py.system.pidfile import refuse_other_content  # a plain -t does without its imports
@@ -128,8 +137,12 @@ def protect_files(options: Options) -> None:
 
 
 def is_upgrade_check(words: Sequence[str]) -> bool:
-    """Tell whether a daemon asks if this program can replace it. Each release does that by running its own
-    command line with `--config-test` at the end; the first two give no other sign."""
+    """Tell whether a running daemon has started this process to find out if it can upgrade to this program.
+
+    For that, every release runs its own command line with `--config-test` at the end. Later releases also set
+    KEEPALIVE_PY_HANDOVER. The first two do not, so they are recognised by the parent process having the same
+    arguments.
+    """
     if words[-1] != "--config-test":
         return False
     if "KEEPALIVE_PY_HANDOVER" in os.environ:

@@ -11,6 +11,6 @@ __all__ = ["note_dpvs"]
 
 
 def note_dpvs(alternative: str) -> None:
-    """Name the command that shows the same for DPVS, if this host has one."""
+    """If DPVS runs on this host, print that `alternative` shows the same information for DPVS."""
     if os.path.exists(CONTROL_SOCKET):
         print(f"keepalive-ctl: this reads the kernel, not DPVS; for DPVS use {alternative}", file=sys.stderr)

@@ -58,7 +58,10 @@ async def print_plan(ready: LoadedConfig, options: Options) -> int:
 
 
 def nat_requirements(config: Config, dataplane: str) -> list[str]:
-    """Return the settings that NAT lacks. The kernel takes its services without them."""
+    """Return a message for each NAT service that would not work because IP forwarding is off.
+
+    This needs a test of its own, because the kernel accepts such a service without an error.
+    """
     if dataplane not in KERNEL_DATAPLANES:
         return []
 
@@ -78,8 +81,11 @@ def nat_requirements(config: Config, dataplane: str) -> list[str]:
 
 
 async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]:
-    """Return the steps from the present table to that of `config` before the first check, and what the system
-    lacks for them. Services that are not in the configuration are not removed."""
+    """Return the steps that a start would apply to the table, and the requirements that the system lacks.
+
+    The steps lead to the table as it is before the first health check. They do not remove services that the
+    configuration lacks.
+    """
     dataplane = await choose(
         options.dataplane,
         namespace=config.global_defs.net_namespace_ipvs,
@@ -89,8 +95,10 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         state=state_directory(options, read_only=True),
     )
     try:
+        # With `lvs_flush`, a start empties the table first.
         have = {} if config.global_defs.lvs_flush else await dataplane.read()
         marks = allocate(config, NO_MARKS, have) if dataplane.supports_fwmarks else NO_MARKS
+        # Pools get the members that the table has now; their sources, such as DNS, are not asked.
         config = fill_pools_from_table(config, have, marks)
         services, _events = start(config, time.monotonic())
         for service in services:
@@ -104,6 +112,7 @@ async def plan(config: Config, options: Options) -> tuple[list[Step], list[str]]
         )
         unmet = await dataplane.unmet_requirements(want)
         unmet = unmet or await Capabilities(forwarder_of(dataplane)).find_harms(config)
+        # With no service `owned`, `diff` deletes none.
         return diff(want, have, owned=frozenset()), unmet + nat_requirements(config, dataplane.name)
     finally:
         await dataplane.close()

@@ -24,13 +24,17 @@ def add_former_names(top: argparse.ArgumentParser) -> None:
     for (name, option), choices in COMMAND_CHOICES.items():
         if parser := _find(top, name):
             parser._option_string_actions[option].type = partial(_present, choices)
+    # `status --tree` replaces the function that runs the command.
     if parser := _find(top, "status"):
         parser.add_argument("--tree", dest="run", action="store_const", const=_tree, help=argparse.SUPPRESS)
-    if _find(top, "config") and _find(top, "status"):  # then it has all commands
+    # Former commands are aliases of other commands, so they need the complete parser. These two commands are
+    # in different files, so a parser that has both is complete.
+    if _find(top, "config") and _find(top, "status"):
         _add_commands(top)
 
 
 def _add_commands(top: argparse.ArgumentParser) -> None:
+    """Add the renamed commands as aliases, and the commands of `commands.former`."""
     from keepalive_py.cli.commands import former
 
     for name, present in COMMANDS.items():
@@ -52,9 +56,10 @@ def _add(top: argparse.ArgumentParser, name: str, **options: Any) -> Any:
 
 
 def _find(parser: Any, name: str) -> Any:
-    """Return the parser of a command, or None."""
+    """Return the parser of a command such as "config check", or None. The name "" gives `parser` itself."""
     for word in name.split():
         commands = _commands(parser)
+        # `below` has subcommands that argparse does not know, such as `checks run` (see `ctl.Parser`).
         parser = (commands.choices if commands else parser.below).get(word)
         if parser is None:
             break
@@ -62,12 +67,14 @@ def _find(parser: Any, name: str) -> Any:
 
 
 def _commands(parser: argparse.ArgumentParser) -> Any:
+    """Return the action that holds the parser's subcommands, or None."""
     return next(
         (action for action in parser._actions if isinstance(action, argparse._SubParsersAction)), None
     )
 
 
 def _present(choices: Mapping[str, str], word: str) -> str:
+    """Translate a former choice to its present name. argparse calls this before it tests the choices."""
     return choices.get(word, word)
 
 

@@ -7,6 +7,7 @@ from typing import Final
 
 __all__ = ["TASKS", "TaskFormatter"]
 
+# The headings of the help, each with its commands in order. A command that is missing here is not listed.
 TASKS: Final = {
     "Every day": ("status", "servers", "why", "drain", "undrain", "reload", "doctor"),
     "Look closer": (
@@ -20,6 +21,8 @@ TASKS: Final = {
 
 
 class TaskFormatter(argparse.HelpFormatter):
+    """Lists the subcommands under the headings of TASKS, by overriding a private method of argparse."""
+
     def _format_action(self, action: argparse.Action) -> str:
         if not isinstance(action, argparse._SubParsersAction):
             return super()._format_action(action)

@@ -18,7 +18,7 @@ BUNDLED_TEMPLATES: Final = Path(BUNDLED)
 
 
 def read_input(file: str) -> str:
-    """Raises OSError."""
+    """Return the text of a file, or of standard input for `-`. Raises OSError."""
     if file == "-":
         if sys.stdin is None:
             raise OSError(errno.EBADF, "standard input is closed")
@@ -36,7 +36,11 @@ def read_limited(stream: BinaryIO) -> str:
 
 
 def register_stdin(file: str) -> None:
-    """Keep the content of standard input or a pipe for the parser and for the lines in diagnostics."""
+    """If `file` is standard input or a pipe, read it now and cache the content in `FileSystem.piped`.
+
+    It is needed more than once: by the parser, and for the source lines in diagnostics. An error is cached
+    too, so that the parser reports it as for any other file.
+    """
     if file == "-" or is_pipe(file):
         try:
             FileSystem.piped[file] = encode_text(read_input(file))

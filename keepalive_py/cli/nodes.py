@@ -1,7 +1,10 @@
-"""Read a configuration once for each node that its `@ID` conditions name, for the commands and the library.
+"""Read a configuration once for each node that it names, for the commands and the library.
 
-These often run on a host that is not a node, such as a CI runner. That host's name must not select `@ID`
-lines, and an interface or account that only that host lacks is not an error in the files.
+A line that begins with `@ID` applies only on the node of that name, so the same files can mean something else
+on each node.
+
+The commands often run on a host that is not a node, such as a CI runner. That host's name must not select
+`@ID` lines, and an interface or account that only that host lacks is not an error in the files.
 """
 
 from __future__ import annotations
@@ -43,6 +46,8 @@ EXIT_ERROR: Final = 5
 
 
 class NamesNodes(Protocol):
+    """Any result of reading the files. `named_ids` are the names that their `@ID` conditions mention."""
+
     @property
     def named_ids(self) -> frozenset[str]: ...
 
@@ -55,9 +60,13 @@ def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool 
 
     The name is "" if the files are read only once: for `--config-id`, on a node itself, or because they have
     no conditions. With `every`, they are read for all nodes even on a node.
+
+    If the conditions name only one node, the result also has OTHER_NODES, which stands for all the rest.
     """
     host = node_of(options)
     own = read(options)
+    # This host counts as a node only if it reads its installed files or a template. A checkout (a copy of
+    # /etc/keepalived elsewhere) is read for all nodes, whatever this host is called.
     is_node = host in own.named_ids and (options.checkout is None or options.template is not None)
     if options.config_id is not None or (is_node and not every) or not own.named_ids:
         return {"": own}
@@ -76,8 +85,11 @@ def select_nodes(options: Options, read: Callable[[Options], T], *, every: bool 
 class Reading:
     """The files as one node reads them.
 
-    `written` is the parser's result. `ready` adds what this host finds about the scripts and keys. `place`
-    maps a position to the template. With `is_for_this_host`, whatever this host lacks counts as an error.
+    - `written`: the parser's result.
+    - `ready`: the same after this host has examined the scripts and keys.
+    - `place`: maps a position in a rendered text to its template; without a template, it changes nothing.
+    - `is_for_this_host`: the files are this host's own. Only then is it an error that this host lacks
+      something, such as an interface. Otherwise that is a warning.
     """
 
     written: Loaded
@@ -100,7 +112,11 @@ class Reading:
 
     @property
     def remarks(self) -> list[Diagnostic]:
-        """The notes about this host. They are errors if nothing else explains the exit status."""
+        """The notes about this host, such as a missing script, as diagnostics.
+
+        They are warnings, unless the exit status is not 0 and no other diagnostic explains why. Then they are
+        the cause, and are shown as errors.
+        """
         is_reason = self.exit_status != 0 and exit_status(self.diagnostics) == 0
         severity = Severity.ERROR if is_reason else Severity.WARNING
         return [Diagnostic(severity, "host", text, loses=False) for text in self.ready.remarks]
@@ -118,6 +134,10 @@ def _as_warning(diagnostic: Diagnostic) -> Diagnostic:
 
 
 def read_node(options: Options, *, tokens_only_warn: bool = False) -> Reading:
+    """Read the files for the node of `options`.
+
+    `tokens_only_warn` makes errors in the tokens file warnings.
+    """
     source = source_of(options)
     written, _ = read_recorded(options, None, None, source)
     ready = with_tokens(adapted(written, options), only_warns=tokens_only_warn)
@@ -148,7 +168,10 @@ def merged(by_node: Mapping[str, Iterable[Diagnostic]]) -> Iterator[Diagnostic]:
 
 
 def skipped_nodes(options: Options, loaded: Loaded) -> list[Diagnostic]:
-    """Warn if a command that shows one node has read the files as none of those that they name."""
+    """Return a warning if the files have `@ID` lines and none of them names this host.
+
+    It is for commands that read the files only once, and so leave all these lines out.
+    """
     if options.config_id is not None or not loaded.named_ids or node_of(options) in loaded.named_ids:
         return []
     summary = (
@@ -176,6 +199,7 @@ def pair_nodes(
     def version(known: Mapping[str, T], name: str, read: Callable[[str], T]) -> T:
         if name in known:
             return known[name]
+        # Files without conditions mean the same on every node, so their single reading can be reused.
         return known[""] if "" in known and not known[""].named_ids else read(name)
 
     names = [name for name in {**old, **new} if name] or [""]

@@ -22,7 +22,10 @@ DEFAULT_LOG_FILE = "/tmp/keepalived.log"
 DEFAULT_CORE_PATTERN = "core"
 MAX_SECONDS = 1e9
 
+# The fields of `Options` that the command line has set so far, by name.
 Values = dict[str, object]
+# What an option does: it gets the values and its own argument, and changes the values. The functions
+# `store...` below are effects, or return one.
 Effect = Callable[[Values, str | None], None]
 
 
@@ -36,10 +39,17 @@ class IgnoredValue(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Flag:
-    """An option. `argument` is the name of its argument, "" for none.
+    """One option of the command line.
 
-    `here` describes a difference from keepalived, for the help; `note` is printed when the option is used. An
-    option with an `action` ends the command line."""
+    - `short`, `long`: its names without dashes; `short` may be "".
+    - `argument`: the name of its argument in the help, or "" if it takes none.
+    - `effect`: stores its value. With neither `effect` nor `action`, the option is accepted and ignored.
+    - `optional`: the argument may be left out.
+    - `action`: what to do instead of running the daemon, such as "help". Parsing stops at this option.
+    - `here`: how the option differs from keepalived's, for the help.
+    - `note`: a text that is printed when the option is used.
+    - `hidden`: the help leaves the option out.
+    """
 
     short: str
     long: str
@@ -55,8 +65,13 @@ class Flag:
 
 @dataclass(slots=True)
 class CommandLine:
-    """A parsed command line. `action` is "run", "help", "version", "signum" or "genhash"; `rest` holds the
-    arguments of the last two. `flags` are all options with their arguments."""
+    """A parsed command line.
+
+    - `action`: "run", "help", "version", "signum" or "genhash".
+    - `rest`: the arguments of "signum" or "genhash".
+    - `remarks`: warnings for the caller to print.
+    - `flags`: the options that were given, in order, each with its argument.
+    """
 
     options: Options = field(default_factory=Options)
     action: str = "run"
@@ -81,7 +96,8 @@ def store_text(name: str, default: str | None = None) -> Effect:
 
 def store_template(name: str) -> Effect:
     def effect(values: Values, argument: str | None) -> None:
-        from keepalive_py.sources.rendered import find_template  # other starts fork before they load it
+        # Imported late, so that a start without a template has not loaded it when it forks (`first_steps`).
+        from keepalive_py.sources.rendered import find_template
 
         values[name] = argument and find_template(argument)
 
@@ -104,6 +120,7 @@ def store_number(
         try:
             number = parse(argument or "")
         except ValueError:
+            # Out of range, so that it gets the same message.
             number = least - 1
         if not least <= number <= most:
             raise UsageError(f"--{name.replace('_', '-')} must be {description}")
@@ -227,6 +244,7 @@ OWN_FLAGS: tuple[Flag, ...] = (
     Flag("", "dry-run", "", "print the changes to the table and exit", store("dry_run", True)),
     Flag("", "checks-only", "", "run only the health checks, in the foreground; needs no root",
          store("checks_only", True)),
+    # `checkout` is the directory that stands for /etc/keepalived. Here it is that directory itself.
     Flag("", "installed-includes", "", "with --checks-only: read includes from this host's /etc/keepalived",
          store("checkout", DEFAULT_CONFIG.rpartition("/")[0])),
     Flag("", "extra-file", "FILE", "also read keywords of keepalive-py from FILE", store_text("extra_file")),
@@ -308,6 +326,7 @@ class Parser:
         return self.result
 
     def check_mode(self) -> None:
+        """Raise UsageError for a wrong use of --checks-only or --installed-includes."""
         if "checks_only" not in self.values:
             if "checkout" in self.values:
                 raise UsageError("--installed-includes needs --checks-only")
@@ -331,6 +350,7 @@ class Parser:
         self.apply(flag, attached if equals else None, f"--{name}")
 
     def read_short(self, word: str) -> None:
+        """Read a group of short options, such as `-nlD`. An option with an argument takes the rest."""
         position = 1
         while position < len(word) and self.result.action == "run":
             flag = SHORT.get(word[position])
@@ -343,6 +363,7 @@ class Parser:
                 return
 
     def apply(self, flag: Flag, argument: str | None, shown: str) -> None:
+        """Apply one option. `argument` is the attached one, if any; `shown` is its name for messages."""
         if argument is None and flag.argument and not flag.optional:
             if self.position >= len(self.words):
                 raise UsageError(f"Missing parameter for option {shown}")
@@ -364,6 +385,7 @@ class Parser:
         if action == "signum":
             self.result.rest = (argument or "",)
         if action == "genhash":
+            # `position` is already past this option, so it is 1 if the option came first.
             if self.position > 1:
                 self.result.remarks.append(
                     "Warning -- `-T` not used as first option, previous options ignored"

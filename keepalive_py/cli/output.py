@@ -25,12 +25,13 @@ __all__ = ["clear_screen", "print_diagnostics", "safe_output", "unexpected", "wr
 KEPT_CHARACTERS: Final = "\n\t"
 # The colours that `Colorizer` and `config.tools.render` write.
 COLOUR: Final = re.compile(r"(\x1b\[(?:0|1|3[1-6]|90|1;3[1-6])m)")
+# The length of `_recent_streams`.
 KEPT_STREAMS: Final = 256
 CLEAR: Final = "\x1b[H\x1b[2J"
 
 
 class SafeStream:
-    """A text stream that escapes everything that could control a terminal, except colours for one."""
+    """A text stream that escapes control characters. On a terminal, the colours of COLOUR pass unchanged."""
 
     def __init__(self, stream: TextIO) -> None:
         self.stream = stream
@@ -54,12 +55,16 @@ class SafeStream:
 
 
 def escape_lines(text: str) -> str:
-    """Escape all but line ends and tabs. A carriage return alone could overwrite its line."""
+    """Escape all control characters except tabs and line ends (LF and CRLF).
+
+    A carriage return alone is escaped, because it would let a text overwrite its line.
+    """
     return "\r\n".join(printable(line, limit=None, keep=KEPT_CHARACTERS) for line in text.split("\r\n"))
 
 
-# In Python 3.11, `print` holds no reference to sys.stdout. A program that runs `main`
-# beside other threads would crash if a stream were freed while one of them prints to it.
+# Keeps the wrappers alive after `safe_output` has ended. In Python 3.11, `print` holds no reference to
+# sys.stdout. So a program that runs `main` beside other threads would crash if a wrapper were freed while
+# another thread prints to it.
 _recent_streams: deque[SafeStream] = deque(maxlen=KEPT_STREAMS)
 
 
@@ -83,6 +88,7 @@ def safe_output() -> Iterator[None]:
 def clear_screen() -> None:
     """Clear the terminal with the next write. Do nothing if the output is not a terminal."""
     if sys.stdout.isatty():
+        # Bypass the wrapper, which would escape the sequence.
         stream = sys.stdout.stream if isinstance(sys.stdout, SafeStream) else sys.stdout
         stream.write(CLEAR)
 

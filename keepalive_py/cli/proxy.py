@@ -1,9 +1,14 @@
-"""Forward a port of loopback to the control socket, for a browser.
+"""Forward a port of loopback to the control socket, so that a browser can show the dashboard.
 
-Every user of this host can reach the port, and so can users at the other end of a tunnel. Therefore each
-request needs a token. The one in the link works once: the page exchanges it for another, which it keeps in
-the memory of the tab and sends in a header. There is no cookie that pages of other sites could use, and
-requests for a host other than loopback are refused (DNS rebinding).
+Every user of this host can reach the port, and so can users at the other end of a tunnel. So access works
+like this:
+
+1. `keepalive-ctl dashboard` prints a link with a one-time token.
+2. The page posts that token to /session, and gets a session token in exchange.
+3. The page keeps the session token in the memory of its tab, and sends it in a header of each request.
+
+There is no cookie that pages of other sites could use. Requests for a host other than loopback are refused,
+against DNS rebinding.
 """
 
 from __future__ import annotations
@@ -46,12 +51,16 @@ RESPONSE_HEADERS: Final = (
 QUERY: Final = re.compile(r"[!-\"$-~]*")  # printable ASCII without the `#` of a fragment
 PAGE_USER: Final = Caller("the page", Role.OPERATOR)  # the control socket makes its callers operators
 MAX_UPSTREAM_CONNECTIONS: Final = 32
-NO_HOST: Final[Any] = None  # `exchange` needs no daemon
+# In a `Call`, `host` is the daemon. The handler `exchange` does not use it.
+NO_HOST: Final[Any] = None
 
 
 class Proxy(HttpApplication):
-    """Checks requests as the API does, and passes them to the control socket. `on_exchange` gets the token of
-    a new link when the previous one was used."""
+    """Checks requests as the API does, and passes them to the control socket at the path `control`.
+
+    `once` is the one-time token that is valid now, and `sessions` are the session tokens. When a link has
+    been used, `on_exchange` is called with the next one-time token.
+    """
 
     token_hint = "open the link that keepalive-ctl printed"
 
@@ -81,18 +90,20 @@ class Proxy(HttpApplication):
         return application
 
     async def connect_upstream(self, _application: web.Application):  # type: ignore[no-untyped-def]
+        """Keep `self.daemon`, the client for the control socket, open while the application runs."""
         connector = UnixConnector(self.control, limit=MAX_UPSTREAM_CONNECTIONS)
         async with ClientSession(connector=connector, timeout=ClientTimeout(total=None)) as self.daemon:
             yield
 
     def identify_page(self, request: web.Request) -> Caller:
-        """Raises ApiError for requests of other sites."""
+        """Return the caller by its session token. Raises ApiError for requests of other sites."""
         check_origin(request)
         token = encode(request.headers.get("Authorization", "").removeprefix("Bearer "))
         known = any(hmac.compare_digest(token, session.encode()) for session in self.sessions)
         return PAGE_USER if known else NOBODY
 
     async def exchange(self, call: Call) -> dict[str, str]:
+        """Handle POST /session: use up the one-time token, and return a new session token."""
         if not hmac.compare_digest(encode(call.body["once"]), self.once.encode()):
             raise ApiError(401, "used-link", "this link was already used", "the terminal shows a new one")
         self.once = secrets.token_urlsafe(24)
@@ -106,6 +117,7 @@ class Proxy(HttpApplication):
             body = await read_body(request, self.session)
             response = await self.exchange(Call(host=NO_HOST, caller=caller, body=body))
             return await write_response(request, response)
+        # The stream of events has no end, so its connection must not time out.
         if route.resource is EVENTS:
             self.set_phase(request, ConnectionPhase.BUSY, NO_TIMEOUT)
         try:

@@ -1,4 +1,8 @@
-"""How commands read a configuration that no daemon runs yet."""
+"""Load a configuration for a command, not for the daemon: from a checkout, and with its tokens file.
+
+A checkout is a directory that stands for /etc/keepalived, such as a working copy of its repository. Includes
+from /etc/keepalived are then read from that directory.
+"""
 
 from __future__ import annotations
 
@@ -16,14 +20,17 @@ __all__ = ["load_with_tokens", "with_checkout", "with_tokens"]
 
 
 def with_checkout(options: Options) -> Options:
-    """Return options with which the main file's directory replaces /etc/keepalived, as in a repository.
+    """Return the options with `checkout` set to the main file's directory.
 
-    A single new file, as deployment tools test it, keeps the installed includes.
+    The installed includes are kept in these cases:
+    - The directory is /etc/keepalived itself, or does not exist. `checkout` stays as it is.
+    - The directory is shared, the file is a pipe, or it is a single new file, as deployment tools test one.
+      `checkout` becomes /etc/keepalived.
     """
     directory = main_directory(options)
     if is_installed(directory) or not os.path.isdir(directory):
         return options
-    # In a directory such as /tmp, other users could supply includes and scripts.
+    # The sticky bit marks a directory such as /tmp, where other users could supply includes and scripts.
     is_shared = os.stat(directory).st_mode & stat.S_ISVTX
     if is_shared or options.config_file in FileSystem.piped or is_single_file(options, directory):
         directory = CONFIG_DIRECTORY
@@ -47,6 +54,7 @@ def load_with_tokens(options: Options, *, only_warns: bool = False) -> LoadedCon
 
 
 def with_tokens(ready: LoadedConfig, *, only_warns: bool = False) -> LoadedConfig:
+    """Add the mistakes in the API's tokens file to the diagnostics; with `only_warns`, as warnings."""
     if ready.config is None or "control" not in ready.config.extensions:
         return ready
     from keepalive_py.control.http.tokens import examine_tokens  # imports hashlib

@@ -1,6 +1,8 @@
-"""Replies of a daemon of another version: a command prints `?` for a field that the daemon does not send.
+"""Decode the daemon's JSON replies so that a missing field is harmless.
 
-Fields that a command does not know do not disturb it. So no command has to know which version added a field.
+The daemon may be of another release than the command. A field that it does not send reads as MISSING, which
+is printed as `?`, and fields that the command does not know are ignored. So no command has to know which
+release added a field.
 """
 
 from __future__ import annotations
@@ -13,7 +15,11 @@ __all__ = ["MISSING", "Missing", "decode_reply"]
 
 
 class Missing:
-    """Stands for the value of a missing field. It is false, empty, 0 and printed as `?`."""
+    """Stands for the value of a missing field. It is false, empty, 0 and printed as `?`.
+
+    Indexing and most arithmetic give the same object again, so an expression on a missing field does not
+    raise. Addition gives the other operand, and every ordering comparison is false.
+    """
 
     def __getitem__(self, _key: object) -> Missing:
         return self
@@ -64,6 +70,8 @@ MISSING: Final = Missing()
 
 
 class Reply(dict[str, Any]):
+    """A JSON object in which `reply[key]` is MISSING for an absent key. `get` still returns None."""
+
     def __missing__(self, _key: str) -> Missing:
         return MISSING
 

@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass, replace  # the standard ones, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass, replace
 from typing import Literal
 
 from keepalive_py import dataclasses
@@ -28,8 +30,13 @@ MARKS: Mapping[str, str] = {word: kind.value for kind, word in KINDS.items()}
 
 @dataclass(frozen=True, kw_only=True)
 class Change:
-    """One difference in meaning. `blocks` leads to it from the outside in. A changed setting has a `keyword`,
-    and its values as text. `config_ids` names the nodes that it concerns, unless it concerns all."""
+    """One difference in meaning between two configurations.
+
+    - `blocks`: the path of the block that differs, from the outermost block inwards.
+    - `keyword`, `old`, `new`: a changed setting and its values as text; None for a whole block.
+    - `service_name`: the `name` of the virtual server that contains the block, if it has one.
+    - `config_ids`: the nodes that have this difference; empty if all have it.
+    """
 
     kind: Literal["added", "removed", "changed"]
     blocks: tuple[str, ...]
@@ -50,7 +57,7 @@ class Change:
 
 
 def changes_between(pairs: Mapping[str, tuple[Config, Config]]) -> list[Change]:
-    """Compare the old and the new configuration of each node."""
+    """Compare the old and the new configuration of each node. Equal changes of several nodes are merged."""
     changes = {name: _changes(old, new) for name, (old, new) in pairs.items()}
     if len(changes) == 1:
         return changes.popitem()[1]
@@ -100,6 +107,7 @@ def warnings_of(nodes: Mapping[str, Reading]) -> list[Diagnostic]:
 
 
 def _warnings(reading: Reading) -> list[Diagnostic]:
+    """Return the findings of lint for one node, with their positions in the template if there is one."""
     if reading.written.config is None or reading.ready.config is None:
         return []
     warnings = [*lint(reading.written.config), *_missing_functions(reading.ready.config)]
@@ -115,6 +123,8 @@ def _missing_functions(config: Config) -> Iterator[Diagnostic]:
         return
     from keepalive_py.python_checks.sharing import names_in
 
+    # `call` is "FILE:FUNCTION" or "MODULE:FUNCTION"; other kinds of checks have none. Only a file with an
+    # absolute path is examined.
     calls = {getattr(check, "call", ""): check for check in config.all_checks()}
     for call, check in calls.items():
         file, _, function = call.rpartition(":")

@@ -19,8 +19,9 @@ from keepalive_py.sources.capture import ConfigSnapshot
 class Reading(NamedTuple):
     """The result of `read_running`.
 
-    `files_differ`: the files no longer have the running text. `doubt`: a warning if `loaded` may not be what
-    runs.
+    - `files_differ`: the files on the disk no longer have the text that runs.
+    - `doubt`: a warning if the daemon's text could not be fetched. `loaded` then comes from the files, and
+      may not be what runs.
     """
 
     loaded: Loaded
@@ -29,13 +30,17 @@ class Reading(NamedTuple):
 
 
 def read_running(options: Options, control: str, digest: str) -> Reading:
-    """`options` name the daemon's files, and `digest` is that of its status."""
+    """Parse the configuration that the daemon at the socket `control` runs.
+
+    `options` name the daemon's files, and `digest` is the hash of the running text, from its status. If the
+    files have that hash, they are used. Otherwise the daemon is asked for its copy.
+    """
     loaded, files = read_recorded(options, None, None)
     if files.digest == digest:
         return Reading(loaded)
     try:
         running, directory = _fetch_snapshot(control)
-    except (KeepaliveError, OSError) as error:  # as from an earlier release
+    except (KeepaliveError, OSError) as error:  # an earlier release cannot make a copy
         why = str(error).partition("\n")[0]
         return Reading(loaded, doubt=f"the files may differ from what runs, which cannot be read: {why}")
     with contextlib.chdir(directory):
@@ -45,6 +50,8 @@ def read_running(options: Options, control: str, digest: str) -> Reading:
 
 def _fetch_snapshot(control: str) -> tuple[ConfigSnapshot, str]:
     """Return the daemon's copy of its configuration, and the directory in which its relative paths start."""
+    # The text contains secrets, so it does not pass the API. The daemon writes it into a private file beside
+    # its socket, which the token names.
     with private_file(control) as token:
         reply = Client(control).post("/v1/config/copy", token=token)
         content = Path(path_of(control, token)).read_bytes()
@@ -52,7 +59,10 @@ def _fetch_snapshot(control: str) -> tuple[ConfigSnapshot, str]:
 
 
 def _written(snapshot: ConfigSnapshot) -> list[bytes | str]:
-    """Return the texts without their paths, which can be relative, and without the output of a template."""
+    """Return the texts that the operator has written, for a comparison of two snapshots.
+
+    The paths are left out, because they can be relative. A template counts with its inputs, not its output.
+    """
     if snapshot.inputs is None:
         return list(snapshot.texts.values())
     included = (text for path, text in snapshot.texts.items() if path != snapshot.main)

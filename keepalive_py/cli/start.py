@@ -3,6 +3,9 @@
 Each step calls the next, and returns its exit status:
 
     start -> read_and_run -> enter_namespace -> lock_and_run -> run_daemon -> run_until_stopped
+
+The starter is the original process of a daemon that goes into the background. It waits to report the result
+of the start to the shell (see `system.background`). It is None in the foreground.
 """
 
 from __future__ import annotations
@@ -54,6 +57,7 @@ EXIT_SOFTWARE = 70
 def start(options: Options, words: Sequence[str], starter: Starter | None = None) -> int:
     """Read the configuration and run the daemon. `starter` is the result of `first_steps`."""
     process.fill_standard_descriptors()
+    # Log with default settings for now. `read_and_run` opens the logs again with the configured ones.
     if not open_logs(options, GlobalDefs()):
         return EXIT_FATAL
     try:
@@ -65,8 +69,11 @@ def start(options: Options, words: Sequence[str], starter: Starter | None = None
 
 
 def open_logs(options: Options, settings: GlobalDefs) -> bool:
-    """Return whether the daemon can start. If the log file belongs to another user, log to syslog: otherwise
-    that user could prevent every restart."""
+    """Open the logs, and return whether the daemon can start.
+
+    If the log file belongs to another user, log to syslog instead of failing. Otherwise that user could
+    prevent every restart by creating the file.
+    """
     ident = log_setup.ident(options, options.namespace or settings.net_namespace, settings.instance)
     try:
         log_setup.configure(options, ident)
@@ -81,11 +88,13 @@ def open_logs(options: Options, settings: GlobalDefs) -> bool:
 
 
 def report_until_restart(path: str, error: Exception, text: str, *, is_error: bool = False) -> None:
+    """Log `text`, and record the unwritable file as a problem that stays until the daemon is restarted."""
     problem = dataclasses.replace(unwritten(path, str(error)), remedy="fix the cause, and restart the daemon")
     Condition().report(problem, text, is_error=is_error)
 
 
 def read_and_run(options: Options, words: Sequence[str], starter: Starter | None) -> int:
+    """Read the configuration, log what is wrong with it, and run the daemon if that is possible."""
     log.info(f"Starting {title()}")
     log.info(running_on())
     log.info(
@@ -95,10 +104,13 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
     log.info(f"Configuration file {options.template or options.config_file}")
     options = with_absolute_paths(options)
     map_large_blocks()
-    gc.collect()  # each dataclass with slots leaves its first class behind
+    # Free the garbage of the imports (`dataclass(slots=True)` builds each class twice), and exempt the
+    # remaining objects from later collections.
+    gc.collect()
     gc.freeze()
     with gc_frozen_after():
         ready = load_at_start(options, is_upgrade=upgrade.IS_SUCCESSOR)
+    # A saved configuration runs in place of the files. `instead_of` is what was read from the files.
     if ready.instead_of is not None:
         log.log_diagnostics(ready.instead_of.errors)
         log.event(f"Generation {ready.generation} runs instead of the files: {ready.why}", is_error=True)
@@ -169,8 +181,13 @@ def enter_namespace(options: Options, ready: LoadedConfig, starter: Starter | No
 
 
 def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: Starter | None) -> int:
-    """Hold the pid files while the daemon runs. Both contain the pid of this process."""
+    """Lock the pid files, go into the background, and run the daemon. Remove the pid files at the end.
+
+    keepalived has a pid file for its main process and one for its checkers. Here both name this process.
+    """
     managers = other_managers(options, ready)
+    # Another keepalive-py is ignored for now. If it has the same pid file, `PidFile` raises AlreadyRunning
+    # below, which is keepalived's answer too. Only one with another pid file is refused as a conflict.
     refuse_second_manager(managers, but_ours=True)
     held: list[PidFile] = []
     try:
@@ -178,9 +195,10 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
         if ready.config is not None and ready.config.virtual_servers:
             pid_paths.append(files.checkers_pid)
         for path in dict.fromkeys(pid_paths):
-            held.append(PidFile(path))  # for the same pid file, keepalived's answer is "already running"
+            held.append(PidFile(path))
         refuse_second_manager(managers)
         files = with_free_control_socket(options, files)
+        # After an upgrade in place, this process is the former daemon, and must not fork again.
         if upgrade.IS_SUCCESSOR:
             if not options.foreground:
                 os.chdir("/")
@@ -207,7 +225,7 @@ def lock_and_run(options: Options, ready: LoadedConfig, files: Paths, starter: S
 
 
 def hold_pid_file(held: list[PidFile], path: str) -> None:
-    """Add a pid file while the daemon runs."""
+    """Lock and write one more pid file, when a reload has added the first virtual server."""
     if all(pid_file.path != path for pid_file in held):
         try:
             held.append(PidFile(path))
@@ -218,7 +236,11 @@ def hold_pid_file(held: list[PidFile], path: str) -> None:
 
 
 def write_pid(files: Sequence[PidFile], pid: int) -> None:
-    """Write the pid to the files. A full disk does not stop the daemon: the locks keep a second one out."""
+    """Write the pid to the files.
+
+    A full disk does not stop the daemon, because it is the lock on a pid file, and not its content, that
+    keeps a second daemon out.
+    """
     for pid_file in files:
         try:
             pid_file.write(pid)
@@ -274,12 +296,18 @@ def run_daemon(
     hold_checkers_pid: Callable[[], None],
     starter: Starter | None = None,
 ) -> int:
-    reset_signals(keep=upgrade.IGNORED_SIGNALS)  # until their handlers are set
+    """Set up the process, and run the event loop. If the daemon ends for an upgrade, execute the new program.
+
+    `hold_checkers_pid` is a callback that creates the checkers' pid file.
+    """
+    # After an upgrade these signals are ignored, and must stay so until the daemon has set its handlers.
+    reset_signals(keep=upgrade.IGNORED_SIGNALS)
     process.allow_core_files(options, log.event)
     process.raise_descriptor_limit(log.event)
     late_imports.make_cache_directories()
     own = process.OwnProcess(options, log.event)
     own.apply(ready.settings)
+    # `first_steps` may have forked a process for VRRP, which waits. Let it go on, or end it if unneeded.
     if ready.config is not None and ready.config.vrrp_instances:
         forked.confirm(options.namespace or ready.settings.net_namespace or "")
     else:
@@ -290,7 +318,9 @@ def run_daemon(
             status = runner.run(run_until_stopped(options, ready, files, process_settings))
         if status == upgrade.EXIT_UPGRADE:
             log.info("Restarting into the new version")
-            own.apply(GlobalDefs())  # the new program takes what it inherits for the host's settings
+            # Undo the configured process settings. The new program would take what it inherits for the
+            # host's own settings, and return to those when a keyword is removed.
+            own.apply(GlobalDefs())
             upgrade.become()
     except Exception as error:  # a daemon in the background has no stderr
         log.internal_error("the daemon", error)
@@ -306,8 +336,10 @@ async def run_until_stopped(
         from keepalive_py.daemon.realserver import RealServer  # imports an HTTP server, which takes a while
 
         return await RealServer(options, ready, ServiceNotifier.take_over()).run()
-    gc.disable()  # until the end of the start, which freezes the modules
-    from keepalive_py.daemon.runtime import DaemonRuntime  # while the VRRP process imports its own
+    # No automatic collection until the start has ended. The imported modules are frozen below.
+    gc.disable()
+    # Imported only now, so that it runs in parallel with the imports of the VRRP process.
+    from keepalive_py.daemon.runtime import DaemonRuntime
 
     gc.collect()
     gc.freeze()

@@ -1,4 +1,8 @@
-"""The check before an upgrade: the steps of a start that can fail, with its options, without its effects."""
+"""The check before an upgrade in place: would this program start where the running daemon is?
+
+The daemon runs the new program with its own options and `--config-test` (see `daemon.is_upgrade_check`). That
+leads here, where the steps of a start that can fail are rehearsed without their effects.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,10 @@ from keepalive_py.sessions.replication import component as replication
 from keepalive_py.system import upgrade
 from keepalive_py.vrrp import supervisor
 
-EXIT_REFUSED: Final = 2  # every release takes this as a refusal, and logs the last line of the output
-# All that a daemon imports, in any of its processes.
+# The calling daemon may be of any release. Each takes this status as a refusal, and logs the last line of the
+# output, so the reason is printed as one line.
+EXIT_REFUSED: Final = 2
+# Everything that a daemon imports in any of its processes. Importing it detects a partial installation.
 MODULES: Final = (runtime.__name__, *assembly.LIBRARIES, supervisor.MODULE, replication.WORKER)
 
 
@@ -48,6 +54,7 @@ def rehearse(options: Options) -> None:
     namespace = options.namespace or ready.settings.net_namespace
     if namespace:
         namespaces.enter(namespace)
+    # The daemon that asks manages the table itself, so keepalive-py does not count as a conflict.
     start.refuse_second_manager(start.other_managers(options, ready), but_ours=True)
     asyncio.run(open_dataplane(options, ready.config))
     for module in MODULES:

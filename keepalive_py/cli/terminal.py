@@ -75,6 +75,7 @@ def sparkline(history: Sequence[Mapping[str, Any]]) -> str:
 
 
 def bar(run: Mapping[str, Any], longest: float) -> str:
+    """Return the character of one run. Its `passed` is True, False, or None if the result is unknown."""
     if not run["passed"]:
         return "·" if run["passed"] is None else "×"
     return BARS[round(run["duration_seconds"] / longest * (len(BARS) - 1)) if longest else 0]

@@ -1,4 +1,8 @@
-"""The name and version that both the command line and the log show."""
+"""The name and version that both the command line and the log show.
+
+If the program was started under the name `keepalived`, it imitates keepalived's version, for tools that read
+it. `identity.command_line()` is empty unless that is the case.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +16,7 @@ from keepalive_py.system.identity import COMPATIBLE
 __all__ = ["NAME", "running_on", "title", "version_text"]
 
 NAME = f"Keepalive_py v{__version__}"
+# The build options that --version lists under the name `keepalived`.
 FEATURES = "NFTABLES LVS REGEX VRRP VRRP_AUTH VRRP_VMAC JSON BFD INIT=systemd SYSTEMD_NOTIFY"
 
 

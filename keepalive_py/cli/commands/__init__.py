@@ -34,7 +34,7 @@ class Command:
 
 
 def no_arguments(parser: argparse.ArgumentParser) -> None:
-    """Add none."""
+    """Serve as `Command.arguments` for a command without arguments."""
 
 
 def json_argument(parser: argparse.ArgumentParser) -> None:
@@ -80,8 +80,10 @@ def repeat(show: Callable[[], None], seconds: float | None) -> int:
 
 @contextlib.contextmanager
 def without_gc() -> Iterator[None]:
-    """Disable garbage collection for a command that builds a large table or tree. The search for cycles
-    would take up to half of its time, and it ends soon."""
+    """Disable garbage collection while a command builds a large table or tree.
+
+    The search for cycles would take up to half of the command's time, and the process ends soon anyway.
+    """
     gc.disable()
     try:
         yield

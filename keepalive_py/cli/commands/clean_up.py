@@ -27,6 +27,7 @@ def run(args: argparse.Namespace) -> int:
     from keepalive_py.daemon.clean_up import clean_up  # the other commands need not load the daemon's parts
 
     is_present = os.path.isdir(args.state_directory)
+    # A missing default directory is normal, but a missing one that the user has named is probably a typo.
     if not is_present and args.state_directory != STATE_DIRECTORY:
         raise KeepaliveError(f"{args.state_directory} is not a directory")
     if not is_present:

@@ -13,9 +13,13 @@ from keepalive_py.cli.commands import Command
 from keepalive_py.cli.options import FLAGS, OWN_FLAGS
 from keepalive_py.config.build import language
 
-Words = Mapping[tuple[str, ...], list[str]]  # by command: the words that may follow; by option: its values
+# The candidates for the next word. The key is a command, such as ("config", "check"), or a command and an
+# option, such as ("config", "check", "--format").
+Words = Mapping[tuple[str, ...], list[str]]
 
-FILES = "<files>"  # in the place of words: the value is a path
+# Stands in a list of candidates for an option whose value is a path. The shell then completes file names.
+FILES = "<files>"
+# The part of the script that both shells share. It is a template for `str.format`, hence the double braces.
 WORDS = """\
 # Completion of keepalive-ctl and keepalive-py; made by `keepalive-ctl completion`.
 _keepalive_py_words() {{
@@ -110,6 +114,7 @@ def _commands(
             words += map(str, action.choices or ())
             if action.metavar == "KEYWORD":
                 words += keywords
+    # Subcommands that argparse does not know, such as `checks run` (see `ctl.Parser`).
     for name, below in getattr(parser, "below", {}).items():
         words.append(name)
         yield from _commands(below, (*path, name), keywords)

@@ -48,14 +48,16 @@ Row = dict[str, Any]
 EXIT_STATUS: Final = {"ok": 0, "warning": 1, "critical": 2, "unknown": 3}  # of a monitoring plugin
 COLOURS: Final = {Outcome.OK: "green", Outcome.WARNING: "yellow", Outcome.CRITICAL: "red"}
 MAX_TIMEOUT: Final = 60.0
-WAIT = 3.0  # s for any client
-WAIT_FOR_NAMED = 30.0  # s for the client of --client
-# Problems that the daemon only infers. The doctor leaves them out: it makes the same tests, and also knows
-# what clients get.
+# Seconds to wait for the traffic of any client, and of the client that --client names.
+WAIT = 3.0
+WAIT_FOR_NAMED = 30.0
+# Kinds of problems that the daemon infers from the host's settings alone. The doctor drops the daemon's
+# reports of these, because it makes the same tests and can also weigh them against the clients' traffic.
 WEIGHED_KINDS: Final = frozenset((
     "forwarding_off", "firewall_drops", "no_route", "not_on_link", "address_missing", "address_hidden",
 ))  # fmt: skip
-# For each VRRP problem, the symptoms that it causes in a service's report. Their remedies would mislead.
+# For each VRRP problem, the kinds of problems that it causes in a service's report. These are removed from
+# the report, because their remedies would mislead.
 SYMPTOMS: Final = {
     "vrrp_balancing_loop": (
         "server_lacks_address", "no_answer", "answers_lost", "half_open", "no_return_route", "own_source",
@@ -69,7 +71,8 @@ SYMPTOMS: Final = {
 }  # fmt: skip
 # Problems of a service that explain why its VRRP instance sees a second owner of the address.
 EXPLAINING_AN_OWNER: Final = frozenset(("second_owner", "server_answers_arp", "address_covers_server"))
-MAX_DETAILED: Final = 3  # with more services, those without a problem get one line
+# With more services than this, each service without a problem is printed as one line.
+MAX_DETAILED: Final = 3
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -157,6 +160,7 @@ def run(args: argparse.Namespace) -> int:
                 ],
                 "instances": [
                     {
+                        # The title of such a report is "vrrp_instance NAME".
                         "instance": report.service.partition(" ")[2],
                         "steps": [step.as_json() for step in report.steps()],
                     }
@@ -184,7 +188,8 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
 
     status, daemon_error = daemon_status(args.control)
     daemon = None
-    if daemon_error and not args.file:  # its configuration is not known
+    # A daemon runs but does not answer, so it is not known which files it uses.
+    if daemon_error and not args.file:
         raise KeepaliveError(f"{daemon_error}; name its configuration with -f")
     if status is not None:
         toa = status["client_addresses"]
@@ -206,6 +211,8 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
         config = with_running_members(config, args.control)
     chosen: Sequence[VirtualServer] = ()
     only = None
+    # SERVICE may name a VRRP instance, and then no service is chosen. `only` is the address and port that it
+    # selects among the members of a group.
     if args.service not in config.vrrp_instances:
         chosen, only = select(config, args.service)
     instances = instances_of(config, args.service, chosen) if options.run_vrrp else []
@@ -214,6 +221,7 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
     examination = Examination(files_differ=reading.files_differ)
     with examining(instances, config, loaded.diagnostics, args, options.namespace, examination):
         if chosen:
+            # The network namespace of the IPVS table is the first of these that is set.
             namespaces = (
                 args.namespace,
                 settings.net_namespace_ipvs,
@@ -235,7 +243,10 @@ def examine_node(args: argparse.Namespace) -> tuple[Examination, list[Problem]]:
 def conclude(
     examination: Examination, config: Config, known: Sequence[Problem], args: argparse.Namespace
 ) -> list[Problem]:
-    """Complete the examination, and return those of the daemon's `known` problems that it does not cover."""
+    """Remove symptoms, apply `expected_problem` and add the gaps, all in place.
+
+    Return those of the daemon's problems (`known`) that the examination does not cover.
+    """
     remove_symptoms(examination)
     for report in (*examination.instances, *examination.reports):
         report.expect(config.global_defs.expected_problems)
@@ -264,6 +275,7 @@ def add_gaps(examination: Examination, args: argparse.Namespace) -> None:
     """Add what the examination could not show, so that an unknown state is not reported as ok."""
     reports = examination.reports
     gaps = examination.gaps
+    # The result is clear if a client was seen to be served, or if a cause of failure was found.
     is_explained = any(report.is_seen or first_cause(report.problems()) for report in reports)
     for report in reports:
         if report.is_waiting and not report.has_failed:
@@ -292,6 +304,7 @@ def uncovered_problems(
     for problem in known:
         if problem.kind in covered_kinds or problem.where in examined_instances:
             continue
+        # The added spaces keep a name that ends in port 80 from matching one that ends in 8080.
         names_a_report = any(f"{report.service} " in f"{problem.where} " for report in reports)
         if not args.service or not problem.where or names_a_report:
             uncovered.append(problem)
@@ -299,8 +312,12 @@ def uncovered_problems(
 
 
 def main_cause(problems: Sequence[Problem], instances: Sequence[Report]) -> Problem | None:
-    """Return the problem for the summary. If a prefix on `lo` can explain what looks like a second master,
-    that is the prefix. It stays critical, because a second master is not ruled out."""
+    """Return the problem for the summary line, or None.
+
+    That is normally the first cause. The exception is an apparent second VRRP master: a backup with a whole
+    prefix on `lo` also answers for the virtual address. If that can explain the signs, the prefix is reported
+    instead. It keeps the severity of a second master, which is not ruled out.
+    """
     cause = first_cause(problems)
     if cause is None or cause.kind != "vrrp_second_master":
         return cause
@@ -331,7 +348,11 @@ def examining(
     instances: Sequence[VrrpInstance], config: Config, diagnostics: Sequence[Diagnostic],
     args: argparse.Namespace, namespace: str | None, examination: Examination,
 ) -> Iterator[None]:  # fmt: skip
-    """Capture the VRRP adverts of the instances while the block runs, then add their reports."""
+    """Capture the VRRP adverts of the instances while the `with` block examines the services.
+
+    When the block has ended, add the reports and gaps of the instances to `examination`. So the block must
+    have stored its own reports and gaps by then.
+    """
     from keepalive_py.diagnosis.instances import InstanceDoctor
 
     def read_rows() -> dict[str, Row] | None:
@@ -354,13 +375,16 @@ def examining(
         return
     with contextlib.closing(doctor):
         yield
+        # A backup takes over after about three intervals without an advert, so listen at least that long.
         for_adverts = min(3 * max(instance.advert_interval for instance in instances), MAX_TIMEOUT)
         wait = args.wait or max(WAIT_FOR_NAMED if args.client else WAIT, for_adverts)
         examination.instances = run_in(
             vrrp_namespace, lambda: doctor.examine(diagnostics, read_problems, wait, args.client)
         )
     examination.gaps += doctor.gaps
-    balancing = {str(server) for server in doctor.balancing}  # they have the address, or would not balance
+    # These DR servers have sent a connection back to this node, so they balance the virtual address
+    # themselves. Then they must have that address, which disproves the finding that they lack it.
+    balancing = {str(server) for server in doctor.balancing}
 
     def is_disproved(finding: Finding) -> bool:
         problem = finding.problem
@@ -373,10 +397,15 @@ def examining(
 
 
 def daemon_status(path: str, resource: str = "/v1/status") -> tuple[Row | None, str]:
-    """Return the status, or None. The text says why a daemon that is there gave none."""
+    """Return a resource of the daemon, and an error text.
+
+    The result is (reply, "") on success, (None, "") if no daemon runs, and (None, why) if one runs but has
+    not answered.
+    """
     try:
         return Client(path).get(resource), ""
     except (NotAnswered, RequestRejected) as error:
+        # `Client` raises NotAnswered while it handles the socket's error, so that error is its `__context__`.
         is_absent = isinstance(error.__context__, FileNotFoundError | ConnectionRefusedError)
         return None, "" if is_absent else f"cannot ask the daemon: {error}"
 
@@ -386,6 +415,7 @@ def with_running_members(config: Config, control: str) -> Config:
     reply = daemon_status(control, "/v1/servers")[0] or {"servers": []}
     members: dict[tuple[str, str], list[Member]] = {}
     for row in reply["servers"]:
+        # A server with a `departure` is no longer listed by its source.
         if not row.get("departure"):
             endpoint = Endpoint(parse_address(row["address"]), row["port"])
             member = Member(endpoint, row["configured_weight"], row.get("backup", False))
@@ -399,6 +429,7 @@ def source_of(args: argparse.Namespace, status: Row | None) -> Options:
         return Options(
             config_file=args.file or DEFAULT_CONFIG, extra_file=args.extra_file, config_id=args.config_id
         )
+    # An older daemon does not send its options, only its files, of which the first is the main file.
     source = status["config_source"] or {"config_file": next(iter(status["config_files"]), None)}
     given = {name: getattr(args, name, None) or value for name, value in source.items()}
     return replace(
@@ -472,11 +503,13 @@ def examine_real_server(args: argparse.Namespace) -> list[Report]:
 
 
 def role_of_arguments(args: argparse.Namespace) -> Role:
+    """Describe this host as a real server by the command line alone, for --method."""
     from keepalive_py.diagnosis.real_server import Role
 
     wanted = parse_name(args.service or "")
     if wanted.address is None or wanted.port is None or not 0 <= wanted.port <= 0xFFFF:
         raise KeepaliveError("--method needs the service as ADDRESS:PORT, such as 192.0.2.10:80")
+    # The server's own address is not known, so use the wildcard address of the family.
     any_address = Endpoint(ip_address(bytes(len(wanted.address.packed))), wanted.port)
     return Role(
         virtual=Endpoint(wanted.address, wanted.port),
@@ -488,7 +521,7 @@ def role_of_arguments(args: argparse.Namespace) -> Role:
 
 
 def sent_kind(blocks: Sequence[Toa], virtual: Endpoint) -> int:
-    """Return the number of the TCP option that the nodes insert for a service, or 0."""
+    """Return the kind (number) of the TCP option in which the nodes send the client's address, or 0."""
     for block in blocks:
         if block.insert is not None:
             of_ipv6 = block.insert.option_kind_ipv6 if virtual.address.version == 6 else 0
@@ -497,6 +530,7 @@ def sent_kind(blocks: Sequence[Toa], virtual: Endpoint) -> int:
 
 
 def kinds_of_program() -> frozenset[int]:
+    """Return the kinds of TCP options that our eBPF program on this host reads the client's address from."""
     from keepalive_py.client_address.ebpf.reader import program_kinds
 
     try:
@@ -506,6 +540,7 @@ def kinds_of_program() -> frozenset[int]:
 
 
 def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
+    """Return what reads client addresses on this host, for these modules or the default `toa`."""
     from keepalive_py.client_address.flavours import wanted
     from keepalive_py.client_address.loaded_modules import LoadedByUs
     from keepalive_py.client_address.state import inspect
@@ -520,6 +555,7 @@ def toa_readers(modules: Sequence[ToaModule]) -> list[str]:
 
 
 def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> str:
+    """Return the summary for an examination without problems, with the steps that could not be tested."""
     steps = (step for report in (*instances, *reports) for step in report.steps())
     skipped = dict.fromkeys(step.step.value for step in steps if step.outcome is Outcome.UNTESTED)
     counts = []
@@ -534,6 +570,7 @@ def all_clear(reports: Sequence[Report], instances: Sequence[Report] = ()) -> st
 def lines(examination: Examination, others: Sequence[Problem], paint: Colorizer) -> Iterator[str]:
     reports = (*examination.instances, *examination.reports)
     for report in reports:
+        # Instances and services are counted separately against MAX_DETAILED.
         alike = examination.instances if report.service.startswith("vrrp_instance ") else examination.reports
         if len(alike) > MAX_DETAILED and not report.problems():
             yield f"{report.service}: {all_clear([report]).replace(' in 1 service', '')}"

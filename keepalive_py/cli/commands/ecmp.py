@@ -18,6 +18,7 @@ MAX_FLOWS = 1_000_000
 
 
 def hop(text: str) -> NextHop:
+    """Parse `NAME` or `NAME*WEIGHT`."""
     name, _, weight = text.partition("*")
     if not name or (weight and not (weight.isdigit() and 1 <= int(weight) <= 256)):
         raise argparse.ArgumentTypeError(f"`{text}` is not NAME or NAME*WEIGHT, with a weight of 1 to 256")
@@ -119,6 +120,7 @@ def explain(args: argparse.Namespace) -> None:
 
 
 def own_seed() -> int:
+    """Return this host's seed of the ECMP hash, in case it is the router. 0 means a random key, or none."""
     try:
         return int(SEED_FILE.read_text())
     except (OSError, ValueError):
@@ -126,6 +128,7 @@ def own_seed() -> int:
 
 
 def simulate(args: argparse.Namespace, after: list[NextHop]) -> None:
+    """Print each node's share of sample flows, and how many flows move if the next hops become `after`."""
     sample = flows(parse_address(EXAMPLE), 443, args.flows)
     seed = args.seed or 1  # the shares do not depend on it
     print_shares("now", shares(chooser(args.method, args.hops, seed=seed), sample))

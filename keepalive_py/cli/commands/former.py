@@ -34,12 +34,14 @@ def plan_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def plan(args: argparse.Namespace) -> int:
+    """Run `config plan`, which is now `keepalive-py --dry-run`."""
     from keepalive_py.cli.dry_run import dry_run
 
     return dry_run(replace(options_of(args, args.file), dataplane=args.dataplane))
 
 
 def status_tree(args: argparse.Namespace) -> int:
+    """Run `status --tree`: the summary, and then each service with its servers."""
     client = Client(args.control)
 
     def show() -> None:
@@ -68,6 +70,7 @@ def tree_lines(service: dict[str, Any], paint: Colorizer) -> Iterator[str]:
 
 
 def address(text: str) -> str:
+    """Parse a virtual address. ALL stands for the whole node."""
     return text if text == ALL else str(parse_address(text))
 
 
@@ -84,6 +87,7 @@ def drain_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def drain(args: argparse.Namespace) -> int:
+    """Run `announcer drain`. If no daemon runs, save the drains for its next start."""
     names = args.vips or [ALL]
     owner, client = find_daemon(args)
     if client is None:
@@ -96,6 +100,7 @@ def drain(args: argparse.Namespace) -> int:
         return 0
     deadline = time.monotonic() + args.wait
     for name in names:
+        # The arguments of today's `drain`. With `json`, `wait_drained` prints no progress.
         quietly = argparse.Namespace(server=None, json=True, **target(name))
         if overrides.wait_drained(client, quietly, max(0.0, deadline - time.monotonic())):
             return 1
@@ -115,11 +120,16 @@ def undrain(args: argparse.Namespace) -> int:
 
 
 def target(name: str) -> dict[str, Any]:
+    """Return the parameters of /v1/overrides that select a virtual address, or with ALL the node."""
     return {"node": True, "vip": None} if name == ALL else {"node": None, "vip": name}
 
 
 def find_daemon(args: argparse.Namespace) -> tuple[Owner, Client | None]:
-    """Return the daemon whose announcer has the directory, and a client if it runs."""
+    """Return the daemon that last used the announcer's state directory, and a client, or None if it is down.
+
+    The former commands were given only that directory. A file in it names the daemon's control socket and its
+    own state directory; without that file, --control is used.
+    """
     directory = StateDirectory(args.state_directory, print_warning, read_only=True)
     owner = owner_of(directory) or Owner(args.control, "")
     if not owner.control:
@@ -135,7 +145,10 @@ def find_daemon(args: argparse.Namespace) -> tuple[Owner, Client | None]:
 
 
 async def change_saved(owner: Owner, directory: str, names: list[str], new: Drain | None) -> int:
-    """Change the drains that the next start finds."""
+    """Change the saved drains, which the daemon reads at its next start. Return the exit status.
+
+    `new` is the drain for each of `names`, or None to end their drains. No names means all saved drains.
+    """
     drains = Drains(StateDirectory(owner.state_directory, print_warning))
     await drains.load(directory)
     for name in names or list(drains.current):

@@ -18,6 +18,7 @@ from keepalive_py.net import AUTO, DPVS, IPVS, NFTABLES
 
 MAX_SERVICES = 10_000
 
+# What `lab up` prints: the parts of the cluster with their namespaces, and commands to try.
 UP = """\
 client                                       lab-client
 switch1, switch2, with ECMP                  lab-switch1, lab-switch2
@@ -131,6 +132,8 @@ def check_accept_arguments(args: argparse.Namespace) -> None:
         raise KeepaliveError("give both --stop-dpvs and --start-dpvs")
     if not 1 <= args.services <= MAX_SERVICES:
         raise KeepaliveError(f"--services takes 1 to {MAX_SERVICES}")
+    # The keepalived that the test starts would run in this process's systemd unit. The takeover could take
+    # that unit for keepalived's own, and disable it.
     if args.keepalived:
         unit = unit_of(os.getpid())
         if unit:

@@ -1,4 +1,8 @@
-"""`keepalive-ctl local-addresses`: the used ports of the local addresses of FULLNAT."""
+"""`keepalive-ctl local-addresses`: the used ports of the local addresses of FULLNAT.
+
+With FULLNAT, a node connects to real servers from its local addresses. Each connection to one real server
+needs its own port of such an address, so the busiest server shows how near the address is to its limit.
+"""
 
 from __future__ import annotations
 

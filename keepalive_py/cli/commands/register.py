@@ -1,4 +1,8 @@
-"""`keepalive-ctl register`: add a real server to a pool of a cluster while the command runs."""
+"""`keepalive-ctl register`: add a real server to a pool of a cluster while the command runs.
+
+The command runs on the real server, and talks to etcd, not to a daemon. It keeps a key with a lease alive, so
+the server leaves the pool when the command ends or its host fails.
+"""
 
 from __future__ import annotations
 
@@ -58,6 +62,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def pool(text: str) -> str:
+    """Validate the name of a pool, or of a cluster, which follows the same rule."""
     if not NAME.fullmatch(text):
         raise argparse.ArgumentTypeError(f"`{text}` is not a valid name: use letters, digits and . _ -")
     return text
@@ -91,7 +96,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def check_access(block: Cluster) -> None:
-    """Raises KeepaliveError."""
+    """Raise KeepaliveError if the credentials for etcd are incomplete, or would be sent unsafely."""
     if bool(block.user) != bool(block.password_file):
         raise KeepaliveError("--user and --password-file belong together")
     if any("@" in url for url in block.endpoints):
@@ -102,7 +107,10 @@ def check_access(block: Cluster) -> None:
 
 
 async def register(block: Cluster, name: str, weight: int, seconds: int, *, removes: bool = False) -> None:
-    """Keep the key until SIGTERM or SIGINT. Raises KeepaliveError if etcd does not answer at the start."""
+    """Keep the key `name` in etcd, with a lease of `seconds`, until SIGTERM or SIGINT.
+
+    With `removes`, only delete the key. Raises KeepaliveError if etcd does not answer at the start.
+    """
     stopped = asyncio.Event()
     gateway = Gateway(block)
     registrant = Registrant(EtcdClient(gateway, f"{PREFIX}{block.name}/"), block, name, weight, seconds)

@@ -32,21 +32,27 @@ from keepalive_py.sessions.model import Filter, ServiceRange, Session
 
 READ_INTERVAL: Final = 0.1  # s; many reports at once cost less than each alone
 STOP_TIME: Final = 5.0  # s for the reports that are queued at the end
-NAMES_TIMEOUT: Final = 0.5  # s for which the log waits for the daemon
-URGENT_TIMEOUT: Final = 3.0  # s, at the start and for new services, whose lines need the answer
-OVERVIEW_TIMEOUT: Final = 5.0  # s, once the daemon has answered
-# The pause between two polls for a reload is this many times the duration of the last, up to MAX_PAUSE.
+# Timeouts of the requests to the daemon, during which no lines are printed.
+NAMES_TIMEOUT: Final = 0.5  # s for the routine poll that detects a reload
+URGENT_TIMEOUT: Final = 3.0  # s for the poll at the start and for new services, whose lines need the names
+OVERVIEW_TIMEOUT: Final = 5.0  # s for reading the names, after the daemon has answered the poll
+# The pause after a poll is this factor times the poll's duration, up to MAX_PAUSE. So a busy daemon is asked
+# less often: a poll of 2 ms is repeated after 0.2 s.
 PAUSE: Final = 100
 MAX_PAUSE: Final = 1.0  # s
-SHARED_TIME: Final = 5.0  # s for which an older daemon may repeat an overview from before a reload
-FAILURE_PAUSE: Final = 10  # times the duration of a request that has failed
+# Seconds for which an older daemon may answer with a cached overview from before a reload. So the names are
+# read a second time, this long after a change.
+SHARED_TIME: Final = 5.0
+# The factor in place of PAUSE after a request has failed.
+FAILURE_PAUSE: Final = 10
 MAX_FAILURE_PAUSE: Final = 10.0  # s
 
 
 class ServiceNames:
     """A cache of the daemon's names for its services, refreshed after reloads. The log works without them.
 
-    `selection` is the name or group that --service gives. `selected` has its addresses, and is refreshed too.
+    `selection` is the name or group that --service gives, or "". `selected` has the address ranges of that
+    selection, and is refreshed with the names.
     """
 
     def __init__(self, control: str, selection: str = "", selected: Iterable[ServiceRange] = ()) -> None:
@@ -55,9 +61,10 @@ class ServiceNames:
         self._selection = selection
         self._ranges: list[tuple[ServiceRange, str]] = []
         self._look_up = lru_cache(maxsize=1 << 16)(self._search)
-        self._version: tuple[object, object] | None = None  # of the configuration that they are from
-        self._due = 0.0
-        self._read_again_at = math.inf
+        # Identifies the configuration from which the names were read: (applied_at, reloading).
+        self._version: tuple[object, object] | None = None
+        self._due = 0.0  # the monotonic time of the next poll
+        self._read_again_at = math.inf  # see SHARED_TIME
 
     def refresh(self, *, is_urgent: bool = True) -> None:
         """Read the names again if the daemon runs another configuration, or in any case with `is_urgent`."""
@@ -84,7 +91,8 @@ class ServiceNames:
         self._look_up.cache_clear()
         if self._selection:
             chosen = _named_ranges(client.get("/v1/overview", service=self._selection)["overview"])
-            # The connections of an address that was removed still end.
+            # Keep the addresses that a reload has removed in the selection: their open connections will still
+            # end, and belong in the log.
             removed = set(self.selected) - {addresses for addresses, _ in present}
             self.selected = (*(addresses for addresses, _ in chosen), *removed)
 
@@ -92,13 +100,15 @@ class ServiceNames:
         return self._look_up(session.protocol, session.virtual, session.virtual_port)
 
     def _search(self, protocol: int, virtual: bytes, port: int) -> str:
+        # `has` needs a session, but looks only at its protocol, virtual address and port.
         session = Session(protocol, b"", 0, virtual, port, b"", 0, b"", 0, "", 0)
         return next((name for addresses, name in self._ranges if addresses.has(session)), "")
 
 
 def _named_ranges(services: Iterable[dict[str, Any]]) -> Iterator[tuple[ServiceRange, str]]:
     for service in services:
-        with contextlib.suppress(KeepaliveError):  # connections do not show a firewall mark
+        # Skip services with a firewall mark: a connection does not show its mark, so it cannot be named.
+        with contextlib.suppress(KeepaliveError):
             for addresses in ranges_of(service):
                 yield addresses, service.get("service_name") or ""
 
@@ -158,6 +168,7 @@ def follow(args: argparse.Namespace, wanted: Filter) -> int:
     wanted = wanted._replace(state=_ending(args.state))
     is_by_name = isinstance(args.service, str) and parse_name(args.service).address is None
     names = ServiceNames(args.control, args.service if is_by_name else "", wanted.ranges or ())
+    # The number of connections still to print; None for no limit.
     left = args.limit
     with contextlib.closing(_start(args.namespace)) as follower, _catching_signals() as signals:
         names.refresh()
@@ -182,7 +193,11 @@ def follow(args: argparse.Namespace, wanted: Filter) -> int:
 
 
 def _read_batches(follower: Follower, signals: Sequence[int]) -> Iterator[Batch]:
-    """Yield what the kernel reports until a signal has come, and then what it still holds."""
+    """Yield the kernel's reports until a signal has come, and then drain its queue for up to STOP_TIME.
+
+    `signals` is the list that `_catching_signals` fills. If reports remain in the end, the last batch is
+    marked as overflowed, so that the log shows a gap.
+    """
     while not signals:
         if not follower.is_behind:
             time.sleep(READ_INTERVAL)
@@ -216,7 +231,10 @@ def _ending(state: str | None) -> str | None:
 
 @contextlib.contextmanager
 def _catching_signals() -> Iterator[list[int]]:
-    """Yield the signals that have come, so that Ctrl-C and systemd end the log after its last lines."""
+    """Yield a list to which SIGINT and SIGTERM are appended when they arrive, instead of ending the process.
+
+    So the log can still write its last lines after Ctrl-C, or when systemd stops it.
+    """
     caught: list[int] = []
     numbers = (signal.SIGINT, signal.SIGTERM)
     before = [

@@ -15,7 +15,11 @@ from keepalive_py.sessions.model import ServiceRange
 
 
 def find_ranges(text: str, control: str) -> tuple[ServiceRange, ...]:
-    """Raises KeepaliveError."""
+    """Return the address ranges that `text` selects. Raises KeepaliveError.
+
+    An address is parsed here, and port 0 stands for any port. For other names, the daemon at the socket
+    `control` is asked.
+    """
     wanted = parse_name(text)
     if wanted.address is not None:
         address = wanted.address.packed
@@ -27,9 +31,11 @@ def find_ranges(text: str, control: str) -> tuple[ServiceRange, ...]:
 
 
 def ranges_of(service: Mapping[str, Any]) -> Iterator[ServiceRange]:
-    """Yield the addresses of a row of /v1/overview, as `snapshot.location` writes them.
+    """Yield the address ranges of a service, given its row of /v1/overview.
 
-    Raises KeepaliveError."""
+    A group lists its members as "ADDRESS PORT", "FIRST-LAST PORT" or "fwmark N" (see `snapshot.location`).
+    Raises KeepaliveError for a service with a firewall mark.
+    """
     members = [f"{service['address']} {service['port']}"] if "address" in service else service.get("members")
     if members is None or any(member.startswith("fwmark ") for member in members):
         raise KeepaliveError(

@@ -40,7 +40,7 @@ from keepalive_py.sessions.model import (
     show_end,
 )
 
-PATIENCE = 1.0  # s
+PATIENCE = 1.0  # s of reading after which SLOW_LISTING is printed
 SLOW_LISTING = (
     "This will take long: the kernel needs seconds to list 50,000 connections of IPVS, and minutes for "
     "200,000. `keepalive-ctl table` shows their numbers at once."
@@ -53,7 +53,7 @@ HEADING = COLUMNS % ("Proto", "Client", "Service", "Local", "Server", "State", "
 ROWS_PER_WRITE = 1000  # rows of one write
 DEFAULT_ROWS = 20  # rows of a live view without --limit
 SUMMARY_PERIOD = 10.0  # s
-MAX_SUMMARY_PERIOD = 3600.0  # s; each duration of a period is kept
+MAX_SUMMARY_PERIOD = 3600.0  # s; limits the memory, since a summary stores each connection's duration
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -112,7 +112,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def _service(text: str) -> End | str:
-    """Return the text if it is more than an address and a port. `filter_of` looks it up."""
+    """Parse --service as an address and port. Return other text unchanged, for `filter_of` to look up."""
     try:
         return parse_end(text)
     except ValueError:
@@ -121,7 +121,8 @@ def _service(text: str) -> End | str:
 
 def _end(text: str) -> End:
     try:
-        return parse_end(re.sub(r"\]:(tcp|udp|sctp|none):", "]:", text))  # as the log spells a server
+        # Also accept the daemon's log spelling of a server, such as [10.0.0.1]:tcp:80.
+        return parse_end(re.sub(r"\]:(tcp|udp|sctp|none):", "]:", text))
     except ValueError as error:
         raise argparse.ArgumentTypeError(
             f"{error}: expected ADDRESS, ADDRESS:PORT, [V6]:PORT or :PORT"
@@ -169,12 +170,14 @@ def run(args: argparse.Namespace) -> int:
 
 
 def read(args: argparse.Namespace) -> Iterator[Session]:
+    """Return the kernel's sessions that match the filter options."""
     if args.namespace is None:
         return filter_of(args).select(kernel.read(_with_note_if_slow))
     # This import takes longer than reading a hundred thousand sessions.
     from keepalive_py.kernel.namespaces import run_in
 
     wanted = filter_of(args)
+    # The reading is lazy, so `list` has to complete it while still inside the namespace.
     return iter(run_in(args.namespace, lambda: list(wanted.select(kernel.read(_with_note_if_slow)))))
 
 
@@ -216,6 +219,7 @@ def _with_former_names(session: Session) -> str:
     """
     text = as_json(session)
     for former, present in aliases.SESSION.names.items():
+        # This works because the object is flat, and a renamed field is not the last one and has no comma.
         value = text.partition(f'"{present}": ')[2].partition(",")[0]
         text = f'{text[:-1]}, "{former}": {value}}}'
     return text

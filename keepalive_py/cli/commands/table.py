@@ -98,6 +98,7 @@ def method(destination: Destination) -> str:
 
 
 def destination_line(destination: Destination, counters: Counters, has_open: bool = True) -> str:
+    """Format a real server. `has_open` is false if the dataplane does not count open connections."""
     active, inactive = (
         (counters.active_connections, counters.inactive_connections) if has_open else ("-", "-")
     )
@@ -119,6 +120,7 @@ def counters_of(known: ServiceCounters | None, destination: Destination) -> Coun
 def entry_as_json(entry: ServiceEntry, counters: AllCounters) -> dict[str, object]:
     service = entry.service
     known = counters.get(entry.service.key)
+    # If the dataplane does not count open connections, report these counters as null, not as 0.
     kinds = () if is_counted(known) else ("active", "inactive", "persistent")
     unknown = {f"{kind}_connections": None for kind in kinds}
     return {

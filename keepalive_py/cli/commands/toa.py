@@ -148,6 +148,7 @@ def _configured(args: argparse.Namespace) -> tuple[ToaModule, ...]:
 
 
 def _with_arguments(args: argparse.Namespace, module: ToaModule) -> ToaModule:
+    """Return the module with the settings of the command line. Not every command has all these options."""
     changes: dict[str, object] = {}
     if args.flavour:
         changes["flavour"] = args.flavour
@@ -162,6 +163,7 @@ def _with_arguments(args: argparse.Namespace, module: ToaModule) -> ToaModule:
 
 
 def loaded_by_us(args: argparse.Namespace) -> LoadedByUs:
+    """Return the record of the modules that keepalive-py has loaded since this boot."""
     return LoadedByUs(StateDirectory(args.state_directory, print_error), boot_id())
 
 
@@ -209,7 +211,11 @@ def unload(args: argparse.Namespace) -> int:
 
 
 def test(args: argparse.Namespace) -> int:
-    """Return 1 if a module does not work, 2 if one could not be tested."""
+    """Run `toa verify`.
+
+    Return 1 if a required module does not work, unless no module at all could be tested. Otherwise return 2
+    if any module could not be tested, and else 0.
+    """
     ours = loaded_by_us(args)
     states = [run_test(wanted(module), ours) for module in modules_of(args)]
     _show(args, states, _verify_lines)
@@ -220,6 +226,7 @@ def test(args: argparse.Namespace) -> int:
 
 
 def run_test(module: Wanted, ours: LoadedByUs) -> ModuleState:
+    """Test a module with handshakes in a new network namespace. Return its state as it is after the test."""
     state = inspect(module, ours)
     results = verify(state.wanted.layouts, run_in_new, loaded=state.loaded is not None)
     return dataclasses.replace(inspect(module, ours), results=tuple(results))
@@ -230,6 +237,7 @@ def _is_untested(state: ModuleState) -> bool:
 
 
 def stats(args: argparse.Namespace) -> int:
+    """Return 1 if no module has counters."""
     states = [inspect(wanted(module), loaded_by_us(args)) for module in modules_of(args)]
     _show(args, states, _counter_lines)
     return EXIT_OK if any(state.counters for state in states) else EXIT_FAILED

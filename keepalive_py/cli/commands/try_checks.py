@@ -34,6 +34,7 @@ from keepalive_py.python_checks.workers import Workers
 EXIT_FAILED = 1
 EXIT_UNKNOWN = 2
 MAX_PER_ADDRESS = 4  # checks at a time; a burst could overflow the listen queue of a healthy server
+# The result of FILE_CHECK and BFD_CHECK, which have no probe that could run once.
 NEEDS_DAEMON = Unknown(Reason.LOCAL_ERROR, "only the daemon follows files and BFD sessions")
 
 Row = dict[str, Any]
@@ -59,6 +60,7 @@ def run(args: argparse.Namespace) -> int:
     if not any(rs.checks for vs in config.virtual_servers for rs in vs.real_servers):
         print(f"keepalive-ctl: {args.file} has no check of a real server {args.server}", file=sys.stderr)
         return EXIT_UNKNOWN
+    # Print log lines as plain text to stderr, so that stdout has only the results.
     structlog.configure(
         processors=[lambda logger, level, fields: str(fields["event"])],
         logger_factory=lambda *_: structlog.PrintLogger(sys.stderr),
@@ -75,6 +77,7 @@ def run(args: argparse.Namespace) -> int:
 
 
 def credentials_of(ready: LoadedConfig) -> ScriptCredentials | None:
+    """Return the accounts as which scripts run. Only root can change the user, so others get None."""
     return ScriptCredentials(ready.policy) if os.geteuid() == 0 else None
 
 
@@ -94,7 +97,10 @@ def select(config: Config, server: str | None, service: str | None) -> Config:
 
 
 def possible_members(pool: DnsPool, server: str) -> list[Member]:
-    """Return the named server as a member of the pool. For SRV the name has to have the port."""
+    """Return the named server as the pool's only member, or nothing if the pool could not list it.
+
+    A pool of SRV records has no port of its own, so `server` must include the port.
+    """
     wanted = parse_name(server)
     port = pool.port or wanted.port
     if wanted.address is None or not port or not pool.allows(wanted.address):
@@ -103,8 +109,9 @@ def possible_members(pool: DnsPool, server: str) -> list[Member]:
 
 
 def as_caller(rs: RealServer) -> RealServer:
-    """Return the server with its functions set to run as the caller, unless that is root: only root can
-    change the user.
+    """Return the server with its Python checks set to run as the calling user.
+
+    For root, the configured user stays, because only root can change the user.
     """
     if os.geteuid() == 0:
         return rs
@@ -117,6 +124,7 @@ def as_caller(rs: RealServer) -> RealServer:
 
 
 async def try_checks(config: Config, credentials: ScriptCredentials | None) -> list[Row]:
+    """Run each check once, and return a row for each. Servers run in parallel, a server's checks in turn."""
     engine = Engine(
         registry=REGISTRY, on_error=lambda *_: None, resolve=credentials or (lambda script: None), share=False
     )
@@ -163,10 +171,18 @@ def row_of(
 
 
 async def run_once(engine: Engine, check: CheckConfig) -> tuple[Verdict, float]:
-    """Return the verdict after all parts of a check, such as its urls, and their seconds."""
+    """Run a check once. Return its verdict and its duration in seconds.
+
+    A check with several parts, such as URLs, reports a `partial` pass for each part but the last. It is run
+    until it gives any other verdict, and the durations are added.
+    """
     results: asyncio.Queue[tuple[Verdict, float]] = asyncio.Queue()
 
     def report(verdict: Verdict, started: float, ended: float) -> float:
+        """Take a result from the engine, and return the delay until the next part.
+
+        The engine calls this only from the event loop, so `subscription` is assigned by then.
+        """
         results.put_nowait((verdict, ended - started))
         if not (isinstance(verdict, Passed) and verdict.partial):
             engine.remove(subscription)

@@ -42,6 +42,7 @@ def number(text: str) -> int:
     return int(text)
 
 
+# The options for BGP attributes. Each has the form of its value, for the help, and the parser of the value.
 ATTRIBUTES: dict[str, tuple[str, Callable[[str], RouteAttributes]]] = {
     "community": ("AS:N", lambda text: RouteAttributes(communities=(parse_community(text),))),
     "large-community": (
@@ -125,6 +126,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     if args.prepend_to and args.daemon != "exabgp":
         raise KeepaliveError(f"--prepend-to works only with exabgp: give {args.daemon} an export policy")
+    # The attributes by address. Those under None apply to all routes.
     attributes: dict[Address | None, RouteAttributes] = {}
     for address, value in args.attributes:
         attributes[address] = attributes.get(address, RouteAttributes()).merged(value)
@@ -147,7 +149,11 @@ def run(args: argparse.Namespace) -> int:
 
 
 async def run_until_closed(feed: RouteFeed) -> None:
-    """Run the feed; as a child, until the routing daemon closes its input."""
+    """Run the feed, and wake it at each change of the kernel's interfaces.
+
+    A feed that runs as a child of the routing daemon (`is_child`) gets that daemon's replies on standard
+    input, and ends when the daemon closes it. Any other feed runs until the process is stopped.
+    """
     changed = asyncio.Event()
     closed = asyncio.Event()
     listener = Listener()
@@ -171,6 +177,7 @@ async def run_until_closed(feed: RouteFeed) -> None:
     done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:
         task.cancel()
+    # Raise the feed's exception, if it has failed.
     for task in done:
         task.result()
 

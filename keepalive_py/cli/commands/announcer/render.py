@@ -76,7 +76,10 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def has_two_switches(block: BgpAnnouncer) -> bool:
-    """Tell whether the peers are more than one switch, which may have one peer for each address family."""
+    """Tell whether the BGP peers belong to more than one switch.
+
+    One switch can be two peers, for IPv4 and IPv6. So there are several only if an IP version occurs twice.
+    """
     versions = [peer.address.version for peer in block.peers]
     return len(versions) > len(set(versions))
 
@@ -102,6 +105,7 @@ def run(args: argparse.Namespace) -> int:
             tuple(args.servers),
         )
     write_document(render(loaded.config, block, args.daemon, switch, args.routing_template))
+    # The rest prints notes about cases in which the rendered file is not enough. Each text says why.
     if loaded.config.local_address_groups and not loaded.config.virtual_servers:
         print(NO_SERVICES, file=sys.stderr)
     local = expected_local_routes(loaded.config)
@@ -112,6 +116,7 @@ def run(args: argparse.Namespace) -> int:
             print(NOT_DIRECT.format(address=peer.address), file=sys.stderr)
     if switch is None and args.daemon == "frr":
         for address in configured_addresses(loaded.config):
+            # The local address is announced as a host route of its own, not within a larger prefix.
             if ip_network(address) in local.own:
                 print(HOST_ROUTE.format(address=address), file=sys.stderr)
     return 0

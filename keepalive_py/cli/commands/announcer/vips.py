@@ -66,8 +66,11 @@ def is_restarted(unit: str) -> bool:
 
 
 def withdraw(args: argparse.Namespace) -> int:
-    """Withdraw addresses and local routes, unless a program still balances their traffic: systemd also calls
-    this after a start that was refused because of a running daemon."""
+    """Withdraw the addresses and local routes that a daemon has left behind.
+
+    Nothing is withdrawn while a program still balances this node's traffic. That case occurs because systemd
+    also runs this command when a second daemon has refused to start beside a running one.
+    """
     if args.after_crash and os.environ.get("SERVICE_RESULT", "success") == "success":
         return 0  # the daemon stopped in order and applied on_stop
     if args.unless_restarted and is_restarted(args.unless_restarted):
@@ -76,6 +79,7 @@ def withdraw(args: argparse.Namespace) -> int:
     if managers := find_managers():
         print(f"{managers[0]} balances the traffic of this node: its addresses stay")
         return 0
+    # `took_answers`: the node still announced local routes, by which the real servers' replies reach it.
     outcome, took_answers = withdraw_left(args.state_directory)
     if took_answers:
         print("local routes withdrawn")
@@ -110,6 +114,7 @@ def status(args: argparse.Namespace) -> int:
 def lines(state: dict[str, Any]) -> Iterator[str]:
     if not state.get("running"):
         yield "The daemon does not run; this is its last state."
+    # An empty list of peers means "none" only if the announcer knows what the routing daemon exports.
     no_export = "-" if state.get("knows_exports", True) else "not verified"
     yield f"{'VIP':<40} {'State':<13} {'Exported to':<24} Reason"
     for name, vip in state.get("vips", {}).items():

@@ -60,6 +60,11 @@ def file_arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def options_of(arguments: argparse.Namespace, file: str) -> Options:
+    """Return the daemon's options with which a command reads `file`.
+
+    Several commands use this, and not all have every argument. If a command has --installed-includes and it
+    is not given, the file's directory stands for /etc/keepalived (see `cli.reading`).
+    """
     register_stdin(file)
     template, values = (getattr(arguments, name, None) for name in ("template", "values"))
     if values and not template:
@@ -111,7 +116,8 @@ def format_arguments(parser: argparse.ArgumentParser) -> None:
 def check(arguments: argparse.Namespace) -> int:
     """Return the highest exit status that `keepalived -t` has on a node, but 5 if the file does not exist."""
     options = options_of(arguments, arguments.file)
-    # The unit of a template starts only if this command passes, and a node balances without its tokens.
+    # With a template, the systemd unit starts the daemon only if this command passes. A node can balance
+    # without its API tokens, so a mistake in the tokens file must not prevent that start.
     nodes = read_nodes(options, tokens_only_warn=bool(options.template))
     status = max(node.exit_status for node in nodes.values())
     diagnostics = list(merged({name: node.diagnostics for name, node in nodes.items()}))
@@ -175,7 +181,8 @@ def compare(arguments: argparse.Namespace) -> int:
     print_changes(changes, as_json=arguments.json)
     if changes:
         return 1
-    # They may be equal only because the addition is invalid.
+    # An invalid line is ignored, so a file with a new error can mean the same as the old file. That must not
+    # be reported as "no difference".
     has_new_errors = any(error_texts(after) - error_texts(before) for before, after in pairs.values())
     return 2 if has_new_errors else 0
 

@@ -1,4 +1,8 @@
-"""`keepalive-ctl config add-server`, `remove-server`, `add-service`, `remove-service`, `set` and `unset`."""
+"""`keepalive-ctl config add-server`, `remove-server`, `add-service`, `remove-service`, `set` and `unset`.
+
+This file has only the arguments and the output. The edits are made by the package `cli.editing`. The side
+file is a second configuration file, for the keywords that keepalived does not know.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ KEYWORD_HELP = "keyword, or its path through inner blocks, such as HTTP_GET/url/
 
 
 def common_arguments(parser: argparse.ArgumentParser, *shown: str) -> None:
+    """Add the arguments of all editing commands. `shown` are the examples for the help."""
     add = parser.add_argument
     add(
         "-f",
@@ -133,16 +138,21 @@ def unset_arguments(parser: argparse.ArgumentParser) -> None:
 def editing(
     operation: Callable[[Node, argparse.Namespace], None], unchanged: str = "nothing to change"
 ) -> Callable[[argparse.Namespace], int]:
-    """Return a command that applies an operation, and saves or previews the result."""
+    """Return a command that applies `operation` to the files, and saves or previews the result.
+
+    `unchanged` is printed if the files had the change already.
+    """
 
     @without_gc()
     def run(args: argparse.Namespace) -> int:
         if args.file == "-" or is_pipe(args.file):
             raise EditError("a pipe cannot be edited: name the file with -f")
+        # A file with the suffix of a template is one, also without -t.
         if args.file.endswith(SUFFIXES):
             args.template = args.template or args.file
         session = Session(options_of(args, args.file), extensions_in_main=args.extensions_in_main)
         session.apply(lambda node: operation(node, args))
+        # This also validates the result, so an invalid edit is refused with --preview too.
         changes = session.changes()
         diff = session.diff() if args.preview or args.json else ""
         written = () if args.preview else session.save()

@@ -26,6 +26,7 @@ from keepalive_py.config.tools.reference import row
 from keepalive_py.daemon.reload.loading import read, read_with_places
 from keepalive_py.daemon.status.selection import is_service
 
+# How the titles of blocks that define real servers begin.
 SERVER = ("real_server ", "backup_real_server ", "dns_pool ")
 
 
@@ -44,6 +45,8 @@ def explain_arguments(parser: argparse.ArgumentParser) -> None:
 def explain(args: argparse.Namespace) -> int:
     """Return 1 if there is no such virtual or real server, 2 if the configuration is invalid."""
     options = options_of(args, args.file)
+    # `written` has the lines that set each value. `locate` maps a position in a rendered text to its
+    # template.
     loaded, written, locate = read_with_places(options)
     print_diagnostics(skipped_nodes(options, loaded), sys.stderr)
     if loaded.config is None:
@@ -82,7 +85,11 @@ def unknown(title: str, name: str, known: list[str], shown: list[str]) -> int:
 
 
 def names(vs: VirtualServer) -> tuple[str, ...]:
-    """Return the names to suggest: with keyword and protocol, without them, ADDRESS:PORT, and its own."""
+    """Return the spellings of a service among which a misspelt name is looked up.
+
+    For example: `virtual_server 192.0.2.1:80 TCP`, the same without the keyword, the same without the
+    protocol too, the address with the port, and the value of its keyword `name`.
+    """
     whole = service_name(vs)
     head = whole.removeprefix("virtual_server ")
     bare = head if vs.fwmark is not None else head.rpartition(" ")[0]
@@ -125,6 +132,7 @@ def lines(settings: list[Setting], locate: Callable[[Span], Span]) -> Iterator[s
 
 
 def origin(setting: Setting, locate: Callable[[Span], Span]) -> str:
+    """Say where a value comes from: its line, with the block it is inherited from (`giver`), or a default."""
     if setting.where is None:
         return setting.origin
     where = locate(setting.where)
@@ -176,6 +184,7 @@ def find_blocks(grammar: Grammar, name: str) -> Iterator[tuple[str, Keyword]]:
     declaration = grammar.find(name)
     if declaration is not None:
         yield grammar.title, declaration
+    # A block with aliases is listed under each of its names, but should be searched once.
     distinct_blocks = {id(block): block for block in grammar.blocks.values()}
     for inner in distinct_blocks.values():
         yield from find_blocks(inner, name)

@@ -37,6 +37,7 @@ def run(args: argparse.Namespace) -> int:
     """Return 1 if --check found a file in another layout, 2 if a file cannot be read."""
     if args.flat:
         return max(print_flat(args, file) for file in args.files)
+    # Each mode is a function of the file's name, its text and its formatted text, and returns an exit status.
     handle: Callable[[str, str, str], int]
     if args.check:
         handle = report_change

@@ -1,4 +1,9 @@
-"""`keepalive-ctl config lint` and `config import`."""
+"""`keepalive-ctl config lint` and `config import`.
+
+`lint` finds settings that are valid but probably wrong. `import` prints a configuration for the services in
+the kernel's table, or in the output of `ipvsadm -Sn`. The second half of this file converts a table to the
+classes from which `table_import` writes that text: `Found` is a service, and `Real` a real server.
+"""
 
 from __future__ import annotations
 
@@ -102,6 +107,7 @@ async def _read(namespace: str | None) -> Table:
         await dataplane.close()
 
 
+# The words of the configuration language for the flags and checksum modes of the table.
 FLAGS = {
     SchedulerFlag.ONE_PACKET: "ops",
     SchedulerFlag.SCHED1: "flag-1",
@@ -139,6 +145,7 @@ def _found(entry: ServiceEntry) -> Found:
     )
     if key.endpoint is not None:
         return imported
+    # A firewall mark has no address from which its family would follow, so the family is written out.
     return replace(imported, family="inet6" if key.family is Family.INET6 else "inet")
 
 

@@ -44,10 +44,12 @@ def run(args: argparse.Namespace) -> int:
         raise KeepaliveError("-t TEMPLATE is missing; --list shows the available ones")
     template = find_template(args.template)
     values = args.values and find_template(args.values)
+    # Render in a child process with limited time and memory, as the daemon does.
     result = render_limited(template, values, args.node)
     if result.error is not None:
         print_diagnostics([*result.warnings, result.error], sys.stderr)
         return 1
+    # The warning about an empty value becomes an error here, so that no text is printed.
     diagnostics = list(map(refuse_empty_value, result.warnings))
     if any(diagnostic.severity is Severity.ERROR for diagnostic in diagnostics):
         print_diagnostics(diagnostics, sys.stderr)

@@ -1,4 +1,8 @@
-"""`keepalive-ctl config validate`: tell whether a reload would accept a file that is not installed yet."""
+"""`keepalive-ctl config validate`: tell whether a reload would accept a file that is not installed yet.
+
+The new text is called the candidate, and stands in for one of the configuration's files. If a daemon runs, it
+previews a reload with the candidate. Otherwise this process makes the same checks itself.
+"""
 
 from __future__ import annotations
 
@@ -49,20 +53,25 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(args: argparse.Namespace) -> int:
     """Return the exit status of `reload`."""
     text = encode_text(read_input(args.file))
+    # An empty path stands for the usual target: the values, else the template, else the main file.
     candidate = Candidate(os.path.abspath(args.target) if args.target else "", text)
     if args.no_daemon or not is_listening(args.control):
         preview = preview_without_daemon(candidate, args)
     else:
+        # The text reaches the daemon in a private file beside its socket, which the token names.
         with candidate.offered(args.control) as token:
             preview = Client(args.control).get("/v1/config/preview", candidate=token)
+    # If no include reads the path of --as, the candidate was not tested at all.
     if args.target and not preview["refused"] and not any(map(candidate.replaces, preview["files"])):
         raise KeepaliveError(f"the configuration does not read {args.target}: correct --as, or include it")
     return print_preview(preview, args, sys.stderr)
 
 
 def is_listening(path: str) -> bool:
-    """Tell whether a daemon has the socket. One that is busy, or denies this user access, counts too, because
-    its answer may differ from an evaluation without it.
+    """Tell whether a daemon listens at the socket.
+
+    A daemon that is busy, or denies this user access, counts too. The command then fails rather than giving a
+    verdict without the daemon, which could differ from the daemon's own.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
         try:
@@ -73,17 +82,21 @@ def is_listening(path: str) -> bool:
 
 
 def preview_without_daemon(candidate: Candidate, args: argparse.Namespace) -> Json:
-    """Evaluate the reload here, with the installed files as the running configuration.
+    """Evaluate the reload in this process, with the installed files as the running configuration.
 
-    If there are none, each setting that the new file would lose counts as a new loss.
+    A reload is refused for a new loss: a setting that is ignored because of an error, and was not before. If
+    there are no installed files to compare with, every loss counts as new.
     """
     installed = DEFAULT_CONFIG if os.path.exists(DEFAULT_CONFIG) else ""
     candidate_path = candidate.path or os.path.abspath(args.file)
+    # Without -f and without an installed configuration, the candidate itself is the main file.
     options = options_of(args, args.use_file or installed or candidate_path)
     options = replace(options, strict=args.strict, max_removals=args.max_removals)
+    # With -t but without -v, the candidate has the values, unless --as makes it the template.
     if options.template and not options.values and not candidate.replaces(options.template):
         options = replace(options, values=candidate_path)
     candidate.path = candidate.path or usual_target(options)
+    # If FILE is the target itself, the earlier text is gone, and there is nothing to compare with.
     running = None if candidate.replaces(args.file) else load(options)
     basis = "comparing with the installed files" if running and running.config else "each loss counts as new"
     print(f"without a daemon: {basis}", file=sys.stderr)

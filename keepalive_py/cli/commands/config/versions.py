@@ -3,6 +3,8 @@
 The daemon saves each configuration that it has applied as a numbered generation. These commands show the
 running one, list and print the saved ones, and return to one of them. `reload` and `config validate` share
 the functions that print a refusal or a preview.
+
+In this file, `config` is the daemon's reply to /v1/config: the status of the configuration, not its text.
 """
 
 from __future__ import annotations
@@ -54,6 +56,7 @@ def print_status(config: Json, args: argparse.Namespace) -> int:
 
 
 def exit_status(config: Json) -> int:
+    """Return the exit status for a status reply. Only the reply to a reload or rollback has `finished`."""
     if config["pending_confirmation"]:
         return EXIT_PENDING
     refused = config["refused"] or config["instead_of_files"] or not config.get("finished", True)
@@ -61,7 +64,11 @@ def exit_status(config: Json) -> int:
 
 
 def wait_finished(client: Client, config: Json) -> Json:
-    """Wait for a reload that took longer than the daemon delays its response."""
+    """Poll until a reload has ended, and return the last status.
+
+    The daemon waits only a limited time before it answers a reload. If the reload takes longer, the reply has
+    `finished` set to false.
+    """
     while not config.get("finished", True) and config.get("reloading"):
         time.sleep(POLL_INTERVAL)
         config = client.get("/v1/config")
@@ -100,7 +107,10 @@ def refusal_lines(config: Json) -> Iterator[str]:
 
 
 def hold_lines(config: Json) -> Iterator[str]:
-    """Describe the files that are on hold, which a restart would not apply."""
+    """Describe the files that are on hold: they are damaged, or were undone or rolled back.
+
+    A restart does not apply such files.
+    """
     causes = {}
     for hold in config.get("holds", ()):
         causes[", ".join(hold["files"])] = hold["cause"].replace("_", " ")
@@ -109,7 +119,11 @@ def hold_lines(config: Json) -> Iterator[str]:
 
 
 def reason_lines(summary: str, reasons: Sequence[str]) -> list[str]:
-    """Give each of several reasons a line. The summary has only the first ones, or says something else."""
+    """Return the lines that explain a refusal.
+
+    If `summary` is an abridged list of several reasons, each reason gets a line instead. A summary that does
+    not quote the first reason says something else, and is kept.
+    """
     if len(reasons) > 1 and reasons[0] in summary:
         return [f"{len(reasons)} reasons:", *(f"- {reason}" for reason in reasons)]
     return [summary]
@@ -123,6 +137,10 @@ def print_warnings(reply: Json) -> None:
 
 
 def print_preview(preview: Json, args: argparse.Namespace, refusals: TextIO | None = None) -> int:
+    """Print what a reload would do, and return the exit status that the reload would have.
+
+    `refusals` is the stream for a refusal and its hint; by default, standard output.
+    """
     if args.json:
         print_json(preview)
     else:
@@ -210,6 +228,10 @@ def show(client: Client, args: argparse.Namespace) -> int:
 
 
 def texts_of(client: Client, args: argparse.Namespace) -> Json | None:
+    """Return a generation with its files, from the daemon or from --state-directory.
+
+    The result is None if that directory lacks the generation; the daemon rejects the request instead.
+    """
     if args.state_directory is None:
         reply: Json = client.get(f"/v1/config/history/{args.generation}")
         return reply

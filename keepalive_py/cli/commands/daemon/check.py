@@ -49,6 +49,7 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 def why(client: Client, args: argparse.Namespace) -> int:
     servers = client.get("/v1/servers", server=args.server, service=args.service)["servers"]
+    # The argument names no real server, so try it as the name of a service.
     if not servers and not args.service:
         servers = client.get("/v1/servers", service=args.server)["servers"]
     if args.json:
@@ -119,6 +120,7 @@ def check_lines(check: Row, paint: Colorizer) -> Iterator[str]:
     title = f"{check['kind']} {check['label']}".strip()
     yield f"{state} {title}: {check_result(check['last'])}{ago}"
     if history:
+        # `passed` is None for a run whose result is unknown, which is not a failure.
         failed = sum(run["passed"] is False for run in history)
         duration = format_milliseconds(check["duration_seconds"])
         yield f"     history {sparkline(history)}  {failed} of {len(history)} failed, last took {duration}"

@@ -1,4 +1,11 @@
-"""`keepalive-ctl cluster status`, `may-stop` and `forget`: all nodes, as this one sees them."""
+"""`keepalive-ctl cluster status`, `may-stop` and `forget`: all nodes, as this one sees them.
+
+The nodes can share one configuration file, which is published in etcd as numbered versions. In a node's row,
+`version` is the release of its program, and the fields `version_...` concern that shared file:
+
+- `version_running`: the version that the node runs; 0 for none yet, and None if it does not take part.
+- `version_differs`: whether the node's text differs from that version; None if that is not known.
+"""
 
 from __future__ import annotations
 
@@ -47,6 +54,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(client: Client, args: argparse.Namespace) -> int:
     """Return 1 if this node belongs to no cluster or cannot follow it; with --check also if a node needs
     attention."""
+    # `show` fills this, so that the last reply decides the exit status.
     reply: dict[str, Any] = {}
 
     def show() -> None:
@@ -73,6 +81,8 @@ def wrapped(note: str) -> str:
 
 def is_in_order(reply: Row) -> bool:
     """Return whether all nodes are known to be present, without a problem, and on the shared version."""
+    # Here and below, a field that an older daemon does not send counts as a problem: it is not known to be
+    # good.
     if reply.get("missing_nodes", True) or reply["node"] not in reply["nodes"]:
         return False
     wanted = wanted_version(reply)
@@ -86,7 +96,11 @@ def is_in_order(reply: Row) -> bool:
 
 
 def wanted_version(reply: Row) -> int | None:
-    """Return the number of the version that all nodes should run; None if there is none."""
+    """Return the number of the version that all nodes should run, or None if there is none.
+
+    That is the newest version. If its rollout has failed, it is the last complete version before it (`good`),
+    or `previous` where an earlier release has not recorded that.
+    """
     newest = reply.get("newest_version")
     if not newest:
         return None
@@ -135,7 +149,8 @@ def configuration_cell(row: Row) -> Cell:
         colour = "yellow"
         text = f"trying version {row['version_on_trial']}"
     elif not shared:
-        text = str(row.get("digest", "-"))  # it includes the settings of each node
+        # Without a shared version, show the digest. It covers the node's own settings, so it can differ.
+        text = str(row.get("digest", "-"))
     elif row.get("version_differs"):
         colour = "red"
         text = f"differs from version {shared}"
@@ -209,11 +224,13 @@ def version_remarks(reply: Row) -> Iterator[str]:
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
-    # "" means that the node may stop, and None that the reply does not say.
+    # `stop_obstacle` is the reason not to stop, "" if the node may stop, and None if the reply lacks it.
+    # Without a cluster, only the status has it. An older daemon has it in neither, and then only the state of
+    # session replication can be tested.
     blocker = client.get("/v1/cluster").get("stop_obstacle")
     if blocker is None:
         status = client.get("/v1/status")
-        blocker = status.get("stop_obstacle")  # an older daemon lacks it
+        blocker = status.get("stop_obstacle")
         replication = status.get("session_replication")
         if blocker is None and replication and not replication["can_stop"]:
             blocker = "no other node has copies of all its connections"

@@ -29,7 +29,8 @@ from keepalive_py.text import decode_text
 Json = dict[str, Any]
 
 POLL_INTERVAL: Final = 0.5  # seconds
-MAX_UNKNOWN_TIME: Final = 60.0  # seconds without etcd, or with nodes that lack a complete version
+# Seconds for which `wait_taken` tolerates that etcd is unreachable, or that nodes lack a complete version.
+MAX_UNKNOWN_TIME: Final = 60.0
 
 
 def put_arguments(parser: argparse.ArgumentParser) -> None:
@@ -71,6 +72,7 @@ def put(client: Client, args: argparse.Namespace) -> int:
         "/v1/cluster/versions",
         version=args.version,
         reason=args.reason,
+        # None leaves a parameter out. An older daemon would reject one that it does not know.
         at_once=args.at_once or None,
         force=args.force or None,
         accept=args.accept or None,
@@ -127,6 +129,11 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
 
     There is no time limit while the rollout makes its normal progress. In any other state, for example
     without etcd, the wait ends after MAX_UNKNOWN_TIME.
+
+    Each poll can end the wait in these ways:
+    - A newer version has replaced this one, as the automatic rollback after a failure does: 1.
+    - The version has failed, and no automatic rollback is to come: 1.
+    - The version is complete, and all nodes run it: 0.
     """
     printed: set[str] = set()
     deadline = time.monotonic() + MAX_UNKNOWN_TIME
@@ -134,9 +141,12 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
         status = client.get("/v1/cluster")
         newest = status.get("newest_version") or version
         if is_rollback(version) and is_rollback(newest) and newest["digest"] == version["digest"]:
-            version = newest  # another operator may have asked for the same undo
+            # Another operator has asked for the same undo. Follow that version instead of reporting a
+            # conflict.
+            version = newest
         if identity_of(newest) != identity_of(version):
             return explain_successor(client, version, newest, quiet=quiet)
+        # Only the nodes that use the shared file.
         nodes = {
             name: node
             for name, node in status.get("nodes", {}).items()
@@ -149,6 +159,8 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
                 for note in nodes[name].get("version_remarks", ()):
                     print(f"  {note}", flush=True)
         printed |= taken
+        # If the version has failed after some nodes took it, a daemon publishes the previous text as a new
+        # version. Keep polling until that appears, so that `explain_successor` can follow it.
         awaits_rollback = is_going_back(newest) and time.monotonic() <= deadline
         if newest["failure"] and is_rollback(newest):
             print_failure("a node cannot go back, and the others do", newest["failure"])
@@ -166,6 +178,7 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
             return 1
         if newest["is_complete"] and taken and taken == nodes.keys():
             return 0
+        # `error` is "" while etcd is reachable. The whole reply is empty if the node has no cluster any more.
         error = status.get("error", "this node has left the cluster")
         if not error and not newest["is_complete"] and not newest["failure"]:
             deadline = time.monotonic() + MAX_UNKNOWN_TIME
@@ -187,6 +200,7 @@ def has_text(path: str, version: Json) -> bool:
 
 
 def is_rollback(version: Json) -> bool:
+    """Tell whether the version was published by an undo or a rollback, not as a new edit."""
     return Version(version["number"], good=version.get("good", 0)).is_rollback
 
 
@@ -217,7 +231,10 @@ def print_failure(headline: str, failure: str) -> None:
 
 
 def explain_successor(client: Client, version: Json, newest: Json, *, quiet: bool) -> int:
-    """Say why there is a newer version, and wait for it if the nodes go back. Return 1."""
+    """Report that `newest` has replaced `version`, and return 1.
+
+    If `version` has failed, `newest` is the rollback, and this waits until the nodes run it.
+    """
     rows = client.get("/v1/cluster/versions")
     failure = next((row["failure"] for row in rows if identity_of(row) == identity_of(version)), "")
     if not failure:
@@ -257,12 +274,14 @@ def diff(client: Client, args: argparse.Namespace) -> int:
     text = text_of(client, number)
     path = status["config_file"]
     content = content_of(path)
+    # The daemon hides the secrets in its text, so hide them here too. `redact` takes texts by file name.
     own = redact({"": decode_text(content)})[""]
     name = "newest version" if number is None else f"version {number}"
     lines = list(difflib.unified_diff(text.splitlines(True), own.splitlines(True), name, path))
     write_document("".join(lines))
     if lines:
         return 1
+    # The visible texts are equal. The digest covers the secrets too, so it shows whether those differ.
     number = newest["number"] if number is None else number
     digests = {row["number"]: row.get("digest") for row in client.get("/v1/cluster/versions")}
     if digests.get(number) and digests[number] != digest_of(content):

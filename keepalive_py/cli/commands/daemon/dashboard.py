@@ -37,6 +37,7 @@ async def serve(control: str, port: int) -> None:
     """Serve the page until Ctrl-C."""
     from keepalive_py.cli.proxy import Proxy  # aiohttp takes a while to import
 
+    # The proxy calls this after a link was used, so `server` is assigned by then.
     def print_new_link(one_time_token: str) -> None:
         print(f"for another browser: {link(server.port, one_time_token)}", flush=True)
 
@@ -55,6 +56,7 @@ async def serve(control: str, port: int) -> None:
 
 
 def link(port: int, one_time_token: str) -> str:
+    """Return the URL of the page. The token is in the fragment, which a browser does not send by itself."""
     return f"http://{HOST}:{port}/#once={one_time_token}"
 
 

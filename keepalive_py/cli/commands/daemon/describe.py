@@ -14,14 +14,17 @@ Row = dict[str, Any]
 
 
 OVERRIDE_STATES = {"drain": "drained", "disable": "disabled", "weight": "weight set"}
-# The colour and the word for each state that the daemon gives a server.
+# The colour and the word for the states that the daemon gives a server. All others are yellow. "kept" is a
+# server that is down but stays in the pool; "suppressed" is one that is out because it flaps.
 STATES = {"up": ("green", "up"), "standby": ("green", "standby"), "suppressed": ("yellow", "damped")}
 STATES |= {state: ("red", state) for state in ("down", "kept", "ejected", "closed")}
+# Why a server in one of these states gets no new connections.
 REASONS = {
     "waiting": "the sorry server is in use",
     "closed": "the access list of its service cannot be installed",
     "leaving": "it has left its source, and its connections go on",
 }
+# For a server that its source, such as DNS, has dropped, and that the daemon retains for now.
 STANDING_IN = "its source does not list it, and it serves until enough listed servers are up"
 
 
@@ -36,6 +39,7 @@ def service_address(service: Row) -> str:
 
 
 def service_state(service: Row) -> tuple[str, str]:
+    """Return the state of a service. The first case that applies decides; the most serious come first."""
     if service["suspended"]:
         return "grey", "suspended"
     if uses_backups(service):
@@ -65,10 +69,16 @@ def service_state(service: Row) -> tuple[str, str]:
 
 
 def uses_backups(service: Row) -> bool:
+    """Tell whether backup servers get connections. `tier` says which servers do: primary, backup or both."""
     return service.get("tier") in ("backup", "both") and bool(service["served"])
 
 
 def server_state(server: Row) -> tuple[str, str]:
+    """Return the state of a server as it is shown, which refines the daemon's state.
+
+    A server that is up shows its override, that it is only retained (its source has dropped it), or its slow
+    start. A drained or disabled server whose checks fail is shown as down.
+    """
     state = state_of(server)
     if state == "up" and server["override"] is not None:
         return "yellow", OVERRIDE_STATES[server["override"]["action"]]
@@ -82,7 +92,10 @@ def server_state(server: Row) -> tuple[str, str]:
 
 
 def state_of(server: Row) -> str:
-    """Return the server's state. A daemon before 0.4 sends only its causes, of which the first decides."""
+    """Return the state that the daemon gives a server.
+
+    A daemon before 0.4 sends no state. It is then derived from the fields below: the first that applies wins.
+    """
     causes = {
         "kept": server["kept_despite_failure"], "down": not server["alive"],
         "suppressed": server["suppressed"], "waiting": server["pool_weight"] is None, "up": True,
@@ -138,6 +151,7 @@ def failed_check(server: Row) -> str:
         if last is not None and last["result"] == "failed":
             return f"{check['kind']} {result_reason(last)}"
         return f"{check['kind']} {recovery_progress(check) or check_result(last)}"
+    # The server is down although none of its checks is.
     return "a check cannot run on this host (alpha)"
 
 

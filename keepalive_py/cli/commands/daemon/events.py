@@ -15,6 +15,8 @@ from keepalive_py.cli.terminal import Colorizer
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.text import as_utf8
 
+# Suffixes of the kinds of events that are printed in green, and in red. Red is tested first, because
+# "not_announced" also ends with "announced".
 GOOD_KINDS = ("_up", "_gained", "_passed", "_restored", "announced", "_deleted", "_refilled", "complete")
 BAD_KINDS = (
     "_down",
@@ -46,6 +48,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 def run(client: Client, args: argparse.Namespace) -> int:
     paint = Colorizer()
+    # The stream continues after this event, so that none is lost or repeated when it is opened again.
     last_id = ""
     latest = client.get("/v1/events", follow="false", kind=args.kind, limit=args.limit)["events"]
     for event in latest:
@@ -60,7 +63,10 @@ def run(client: Client, args: argparse.Namespace) -> int:
 
 
 def explain_none(client: Client, kind: str) -> str:
-    """Suggest a kind that did occur: this one may be misspelt."""
+    """Say that there is no event of this kind.
+
+    In case it is misspelt, suggest a similar kind that did occur.
+    """
     from keepalive_py.control.event_log import MAX_ENTRIES  # imports the model, which takes long
 
     known = {event["kind"] for event in client.get("/v1/events", follow="false", limit=MAX_ENTRIES)["events"]}

@@ -23,6 +23,7 @@ Row = dict[str, Any]
 SERVICE_HEADS = ("Service", "State", "Scheduler", "Forward", "Weight", "Quorum", "Active", "Connections")
 SERVER_HEADS = ("Server", "Service", "State", "Weight", "Active", "Inactive", "Since", "Reason")
 SOURCE_HEADS = (*SERVER_HEADS[:-1], "Source", SERVER_HEADS[-1])  # if any server comes from a pool
+# The columns of --rates, each with its field among the counters.
 RATES = {
     "Connections/s": "connection_rate",
     "Packets in/s": "packet_rate_in",
@@ -78,9 +79,14 @@ def common_arguments(parser: argparse.ArgumentParser) -> None:
 def listing(
     resource: str, heads: Sequence[str], cells: Callable[[Row], Sequence[Cell]]
 ) -> Callable[[Client, argparse.Namespace], int]:
-    """Return a command that prints the rows of a resource."""
+    """Return a command that prints the rows of /v1/`resource` as a table.
+
+    `heads` are the column titles, and `cells` converts one row. With --rates, and for servers that come from
+    a pool, other columns are used.
+    """
 
     def run(client: Client, args: argparse.Namespace) -> int:
+        # The columns that identify a row, which --rates keeps: Server and Service, or only Service.
         names = heads[: 2 if resource == "servers" else 1]
 
         def rate_cells(row: Row) -> Sequence[Cell]:
@@ -119,7 +125,10 @@ def listing(
 def with_names(
     heads: Sequence[str], cells: Callable[[Row], Sequence[Cell]], rows: Sequence[Row]
 ) -> tuple[Sequence[str], list[Sequence[Cell]]]:
-    """Return the heads and cells of a table. If any service has a name, that follows the column Service."""
+    """Return the heads and the cells of a table.
+
+    If any service has a name, add a column Name after Service.
+    """
     lines = [cells(row) for row in rows]
     if not any(row.get("service_name") for row in rows):
         return heads, lines
@@ -168,6 +177,7 @@ def server_cells(row: Row) -> Sequence[Cell]:
 
 
 def is_from_a_pool(row: Row) -> bool:
+    """Tell whether a server comes from a dynamic source, such as DNS, and not from the configuration file."""
     return bool(row.get("source", "file") != "file")
 
 

@@ -30,6 +30,7 @@ from keepalive_py.net import parse_address
 
 POLL_INTERVAL: Final = 0.5  # seconds
 DEFAULT_LOCK_TIMEOUT: Final = 1800.0  # seconds
+# The states in which a virtual address still has a route to this node.
 ANNOUNCED_STATES: Final = ("announced", "last_resort", "draining")
 NOT_VERIFIED: Final = "withdrawn on this node, not verified"
 HEADS: Final = ("Target", "Override", "By", "Ends in", "Servers", "Active", "Inactive", "Reason")
@@ -161,7 +162,7 @@ def target_of(args: argparse.Namespace) -> dict[str, object]:
 
 
 def create(action: str) -> Run:
-    """Return a command that creates an override."""
+    """Return a command that creates an override. `getattr` reads the options that only some commands have."""
 
     def run(client: Client, args: argparse.Namespace) -> int:
         body = {
@@ -185,7 +186,11 @@ def create(action: str) -> Run:
 
 
 def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
-    """Create an override. Repeat that for `timeout` seconds while the other nodes cannot spare this one."""
+    """Create an override, and return the daemon's reply.
+
+    The daemon refuses to drain a node while another is out of service, or too few would remain. Retry after
+    these refusals for up to `timeout` seconds, and print each new reason.
+    """
     deadline = time.monotonic() + timeout
     printed = ""
     while True:
@@ -203,6 +208,10 @@ def post_with_retries(client: Client, body: Row, timeout: float) -> Row:
 
 
 def result_lines(reply: Row) -> Iterator[str]:
+    """Describe the reply to a new override.
+
+    `overrides` are those of servers, `addresses` the other drains.
+    """
     for override in (*reply.get("overrides", ()), *reply.get("addresses", ())):
         everywhere = ""
         if override.get("service") == "":
@@ -243,7 +252,9 @@ def summary(override: Row) -> str:
 def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[str]:
     """Warn that the change applies only to this node, and print the command for the other nodes.
 
-    There is no warning if the operator has asked for a local change. `given` has the command's arguments.
+    `given` has the command's arguments. `peers_not_reached` in the reply names the features, such as VRRP,
+    through which other nodes may get this node's clients. There is no warning for --local and --node, which
+    ask for a local change.
     """
     features = reply.get("peers_not_reached")
     if not features or given["local"] or given.get("node"):
@@ -271,8 +282,11 @@ def reach_lines(reply: Row, command: str, given: Mapping[str, Any]) -> Iterator[
 def wait_drained(
     client: Client, args: argparse.Namespace, timeout: float, created: Sequence[Row] = ()
 ) -> int:
-    """Print what remains whenever it changes. Return 0 when nothing does, 1 after the timeout. `created`
-    are the drains of servers."""
+    """Wait until a drain has taken effect, and print what remains whenever that changes.
+
+    For a server, that is its open connections; `created` are the drains that the command has made. For an
+    address or the node, it is the announcements. Return 0 when nothing remains, and 1 after the timeout.
+    """
     deadline = time.monotonic() + timeout
     printed = ""
     while True:
@@ -317,11 +331,13 @@ def remaining_connections(listing: Row, created: Sequence[Row]) -> tuple[int | N
 def remaining_addresses(listing: Row, drained_vip: str | None) -> tuple[int, str]:
     """Count the addresses that are still announced, or whose route is not known to have gone yet. Raises
     KeepaliveError if the drain has ended."""
+    # The drain of the whole node is listed with the address "".
     vip = str(parse_address(drained_vip)) if drained_vip else ""
     drains = [drain for drain in listing["addresses"] if drain["vip"] == vip]
     if not drains:
         raise KeepaliveError(f"{vip or 'the node'} is no longer drained")
-    exports = drains[0].get("exports", {})  # an older daemon has none
+    # What the routing daemon is known to export for each address. An older daemon does not send this.
+    exports = drains[0].get("exports", {})
     announced = []
     for address, state in drains[0]["states"].items():
         export = exports.get(address, {})
@@ -341,13 +357,15 @@ def undrain(client: Client, args: argparse.Namespace) -> int:
 
 
 def enable(client: Client, args: argparse.Namespace) -> int:
+    """End an override of a server. If it has several, end the one that disables it."""
     query = {**target_of(args), "reason": args.reason}
     try:
         reply = client.delete("/v1/overrides", **query, prefer="disable")
     except RequestRejected as error:
         if error.code != "unknown-parameter":
             raise
-        reply = client.delete("/v1/overrides", **query)  # an older daemon has one override for each target
+        # An older daemon does not know `prefer`. It has only one override for each target, so it needs none.
+        reply = client.delete("/v1/overrides", **query)
     return show_deletion(reply, args)
 
 
@@ -380,6 +398,10 @@ def show_all(client: Client, args: argparse.Namespace) -> int:
 
 
 def cells(override: Row) -> list[Cell]:
+    """Return an override's row of the table.
+
+    It is "covered" if another one for its target takes precedence.
+    """
     left = seconds_left(override)
     numbers = map(override.get, ("servers", "active_connections", "inactive_connections"))
     return [

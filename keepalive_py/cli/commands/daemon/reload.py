@@ -1,7 +1,8 @@
 """`keepalive-ctl reload`: reload the configuration, wait for the result and report it.
 
 With --trial, the daemon watches the node after the reload, and rolls back if clients suffer. After a rollback
-the files are on hold, and --keep-rollback refuses to apply them.
+the files are on hold: the daemon runs a saved configuration in their place. With --keep-rollback, the reload
+fails instead of applying such files.
 """
 
 from __future__ import annotations
@@ -27,6 +28,7 @@ from keepalive_py.cli.commands.config.versions import (
 
 DEFAULT_TRIAL_TIME: Final = 10.0  # seconds, as `settle_time` of a cluster
 MAX_TRIAL_TIME: Final = 3600.0
+# Stands in for the result if the daemon knows of no trial after one was requested.
 NO_TRIAL_RESULT: Final[dict[str, Any]] = {
     "state": "failed",
     "failure": "the daemon has restarted during the trial",
@@ -71,7 +73,7 @@ def trial_time(text: str) -> float:
 
 
 def is_run_by_systemd() -> bool:
-    """Systemd gives this variable to the commands of ExecReload, in any unit (systemd.exec(5))."""
+    """Tell whether this is `systemctl reload`. systemd sets MAINPID for ExecReload (systemd.exec(5))."""
     return "MAINPID" in os.environ
 
 
@@ -84,8 +86,10 @@ def run(client: Client, args: argparse.Namespace) -> int:
     before = client.get("/v1/config")
     if before.get("state") == "on_trial":
         print("a trial runs, and reloads wait for it; `config rollback N` ends it", file=sys.stderr)
+    # `systemctl reload` implies --keep-rollback.
     keep_rollback = args.keep_rollback or is_run_by_systemd()
-    if keep_rollback and "holds" not in before:  # the daemon is of a release up to 0.7.0
+    # A daemon up to 0.7.0 does not know the parameter `keep_rollback`, so make the test here instead.
+    if keep_rollback and "holds" not in before:
         if args.keep_rollback and before.get("state") == "rolled_back" and not args.confirm:
             print(f"keepalive-ctl: a rollback holds the files: {before['instead_of_files']}", file=sys.stderr)
             return EXIT_REFUSED
@@ -99,7 +103,8 @@ def run(client: Client, args: argparse.Namespace) -> int:
     )
     config = wait_finished(client, reply)
     trial = config.get("trial") or NO_TRIAL_RESULT
-    if args.trial is not None and trial["state"] == "passed":  # any refusal is that of a later request
+    # This reload has succeeded. A refusal in the status belongs to a request that came during the trial.
+    if args.trial is not None and trial["state"] == "passed":
         config |= {"refused": None, "pending_confirmation": None}
     status = exit_status(config)
     has_failed_trial = args.trial is not None and trial["state"] != "passed"

@@ -66,6 +66,7 @@ def summary(status: Row, paint: Colorizer) -> Iterator[str]:
         line += paint("yellow", f", {servers['suppressed']} damped")
     yield line
     yield f"table      {', '.join(table_state(status['table'], paint))}"
+    # The daemon lists the fullest resource first.
     if capacity := status.get("capacity"):
         yield f"capacity   {tightest_resource(capacity['resources'][0])}"
     if status["announcer"] is not None:
@@ -128,6 +129,7 @@ def ratio(good: int, total: int, paint: Colorizer) -> str:
 
 
 def table_state(table: Row, paint: Colorizer) -> Iterator[str]:
+    """Describe the dataplane's table. `drift` lists the changes that other programs have made to it."""
     yield str(table["dataplane"])
     if not table["in_sync"]:
         yield paint("yellow", "update in progress")
@@ -166,7 +168,10 @@ def announcer_state(announcer: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
-    """Say who has the copies of this node's connections. Whether it may stop depends on more."""
+    """Say which node (the `buddy`) has the copies of this node's connections, and what goes wrong.
+
+    `can_stop` only says that the copies are complete. `cluster may-stop` tests further conditions.
+    """
     if replication["can_stop"]:
         count = pluralize(replication["connections"], "connection")
         yield paint("green", f"{count} copied to {replication['buddy']}")
@@ -183,6 +188,7 @@ def replication_state(replication: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def overrides(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
+    """List the active overrides. The request is saved if the status counts none."""
     if not (status["overrides"] or status["drains"] or (status["announcer"] or {}).get("drains")):
         return
     reply = client.get("/v1/overrides")
@@ -219,6 +225,7 @@ def problems(client: Client, status: Row, paint: Colorizer) -> Iterator[str]:
 
 
 def truncate(lines: list[str], command: str) -> Iterator[str]:
+    """Yield at most MAX_LINES lines, and then name the `command` that lists all."""
     yield from lines[:MAX_LINES]
     if len(lines) > MAX_LINES:
         yield f"           and {len(lines) - MAX_LINES} more: keepalive-ctl {command}"

@@ -29,6 +29,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def running_version(client: Client) -> tuple[str | None, NotAnswered | None]:
+    """Return the daemon's version and None, or None and the error if no daemon answers."""
     try:
         return client.get("/v1/status").get("version"), None
     except NotAnswered as error:
@@ -36,7 +37,10 @@ def running_version(client: Client) -> tuple[str | None, NotAnswered | None]:
 
 
 def run(client: Client, args: argparse.Namespace) -> int:
-    """Print the installed version also if no daemon answers, which is an error."""
+    """Print both versions.
+
+    If no daemon answers, print the installed one first, and then raise NotAnswered.
+    """
     deadline = time.monotonic() + (args.wait or 0.0)
     daemon, problem = running_version(client)
     while daemon != __version__ and time.monotonic() < deadline:

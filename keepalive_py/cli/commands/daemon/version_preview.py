@@ -1,4 +1,7 @@
-"""What `keepalive-ctl cluster config put` shows of a version, and its question before a removal."""
+"""The preview that `keepalive-ctl cluster config put` prints, and its question before it removes services.
+
+`number` is the version of the shared file to publish again, or None for the file of this node.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,9 @@ def fetch_preview(client: Client, number: int | None) -> Json:
     except RequestRejected as error:
         if error.status != HTTPStatus.NOT_FOUND:
             raise
-        return {}  # the daemon has an earlier release, or the publication will say that it lacks the version
+        # Either the daemon is of an earlier release without previews, or the version does not exist. In the
+        # second case, publishing it will report the error.
+        return {}
 
 
 def preview_lines(preview: Json) -> Iterator[str]:
@@ -39,12 +44,15 @@ def preview_lines(preview: Json) -> Iterator[str]:
 
 
 def ask_before_removals(client: Client, number: int | None, preview: Json) -> bool:
-    """On a terminal, show the preview and ask if a service with clients goes. Return whether it was shown.
-    Raises KeepaliveError unless the answer is yes."""
+    """On a terminal, ask for confirmation if the preview removes a service that has clients.
+
+    Return whether the preview was printed. Raises KeepaliveError unless the answer is yes.
+    """
     if not all(stream is not None and stream.isatty() for stream in (sys.stdin, sys.stdout)):
         return False
     agreed: set[str] = set()
     while _with_clients(preview) - agreed:
+        # This node would refuse its own file, so publishing will fail, and there is nothing to confirm.
         if not number and preview["refused"]:
             break
         print("\n".join(preview_lines(preview)))
@@ -52,7 +60,8 @@ def ask_before_removals(client: Client, number: int | None, preview: Json) -> bo
         if sys.stdin.readline().strip().lower() not in ("y", "yes"):
             raise KeepaliveError("nothing was published")
         agreed |= {row["service"] for row in preview["removed_services"]}
-        preview = fetch_preview(client, number)  # the file may have changed meanwhile
+        # The file may have changed while the user was reading. Ask again if it now removes further services.
+        preview = fetch_preview(client, number)
     return bool(agreed)
 
 

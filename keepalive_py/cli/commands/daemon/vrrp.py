@@ -65,7 +65,8 @@ def problems(reply: Mapping[str, Any]) -> Iterator[str]:
         yield f"This node is {reply['drained']}"
     for row in reply["instances"]:
         for name, fault in (row.get("faults", {}) | row.get("failed_trackers", {})).items():
-            if name != "yield":  # the drain, which is above
+            # The fault "yield" is the node's drain, which was printed once above.
+            if name != "yield":
                 yield f"{row['instance']}: {fault}"
         refused = row.get("refused_advert")
         if refused:
