@@ -42,11 +42,13 @@ __all__ = ["Subject", "run"]
 
 FIRST_WEIGHTS: Final = (1, 3, 2)  # before the reload
 WEIGHTS: Final = (3, 1, 2)  # after it
-REQUESTS: Final = 60  # whole rounds of all weights that are used
-# Each worker of DPVS has its own round, and may stop in the middle of it.
+# A multiple of the sum of every set of weights in use, so that weighted round robin gives exact shares.
+REQUESTS: Final = 60
+# Each worker of DPVS has its own round robin, and may stop in the middle of a round. So send more requests,
+# and allow each server's count to be off by the tolerance.
 DPVS_REQUESTS = 300
 DPVS_TOLERANCE = 20
-TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover
+TAKEOVER_PAUSE: Final = 0.1  # s between two connections during a takeover, or while the doctor runs
 
 
 class LeftOut(Exception):
@@ -54,7 +56,10 @@ class LeftOut(Exception):
 
 
 class Acceptance:
-    """The steps of the test, in the order of `steps`."""
+    """The steps of the test, in the order of `steps`.
+
+    Each builds on the state that the one before has left.
+    """
 
     def __init__(self, node: Node) -> None:
         self.node = node
@@ -82,7 +87,10 @@ class Acceptance:
         }
 
     def count(self, weights: Weights) -> str:
-        """Wait until the table has these weights, then send requests and count the answers."""
+        """Wait until the table has these weights, and require that new connections are shared accordingly.
+
+        Return the counts as a text for the report.
+        """
         self.node.wait_weights(weights)
         is_dpvs = self.node.dataplane == DPVS
         total = DPVS_REQUESTS if is_dpvs else REQUESTS
@@ -100,6 +108,8 @@ class Acceptance:
     def open_connections(self) -> Iterator[None]:
         """Keep a connection to each real server open, and fail if one does not survive the block."""
         with contextlib.ExitStack() as stack:
+            # Each connection with its first answer: the server, and the address and port that the server
+            # sees.
             held: dict[socket.socket, tuple[str, str, int]] = {}
             while {server for server, _, _ in held.values()} != set(SERVERS):
                 require(len(held) < REQUESTS, f"{REQUESTS} connections did not reach every server")
@@ -130,6 +140,7 @@ class Acceptance:
         self.node.wait_weights(FIRST_WEIGHTS)
         self.wait_healthy()
         peer = self.network.request()[1]
+        # A server sees a local address, or the client's own if it has a toa module.
         require(peer in (*LOCAL, CLIENT), f"a real server is called by {peer}, which is no local address")
         return f"from an empty table; {VIP} is announced, and a real server is called by {peer}"
 
@@ -205,6 +216,9 @@ class Acceptance:
         return "; ".join(self.with_module(*module) for module in self.subject.modules)
 
     def with_module(self, file: str, *parameters: str) -> str:
+        """Load a toa or ttm module, and require that the servers then see the client's own address and
+        port.
+        """
         name = Path(file).name.partition(".")[0]
         state = f"--state-directory={self.node.home}/modules"
         self.node.ctl("toa", "load", name, state, f"--file={file}", *(f"--parameter={p}" for p in parameters))
@@ -267,6 +281,7 @@ class Acceptance:
         method = "FNAT" if self.node.is_patched else "NAT"
         service = virtual_server(PORT, WEIGHTS, method, "delay_loop 3\nalpha")
         self.daemon.config.write_text(f"{node.local_addresses(2) if node.is_patched else ''}\n{service}\n")
+        # keepalived does not run our announcer, so add the addresses by hand. Any interface will do.
         node.host.add_addresses(HELD, VIP)
         if node.is_patched:
             node.host.add_addresses(BACK_LINK, *LOCAL[:2])
@@ -300,6 +315,7 @@ class Acceptance:
             yield old
         finally:
             old.stop()
+            # The takeover has started our daemon with keepalived's options, so it has this pid file.
             pid_file = self.node.home / "p.pid"
             with contextlib.suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int(pid_file.read_text()), signal.SIGTERM)

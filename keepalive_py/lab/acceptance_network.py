@@ -2,8 +2,9 @@
 
     client 198.18.0.7 --- .1 node .1 --- 198.18.1.11-13 real servers
 
-The node is a new network namespace where the dataplane allows it. DPVS and a kernel with the FULLNAT patches
-exist once on a machine: then it is the caller's namespace, and `close` removes what was added to it.
+The client and the servers are new network namespaces. So is the node, except with DPVS or a kernel with the
+FULLNAT patches, which exist only once on a machine. The node is then the caller's own namespace, and `close`
+removes what was added to it.
 """
 
 from __future__ import annotations
@@ -28,7 +29,8 @@ VIP: Final = "198.18.2.1"
 # By default, the FULLNAT kernel drops UDP to an address that has a TCP service.
 UDP_VIP: Final = "198.18.2.2"
 VIP_PREFIX: Final = "198.18.2.0/30"
-CHECKER: Final = "198.18.1.2"  # of Linux, beside DPVS
+# With DPVS, BACK belongs to its device. Linux needs an address of its own, from which the health checks come.
+CHECKER: Final = "198.18.1.2"
 SERVERS: Final = ("198.18.1.11", "198.18.1.12", "198.18.1.13")
 LOCAL: Final = ("198.18.1.201", "198.18.1.202", "198.18.1.203")
 # With DPVS, the client also has an address behind a route, and IPv6. RFC 5180 reserves 2001:2::/48.
@@ -36,6 +38,7 @@ FAR_CLIENT: Final = "198.18.3.7"
 CLIENT6: Final = "2001:2::7"
 FRONT6: Final = "2001:2::1"
 VIP6: Final = "2001:2:0:2::1"
+# The lines of the daemon's `dpvs` block that configure the device.
 DPVS_NETWORK: Final = (
     f"address {FRONT}/24\naddress {BACK}/24\naddress {FRONT6}/64\nroute {FAR_CLIENT}/32 via {CLIENT}"
 )
@@ -96,7 +99,8 @@ def _delete(host: Host, name: str) -> None:
 class Network:
     """The three hosts of the test and their links. The methods raise KeepaliveError and OSError.
 
-    With `agent`, all hosts are on `interface`, which leads to the device of DPVS.
+    `is_isolated` gives the node a namespace of its own. With `agent`, all hosts are on `interface`, which
+    leads to the device of DPVS. Call `wire` first, and `close` at the end.
     """
 
     def __init__(self, *, is_isolated: bool, agent: DpvsAgent | None = None, interface: str = "") -> None:
@@ -113,8 +117,12 @@ class Network:
         self._undo.callback(self.servers.call, self._close_sockets)
 
     def wire(self) -> None:
-        """Create the links, addresses and routes, and start the servers. They get no route to the client."""
-        for name in (ANNOUNCED, DRAINING, HELD):  # the daemon would need the module dummy to create them
+        """Create the links, addresses and routes, and start the servers.
+
+        The servers get no route to the client, so only FULLNAT can work.
+        """
+        # Create the announcer's interfaces as veth pairs. The daemon would need the kernel module dummy.
+        for name in (ANNOUNCED, DRAINING, HELD):
             self._connect(name, self.node, f"{name}-e")
         if self._agent is None:
             for name, host, address in ((FRONT_LINK, self.client, FRONT), (BACK_LINK, self.servers, BACK)):
@@ -156,7 +164,9 @@ class Network:
         with open(host.path, "rb") as namespace:
             attributes = {"ifname": name, "link": link, "address": mac, "net_ns_fd": namespace.fileno()}
             self.node.request("link", "add", kind="macvlan", macvlan_mode="bridge", **attributes)
-        self._undo.callback(_delete, host, name)  # the end of its namespace would free the address too late
+        # Delete it explicitly. The kernel removes a namespace asynchronously, too late to free the MAC
+        # address.
+        self._undo.callback(_delete, host, name)
         host.request("link", "set", index=host.index(name), state="up")
 
     def add_gateways(self) -> None:
@@ -165,7 +175,7 @@ class Network:
             raise LabError(f"DPVS does not add {FRONT} and {BACK} to its device")
 
     def _remove_gateways(self) -> None:
-        with contextlib.suppress(KeepaliveError):  # the test has reported it
+        with contextlib.suppress(KeepaliveError):  # a step has already reported that DPVS does not answer
             self.node.run(self._send_gateways("DELETE"))
 
     async def _send_gateways(self, method: str) -> bool:

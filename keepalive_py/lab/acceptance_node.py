@@ -46,8 +46,14 @@ Weights = Sequence[int]  # of SERVERS
 
 @dataclass(frozen=True, kw_only=True)
 class Subject:
-    """What is tested. `modules`: the file and the parameters of each; `stop_dpvs`, `start_dpvs`: commands
-    for a shell."""
+    """What is tested, from the options of `keepalive-ctl lab accept`.
+
+    - `agent`, `interface`: for DPVS, its agent, and an interface of Linux on the same link as its device.
+    - `services`: how many services the step "many services" loads.
+    - `keepalived`: the program to take over from, or "".
+    - `modules`: toa modules to test, each as its file followed by its parameters.
+    - `stop_dpvs`, `start_dpvs`: shell commands for the step that restarts DPVS.
+    """
 
     dataplane: str = AUTO
     agent: DpvsAgent | None = None
@@ -78,8 +84,11 @@ class Node:
         self.dataplane = subject.dataplane
         if self.dataplane == AUTO:
             self.dataplane = IPVS if has_ipvs else NFTABLES
+        # Only a kernel with the FULLNAT patches has this sysctl.
         self.is_patched = has_ipvs and read_sysctl(SENDS_TOA) != ""
-        self.sends_toa = self.is_patched or self.dataplane == DPVS  # without `toa { insert }`
+        # These two dataplanes send the client's address by themselves, without `toa { insert }`. They also
+        # exist only once on a machine, so the node cannot have a namespace of its own.
+        self.sends_toa = self.is_patched or self.dataplane == DPVS
         self.network = Network(
             is_isolated=not self.sends_toa, agent=subject.agent, interface=subject.interface
         )
@@ -92,7 +101,10 @@ class Node:
         return f"the {self.dataplane} dataplane on Linux {os.uname().release}{patches}"
 
     def configure(self, weights: Weights, *, local: int = 2, services: int = 1, more: str = "") -> None:
-        """Write the configuration, with so many local addresses and services, and `more` blocks."""
+        """Write the configuration, without a reload.
+
+        `local` and `services` are the numbers of local addresses and of services. `more` has further blocks.
+        """
         blocks = [
             self.local_addresses(local),
             virtual_server(PORT, weights, "FNAT", QUICK_CHECKS),
@@ -109,6 +121,7 @@ class Node:
         self.daemon.config.write_text("\n".join(blocks) + "\n")
 
     def local_addresses(self, count: int, name: str = "local") -> str:
+        """Return a `local_address_group` block with the first `count` addresses of LOCAL."""
         interface = "" if self.subject.agent else BACK_LINK
         lines = "".join(f"{address} {interface}\n" for address in LOCAL[:count])
         return f"local_address_group {name} {{\n{lines}}}"
@@ -120,7 +133,10 @@ class Node:
         return self.host.output(["env", control, program, *words], limit=COMMAND_LIMIT)
 
     def shell(self, command: str) -> None:
-        """Run a command of the operator. It may leave a daemon behind, so its output is not a pipe."""
+        """Run a shell command that the operator has given. Raises LabError if it fails.
+
+        Its output goes to a file, because a daemon that it starts would keep a pipe open forever.
+        """
         with (self.home / "command.log").open("w+") as log:
             try:
                 status = subprocess.call(
@@ -171,6 +187,7 @@ class Node:
 
 
 def extra_ports(services: int) -> range:
+    """Return the ports of the services beyond the first, if there are `services` in all."""
     return range(FIRST_EXTRA_PORT, FIRST_EXTRA_PORT + services - 1)
 
 
@@ -185,7 +202,11 @@ def virtual_server(
     address: str = VIP,
     group: str = "local",
 ) -> str:
-    """Return a block with one of the first servers for each weight."""
+    """Return a `virtual_server` block. It has as many of SERVERS as there are `weights`.
+
+    `more` has further lines of the service, `check` those of each server, and `group` names the local
+    addresses.
+    """
     local = f"laddr_group_name {group}" if method == "FNAT" else ""
     servers = "".join(
         f"real_server {server} {PORT} {{\nweight {weight}\n{check}}}\n"

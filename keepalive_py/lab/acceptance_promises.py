@@ -1,7 +1,9 @@
 """The steps of the acceptance test for what the manual promises about traffic, on every dataplane.
 
-Each has a row in the table of features in docs/fullnat.md. Where a dataplane cannot keep a promise, its step
-requires the refusal, that this has changed nothing, and that forcing the change does what the refusal says.
+Each step has a row in the table of features in docs/fullnat.md, and returns a line for the report.
+
+Where a dataplane cannot keep a promise, the daemon must refuse the change. The step then requires three
+things: the refusal, that it has changed nothing, and that forcing the change does what the refusal says.
 """
 
 from __future__ import annotations
@@ -41,7 +43,10 @@ def answerer(connection: socket.socket) -> str:
 
 
 class Promises:
-    """The steps. Each adds a service of its own beside the first service, which has these `weights`."""
+    """The steps. Each adds a service of its own on OWN_PORT, which is removed after the step.
+
+    The main service of the acceptance test stays all the time, with these `weights`.
+    """
 
     def __init__(self, node: Node, weights: Weights) -> None:
         self.node = node
@@ -111,7 +116,10 @@ class Promises:
         require(len(answering) == 1 and server not in answering, f"the client reaches {sorted(answering)}")
 
     def hold(self, server: str = "") -> tuple[socket.socket, str]:
-        """Open a connection to that server or to any, until the end of the step."""
+        """Open a connection that stays open until the end of the step. Return it with its server.
+
+        With `server`, open connections until one reaches that server.
+        """
         for _ in range(10 * SAMPLE):
             connection = self._sockets.enter_context(self.network.connect(OWN_PORT))
             reached = ask(connection)[0]
@@ -212,6 +220,7 @@ class Promises:
     def persistence(self) -> str:
         self.serve(PERSISTENT)
         connection, server = self.hold()
+        # Favour the other servers, so that only persistence can keep the client where it is.
         self.serve(PERSISTENT, [1 if address == server else 5 for address in SERVERS])
         require(self.new_connections() == {server}, f"the client has left {server}")
         self.require_answer(connection, server)
@@ -234,6 +243,7 @@ class Promises:
             return self._check_weight_zero(connection, server)
 
     def _check_weight_zero(self, connection: socket.socket, server: str) -> str:
+        """Check what weight 0 does to a persistent client of `server`, which differs for each dataplane."""
         if self.node.dataplane == IPVS:
             self.wait_serving(_all_but(server))
             require(self.new_connections() == {server}, f"the client has left {server}")
@@ -247,6 +257,7 @@ class Promises:
         }[self.node.dataplane]
 
     def fail_persistent(self) -> str:
+        # Test without and with `inhibit_on_failure`. With it, IPVS moves clients only under `lvs_move_flows`.
         moving = "global_defs {\nlvs_move_flows\n}\n" if self.node.dataplane == IPVS else ""
         for head, line in (("", ""), (moving, "inhibit_on_failure")):
             self.reload(
@@ -275,6 +286,7 @@ class Promises:
     def reload_settings(self) -> str:
         self.serve(weights=(100, 1, 1))
         connection, server = self.hold()
+        # Plain round robin ignores the weights, so even a small sample now reaches all servers.
         self.serve("lb_algo rr", (100, 1, 1))
         self.require_serving(SERVERS)
         self.serve(PERSISTENT)

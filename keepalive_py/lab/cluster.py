@@ -34,7 +34,8 @@ from keepalive_py.lab.web_server import WebServer
 from keepalive_py.system import log
 from keepalive_py.system.process import raise_descriptor_limit
 
-OTHER_SWITCH: Final = 0  # among the numbers of nodes that are next hops of a switch
+# Next hops are given as numbers of nodes. This number stands for the other switch.
+OTHER_SWITCH: Final = 0
 
 CONFIG: Final = """
 bgp_announcer {{
@@ -109,6 +110,8 @@ virtual_server {vip} {port} {{
 }}
 """
 
+# Lines for the field `forwarding` of SERVICE. SERVICES completes them: "6" selects the group `local6`, and a
+# method follows `lb_kind`. Each service is (address, protocol, port, forwarding).
 FULLNAT: Final = "lb_algo rr\n    lb_kind FNAT\n    laddr_group_name local"
 HASHING: Final = "lb_algo mh\n    mh-port\n    mh-fallback\n    inhibit_on_failure\n    lb_kind"
 SERVICES: Final = (
@@ -134,6 +137,9 @@ class Cluster:
     `kind` names the routing daemon, `bfd` is the BFD interval in milliseconds, and `make` creates the daemon
     of a node. Raises LabError if the cluster cannot be built. The methods `wait_...` raise it after their
     time limit.
+
+    The constructor builds the network and writes the configurations. Then call `start`, and `close` at the
+    end.
     """
 
     def __init__(
@@ -192,6 +198,7 @@ class Cluster:
     def _create_switch(self, j: int, switch: Namespace) -> None:
         home = self.directory / f"switch{j}"
         home.mkdir(exist_ok=True)
+        # Render from node 1's configuration, and add the other nodes and the other switch (3 - j) as peers.
         other_nodes = tuple(ip_address(f"10.{j}.{i}.2") for i in self.numbers[1:])
         peers = Switch(switch.name, other_nodes, (ip_address(f"10.10.0.{3 - j}"),))
         text = rendered(self.daemons[1].config.read_text(), self.kind, peers)
@@ -247,10 +254,11 @@ class Cluster:
         return str(self.status(i).get("uplinks", {}).get(name, {}).get("state", ""))
 
     def _tails(self) -> str:
+        """Return the end of each daemon's log, for an error message."""
         return "\n\n".join(f"node{i}:\n{daemon.tail()}" for i, daemon in self.daemons.items())
 
     def next_hops(self, j: int) -> set[int]:
-        """Return the nodes to which switch j sends, and OTHER_SWITCH."""
+        """Return the numbers of the nodes to which switch j routes VIP, with OTHER_SWITCH for that switch."""
         # Node i is 10.j.i.2, and the other switch is 10.10.0.x: the third byte identifies the next hop.
         return {int(gateway.split(".")[2]) for gateway in self.route_watches[j].gateways(VIP)}
 
@@ -274,7 +282,7 @@ class Cluster:
         equal(partial(self.uplink_state, i, name), state, within=within, what=f"uplink {name} of node{i}")
 
     def wait_copied(self, *numbers: int) -> None:
-        """Wait until each of these nodes (none: all) has copies of its connections on another one."""
+        """Wait until these nodes, by default all, have replicated their connections to another node."""
         for i in numbers or self.numbers:
             eventually(
                 lambda daemon=self.daemons[i]: daemon.status()["session_replication"]["can_stop"],  # type: ignore[misc]

@@ -1,8 +1,10 @@
 """A lab that stays up: a server process that owns the cluster and takes commands over a socket.
 
-A client sends one word, `run` or `down`, and gets text for the terminal; the last line is the exit status.
-The server ends its child processes. The names of the namespaces remain if it is killed, so that the next
-lab can find and remove what is left.
+A client sends one word, `run` or `down`. The answer to `run` is text for the terminal, and then a line with
+the exit status.
+
+When the server ends normally, it ends its child processes and removes the names of its namespaces. If it is
+killed, the names remain, and the next lab uses them to find and remove what is left.
 """
 
 from __future__ import annotations
@@ -174,6 +176,7 @@ def send_command(command: str, output: TextIO = sys.stdout) -> int:
         connection.connect(str(socket_path()))
         with connection.makefile("rw", encoding="utf-8") as stream:
             print(command, file=stream, flush=True)
+            # Print each line only when the next has come, because the last one is the exit status.
             last_line: str | None = None
             for line in stream:
                 if last_line is not None:
@@ -183,7 +186,10 @@ def send_command(command: str, output: TextIO = sys.stdout) -> int:
 
 
 def end() -> None:
-    """Take down the running lab, or what is left of one. Raises KeepaliveError, OSError."""
+    """Take down the running lab, or what is left of one. Raises KeepaliveError, OSError.
+
+    Taking the lock is what removes the leftovers, so its block is empty.
+    """
     if is_up():
         send_command("down")
         eventually(lambda: not HOME.exists(), within=60, what="the end of the lab")

@@ -39,7 +39,11 @@ class Child(Protocol):
 
 
 class Daemon:
-    """A daemon in the foreground, with its files in one directory."""
+    """A daemon in the foreground, with its configuration, log and pid files in one directory.
+
+    This class uses only keepalived's options, so it can run either program. Set `program`, write the file
+    `config`, and call `start`.
+    """
 
     program = ""
 
@@ -53,6 +57,7 @@ class Daemon:
         self.log.touch()
 
     def command(self) -> list[str]:
+        # -p, -c, -r and -b name the pid files of the main process, the checkers, VRRP and BFD.
         pids = [f"-{letter}{self.directory}/{letter}.pid" for letter in "pcrb"]
         return [self.program, "-n", "-l", "-D", "-f", str(self.config), *pids, *self.options]
 
@@ -61,8 +66,11 @@ class Daemon:
             self.child = self._spawn(log.fileno())
 
     def _spawn(self, log: int) -> Child:
-        """Start the daemon in a process group of its own. One second after a reload, keepalived sends
-        SIGKILL to the group of each old script: its own group, if the script got no processor time yet."""
+        """Start the daemon in a process group of its own, so that it cannot kill the lab.
+
+        One second after a reload, keepalived sends SIGKILL to the process group of each old script. A script
+        that has not run yet is still in keepalived's own group, so that whole group is killed.
+        """
         null = subprocess.DEVNULL
         return self.namespace.call(
             subprocess.Popen, self.command(), stdin=null, stdout=log, stderr=log, process_group=0
@@ -145,7 +153,10 @@ class KeepalivePy(Daemon):
         return [*super().command(), "--control", str(self.control)]
 
     def drain(self) -> None:
-        """Drain the node. A request takes less time than the start of keepalive-ctl. Raises LabError."""
+        """Drain the node.
+
+        Raises LabError. This uses the API, because starting keepalive-ctl would take longer.
+        """
         self._request("POST", "/v1/overrides", '{"action": "drain", "node": true}')
 
     def undrain(self) -> None:
@@ -168,6 +179,7 @@ class KeepalivePy(Daemon):
 
     def _request(self, method: str, resource: str, body: str = "") -> str:
         connection = http.client.HTTPConnection("localhost")
+        # With its `sock` set, the connection uses this Unix socket and does not connect to localhost.
         with socket.socket(socket.AF_UNIX) as connection.sock:
             connection.sock.settimeout(LIMIT)
             connection.sock.connect(str(self.control))

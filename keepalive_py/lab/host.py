@@ -1,4 +1,7 @@
-"""Namespaces that are wired by netlink alone: they need no program, and work in a user namespace."""
+"""Network namespaces that are configured by netlink alone.
+
+Unlike `Namespace.ip`, this needs no external program, and it works in a user namespace.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +15,14 @@ from keepalive_py.kernel.links import Rtnetlink, iproute
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.lab.namespace import Namespace
 
-IFA_F_NODAD: Final = 0x02
+IFA_F_NODAD: Final = 0x02  # no duplicate address detection, so that an IPv6 address is usable at once
 
 
 class Host(Namespace):
     """A namespace that is configured through pyroute2. The methods raise KernelError and OSError."""
 
     def inside(self, work: Callable[[], Any]) -> Any:
-        """Run a function that may block, in a thread of its own."""
+        """Run a blocking function in this namespace, in another thread than that of its event loop."""
         return run_in(str(self.path), work)
 
     def request(self, subject: str, verb: str, **arguments: Any) -> Any:

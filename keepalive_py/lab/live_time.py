@@ -1,7 +1,8 @@
-"""Measures the time in which this machine ran.
+"""Live time: a clock that counts only the time in which this machine ran.
 
 A virtual machine stands still while its host does not schedule it or writes to a slow disk. Time limits of
-connections and daemons must not count that time.
+connections and daemons must not count that time. So time is counted in short ticks, and a tick that took much
+too long counts only as MAX_TICK.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ MAX_TICK: Final = 3 * TICK  # seconds that one tick counts at most
 
 
 class LiveClock:
-    """Counts `seconds` in a thread, inside of its `with` block."""
+    """Counts live time in `seconds`, by a thread that runs during the `with` block."""
 
     def __init__(self) -> None:
         self.seconds = 0.0
@@ -46,8 +47,10 @@ class LiveClock:
 
 
 async def within(seconds: float, work: Coroutine[Any, Any, T]) -> T:
-    """Return the result of `work`. Cancels it and raises TimeoutError after `seconds` in which this event
-    loop ran."""
+    """Return the result of `work`, or cancel it and raise TimeoutError after `seconds` of live time.
+
+    It counts waits of one TICK, so a stall of the event loop uses up only one of them.
+    """
     task = asyncio.ensure_future(work)
     try:
         for _ in range(round(seconds / TICK)):

@@ -1,8 +1,12 @@
 """Long connections to an echo server: what a client notices when its node dies.
 
-The first byte of a connection selects what it does: with ECHO the client sends a byte a second and expects an
-answer, with PUSH it stays silent and gets a byte a second from the server. UDP flows always echo. Streams
-echo STREAM_PIECE bytes a second, and `check_complete` counts them.
+There are four kinds:
+- Echoing: the client sends the byte ECHO every second, and the server answers it.
+- Silent: the client sends the byte PUSH once. The server then sends a byte every second by itself.
+- Stream: like echoing, but with STREAM_PIECE bytes every second. `check_complete` counts them.
+- Flow: like echoing, but by UDP.
+
+The server answers each byte with its one-byte name, so the client notices if it reaches another server.
 """
 
 from __future__ import annotations
@@ -20,15 +24,19 @@ ECHO = b"e"
 PUSH = b"p"
 PORT: Final = 7
 INTERVAL: Final = 1.0  # s between two bytes
-BATCH_COUNT: Final = 10  # in which the connections send during one interval
+# The connections send in so many batches, which are spread over each interval.
+BATCH_COUNT: Final = 10
 STREAM_PIECE: Final = 65536
-FLOW_TIME: Final = 4.0  # s; the kernel calls a UDP flow established after 2 s, and only then it is copied
+# Seconds for which a UDP flow must have run. Only established flows are replicated to another node, and the
+# kernel calls a flow established after 2 s.
+FLOW_TIME: Final = 4.0
 OPEN_TIMEOUT: Final = 60.0  # s for all connections
 
 
 class EchoServer:
-    """Echoes on PORT of these addresses, by TCP and UDP. `name` is one byte, of which each answer
-    consists."""
+    """Listens on PORT of these addresses, by TCP and UDP, and answers each byte with the single byte
+    `name`.
+    """
 
     def __init__(self, namespace: Namespace, name: bytes, addresses: list[str]) -> None:
         self.addresses = addresses
@@ -124,6 +132,7 @@ class LongConnection(asyncio.Protocol, asyncio.DatagramProtocol):
     def data_received(self, data: bytes) -> None:
         now = time.monotonic()
         self.unanswered -= len(data)
+        # `server` is the name in the earlier answers. Any other byte comes from another server.
         if self.server and data.strip(self.server):
             self.error = "another server"
         if self.answered_at:
@@ -142,6 +151,7 @@ class LongConnection(asyncio.Protocol, asyncio.DatagramProtocol):
 
 
 def _identity(connection: LongConnection) -> LongConnection:
+    """With `partial`, a protocol factory for asyncio that returns an existing object."""
     return connection
 
 
@@ -215,7 +225,7 @@ class LongConnections:
         )
 
     def all_answered(self, since: float = 0.0) -> bool:
-        """Return whether the server has sent something on each connection since then (monotonic time)."""
+        """Tell whether each connection that is not lost has got data since the monotonic time `since`."""
         return all(
             connection.answered_at > since
             for connection in (*self.connections, *self.flows)

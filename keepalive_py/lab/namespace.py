@@ -21,8 +21,11 @@ LIMIT = 60.0  # seconds that a command or a coroutine in the lab may take
 class Namespace:
     """A new network namespace with loopback up. `close`, or the end of the process, removes it.
 
-    `call` runs a function and `run` a coroutine in the thread of the namespace. Without `is_new` it stands
-    for the caller's own namespace.
+    In Linux, a network namespace belongs to a thread. So this object has a thread with an event loop, which
+    has entered the namespace. `call` runs a function there and `run` a coroutine, and both wait for the
+    result. The sockets and child processes that they create live in the namespace.
+
+    With `is_new=False`, the thread stays in the caller's own namespace.
     """
 
     def __init__(self, name: str, *, is_new: bool = True) -> None:

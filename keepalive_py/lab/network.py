@@ -32,8 +32,8 @@ DR_VIP: Final = "192.0.2.11"
 TUN_VIP: Final = "192.0.2.12"
 CLIENT: Final = "172.16.0.1"
 SWITCHES: Final = (1, 2)
-# Keys of the ECMP hash. With the same key on two routers in a row, the second would send all flows that it
-# gets from the first to one next hop.
+# Keys of the ECMP hash, which must differ. With the same key on two routers in a row, the second would send
+# all flows that it gets from the first to one next hop.
 SEEDS: Final = {"client": 7, "switch1": 8, "switch2": 9}
 SERVER_SEED: Final = 10
 SEED_FILE: Final = "net.ipv4.fib_multipath_hash_seed"  # Linux 6.11
@@ -82,6 +82,7 @@ class ClusterNetwork:
             namespace.sysctl("net.ipv4.ip_forward", 1)
             namespace.sysctl("net.ipv6.conf.all.forwarding", 1)
         for namespace in (self.client, *self.switches.values(), *self.real_servers):
+            # Hash the ports too. Otherwise all connections of the single client would take one path.
             namespace.sysctl("net.ipv4.fib_multipath_hash_policy", 1)
             namespace.sysctl("net.ipv6.fib_multipath_hash_policy", 1)
             with contextlib.suppress(OSError):  # an older kernel
@@ -162,7 +163,11 @@ class ClusterNetwork:
         self.route_ipv6(*self.numbers)
 
     def route_ipv6(self, *nodes: int) -> None:
-        """Route the virtual address, and the local addresses of the other nodes, to these nodes."""
+        """Set the switches' static IPv6 routes as if only these nodes were up. This stands in for BGP.
+
+        The virtual address goes to all of them. The local addresses of such a node go to that node, and those
+        of any other node to all of them.
+        """
         for j, switch in self.switches.items():
             next_hops = {i: f"nexthop via fd00::10.{j}.{i}.2" for i in nodes}
             every_node = " ".join(next_hops.values())

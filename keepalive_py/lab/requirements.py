@@ -22,6 +22,7 @@ PROGRAMS: Final = {
 LINKS: Final = ("veth", "bridge", "dummy")
 MODULES: Final = ("ip_vs", "ip_vs_rr", "nf_conntrack", *LINKS)
 IPVS: Final = Path("/proc/net/ip_vs")
+# A ruleset that `nft -c` accepts only if the kernel has NAT for the family inet.
 NAT: Final = "add table inet t; add chain inet t c { type nat hook postrouting priority 100; }"
 
 
@@ -31,7 +32,11 @@ def lacking(kind: str) -> list[str]:
 
 
 def missing(packages: Mapping[str, str], *, tunnels: bool = False) -> list[str]:
-    """Return what is missing for FULLNAT in namespaces. `packages`: the Debian packages of the programs."""
+    """Return what this machine lacks for FULLNAT in namespaces, and with `tunnels` for TUN too.
+
+    `packages` maps each program that is needed to its Debian package. Without root or a program, the kernel
+    is not examined.
+    """
     if os.geteuid() != 0:
         return ["root"]
     programs = [
@@ -55,7 +60,7 @@ def missing(packages: Mapping[str, str], *, tunnels: bool = False) -> list[str]:
 
 
 def load(*modules: str) -> None:
-    """Load the modules that exist."""
+    """Load these kernel modules, and ignore those that are missing."""
     if shutil.which("modprobe"):
         subprocess.run(["modprobe", "-q", "-a", *modules], check=False, timeout=60)
 

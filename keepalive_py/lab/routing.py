@@ -19,7 +19,9 @@ from keepalive_py.lab.waiting import eventually
 
 DEVNULL = subprocess.DEVNULL
 FRR = Path("/usr/lib/frr")
-MANAGER = FRR / "mgmtd"  # of FRR 9 and newer; the other daemons find it at a fixed path
+# FRR 9 and newer have this daemon, which the other daemons find at a fixed path in /run/frr. So that several
+# routers can run on one machine, each gets its own directory mounted there, by this shell script.
+MANAGER = FRR / "mgmtd"
 OWN_RUN_DIRECTORY: Final = 'mkdir -p /run/frr && mount --bind "$0" /run/frr && exec "$@"'
 
 
@@ -74,6 +76,7 @@ class BirdProcess:
 
     def draining_gateways(self, address: str) -> set[str]:
         """Return the gateways to `address` whose routes have GRACEFUL_SHUTDOWN and local preference 0."""
+        # Each route in the output begins with a line that has "unicast". (65535,0) is GRACEFUL_SHUTDOWN.
         routes = re.split(r"^.*\bunicast\b", self.query(f"show route for {address} all"), flags=re.M)[1:]
         draining = [route for route in routes if "(65535,0)" in route and "local_pref: 0\n" in route]
         matches = [re.search(r"via (\S+)", route) for route in draining]
@@ -136,7 +139,7 @@ class FrrProcess:
         return gateways
 
 
-# Those that the lab can run, for nodes and switches.
+# The routing daemons that the lab can run on nodes and switches, by name.
 PROCESSES: Final[dict[str, type[RoutingDaemonProcess]]] = {"bird": BirdProcess, "frr": FrrProcess}
 
 
@@ -153,6 +156,7 @@ def kill_processes(processes: list[subprocess.Popen[bytes] | None] | list[subpro
             process.wait(20)
 
 
+# A line of `ip -ts monitor`: the time in brackets, and the text.
 STAMP = re.compile(r"^\[([^\]]+)\] (.*)$")
 
 
@@ -160,7 +164,9 @@ class RouteWatch:
     """Records the route changes of a namespace with their times."""
 
     def __init__(self, namespace: Namespace, directory: Path) -> None:
-        import pyroute2  # noqa: F401  # not in `gateways`, whose first call is timed
+        # Import it now. Otherwise the slow import would fall into the first call of `gateways`, which is
+        # timed.
+        import pyroute2  # noqa: F401
 
         self.namespace = namespace
         self.log = directory / f"routes.{namespace.name}"
@@ -173,6 +179,7 @@ class RouteWatch:
         changes = []
         for line in self.log.read_text().splitlines():
             match = STAMP.match(line)
+            # The destination is the first word, or the second after "Deleted".
             if match and address in match[2].split()[:2]:
                 changed_at = datetime.datetime.fromisoformat(match[1]).timestamp()
                 if changed_at >= since:

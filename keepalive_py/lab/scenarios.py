@@ -22,14 +22,21 @@ from keepalive_py.lab.traffic import Attempt, Client
 from keepalive_py.lab.waiting import LabError, equal, eventually
 
 RESET: Final = "Connection reset by peer"
-MAX_RESETS: Final = 4  # short connections of a server that stops, or too young for a copy
+# So many resets do not count as a loss. A short connection may be open at a server that stops, or be too
+# young to have been replicated to another node.
+MAX_RESETS: Final = 4
 SAMPLE_SIZE: Final = 20  # connections from which the outcome is determined
 
 
 @dataclass(frozen=True, slots=True)
 class ClientImpact:
-    """The client's connections. `resets`: those that were reset; `failures`: errors of all others that
-    failed; `silence`: the longest time in seconds without a reply."""
+    """What the client has seen in a period.
+
+    - `connections`: the number of all its connections.
+    - `resets`: the number of those that were reset.
+    - `failures`: the errors of the other connections that failed.
+    - `silence`: the longest time without a reply, in seconds.
+    """
 
     connections: int
     resets: int
@@ -76,7 +83,10 @@ class ScenarioContext:
         self.report.append(f"{event}: {', '.join(delays)}")
 
     def check_no_loss(self, since: float = 0.0) -> None:
-        """Raise LabError if a connection failed since the start of the scenario, and began after `since`."""
+        """Raise LabError if a connection of this scenario has failed, apart from MAX_RESETS resets.
+
+        Connections that began before the monotonic time `since` are ignored.
+        """
         impact = client_impact(
             [attempt for attempt in self.client.attempts if attempt.began >= since], self.started
         )
@@ -85,6 +95,7 @@ class ScenarioContext:
 
     def check_recovered(self, count: int = SAMPLE_SIZE) -> None:
         """Check that new connections succeed. Those that are open now may fail."""
+        # `lanes` connections are open at a time, so let as many end first.
         self.client.wait_connections(self.client.lanes)
         since = time.monotonic()
         self.client.wait_connections(count)
@@ -180,8 +191,11 @@ def drain_node(context: ScenarioContext) -> None:
 
 
 def _check_always_routed(context: ScenarioContext) -> None:
-    """Raise LabError if a switch had no route. The kernel may report a replaced route as a new and a deleted
-    one, in that order."""
+    """Raise LabError if a switch has lost its route to VIP since the timer was started.
+
+    The kernel may report a replaced route as an addition followed by a deletion. So only a deletion without
+    any other change shows that the route was gone.
+    """
     for j, watch in context.cluster.route_watches.items():
         changes = [text for _, text in watch.changes(VIP, context.failure_time)]
         if len(changes) == 1 and changes[0].startswith("Deleted"):
@@ -386,6 +400,7 @@ def stop_node(context: ScenarioContext) -> None:
         daemon.start()
 
 
+# Parts of the log lines that a stop must write, in this order.
 STOP_STEPS: Final = (
     "announced -> draining",
     "draining -> withdrawn",

@@ -1,7 +1,10 @@
 """Failures that long connections have to survive, one after the other, with the same connections.
 
-A step starts and ends with a healthy cluster and raises LabError if a long connection was lost. Short
-connections that are too young for a copy are lost with their node; they are only reported.
+They survive by session replication: each node sends copies of its connections to another node.
+
+A step starts and ends with a healthy cluster, and raises LabError if a long connection was lost. Short
+connections that are too young to have been copied are lost with their node, which is only reported. The
+docstring of a step is its heading in the report.
 """
 
 from __future__ import annotations
@@ -43,6 +46,7 @@ class Load:
 
 @contextlib.contextmanager
 def open_load(cluster: Cluster) -> Iterator[Load]:
+    """Open long connections to each kind of service that the cluster has, and start the short ones."""
     client = cluster.network.client
     long = {
         "FULLNAT": LongConnections(client, VIP, echoing=500, silent=100, streams=10, flows=50),
@@ -78,6 +82,7 @@ def _kill_node(cluster: Cluster, load: Load, number: int) -> None:
             client.wait_connections(200, limit=300)
         if errors := client.errors():
             raise LabError(f"connections failed that began after the switches knew it: {errors}")
+        # The remaining nodes must replicate to each other again. A single one has no node to copy to.
         if len(others) > 1:
             cluster.wait_copied(*others)
 

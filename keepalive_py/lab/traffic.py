@@ -1,4 +1,8 @@
-"""Clients: one that opens connections continuously and records the results, and a long connection."""
+"""Clients: one that opens connections continuously and records the results, and a long connection.
+
+Timeouts are in live time, which does not count the periods in which the machine stood still (see
+`live_time`).
+"""
 
 from __future__ import annotations
 
@@ -15,13 +19,19 @@ from keepalive_py.lab.waiting import eventually
 
 REQUEST: Final = b"GET / HTTP/1.0\r\n\r\n"
 SAMPLE_SIZE: Final = 20  # connections that `wait_servers` looks at
-MAX_CATCH_UP: Final = 1.0  # s of a delay for which a client with a rate opens the missed connections
+# After a delay, a client with a `rate` opens the connections that it has missed, but for at most so many
+# seconds.
+MAX_CATCH_UP: Final = 1.0
 
 
 @dataclass(frozen=True)
 class Attempt:
-    """One connection. Times are monotonic seconds. `server`: the name in the reply; `error`: why there was
-    none; `port`: the local port, once connected."""
+    """The result of one connection.
+
+    - `began`, `ended`: monotonic times.
+    - `server`: the server's name in the reply, or "" if there was no reply. `error` then says why.
+    - `port`: the client's port, or 0 if it never connected.
+    """
 
     began: float
     ended: float
@@ -58,12 +68,17 @@ class Request:
         return Attempt(self._began, time.monotonic(), server, error, self._port)
 
     def _read_name(self) -> str:
-        """Return the body of the reply. Raises BlockingIOError until it is complete."""
+        """Connect, send and receive as far as possible without blocking, and return the body of the reply.
+
+        Raises BlockingIOError until the reply is complete. The next call continues where this one has
+        stopped.
+        """
         if self._socket is None:
             family = socket.AF_INET6 if ":" in self._target[0] else socket.AF_INET
             self._socket = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
             with contextlib.suppress(BlockingIOError):
                 self._socket.connect(self._target)
+        # `send` raises BlockingIOError until the connection is established, so `_port` also says "sent".
         if not self._port:
             self._socket.send(REQUEST)
             self._port = self._socket.getsockname()[1]
@@ -73,13 +88,16 @@ class Request:
 
 
 class Client:
-    """Requests the name of the server at `address`:`port`, again and again inside of its `with` block.
+    """Sends HTTP requests to `address`:`port` during its `with` block, and records the results in `attempts`.
 
-    Every `pause` seconds it opens connections until `lanes` are open. With `rate` it opens that many a second
-    instead, also while earlier ones hang. `timeout`: seconds of live time for a connection.
+    It wakes every `pause` seconds, and opens connections in one of two modes:
+    - By default, as many as keep `lanes` connections open.
+    - With `rate`, that many a second, even while earlier ones hang.
 
-    It polls plain sockets: in a user-mode kernel, asyncio's streams take a third of the processor at 150
-    connections a second.
+    `timeout` limits each connection, in seconds of live time.
+
+    It polls plain sockets, because in a user-mode kernel asyncio's streams take a third of the processor at
+    150 connections a second.
     """
 
     def __init__(

@@ -13,19 +13,24 @@ T = TypeVar("T")
 
 
 class LabError(KeepaliveError, AssertionError):
-    """The lab is not in the expected state."""
+    """The lab is not in the expected state.
+
+    It is an AssertionError too, so a test reports it as a failure.
+    """
 
 
 def eventually(
     probe: Callable[[], T], *, within: float, what: str | Callable[[], str], every: float = 0.05
 ) -> T:
-    """Return the first true value of `probe`. Raises LabError after `within` seconds in which this machine
-    ran, the time of the probes included.
+    """Call `probe` every `every` seconds, and return its first true value.
 
-    `what` describes the condition; a callable is evaluated after the time limit.
+    Raises LabError after `within` seconds, including the time of the probes. Periods in which the machine
+    stood still do not count (see `live_time`). `what` describes the condition for the error; a callable is
+    called only then.
     """
     with LiveClock() as clock:
         while True:
+            # Read the clock before the probe, so that one probe always begins after the time limit.
             is_last_try = clock.seconds >= within
             value = probe()
             if value:
@@ -37,6 +42,7 @@ def eventually(
 
 def equal(probe: Callable[[], T], expected: T, *, within: float, what: str | Callable[[], str]) -> None:
     """Wait until `probe` returns `expected`. Raises LabError with the last value."""
+    # Holds the last result of the probe, for the error message.
     value: list[T] = []
 
     def is_equal() -> bool:

@@ -13,8 +13,11 @@ MAX_CLIENTS: Final = 100_000  # recorded
 
 
 class WebServer:
-    """Listens on port 80 of every address of its namespace. `clients`: address and port of each
-    request. It uses plain sockets for the same reason as `traffic.Client`."""
+    """Listens on port 80 of every address of its namespace. `clients` has the address and port of each
+    request.
+
+    It uses plain sockets, because asyncio's streams take too much processor time in a user-mode kernel.
+    """
 
     def __init__(self, namespace: Namespace, name: str) -> None:
         self.namespace = namespace
@@ -40,7 +43,8 @@ class WebServer:
     def _stop(self) -> None:
         if self._listener is not None:
             self.namespace.loop.remove_reader(self._listener)
-            # A child that is being forked may have a copy, so that close() alone is not enough.
+            # A child process that is just being forked has a copy of the descriptor. After close() alone, the
+            # socket would go on listening.
             self._listener.shutdown(socket.SHUT_RDWR)
             self._listener.close()
             self._listener = None
