@@ -6,7 +6,9 @@ They are copies of the internal model (`config.model`), so that the model can ch
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, field  # the standard ones, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass, field
 from functools import cached_property
 from types import MappingProxyType
 from typing import Any, TypedDict
@@ -59,8 +61,10 @@ class DnsPool:
 
 @dataclass(frozen=True, kw_only=True)
 class VirtualServer:
-    """A `virtual_server`. `id` is its name in the API, and `name` the value of that keyword. It has either
-    `address` and `port`, or a `fwmark`, or a `group`. Firewall marks have no `protocol`."""
+    """A `virtual_server`. `id` is its name in the API, and `name` the value of its keyword `name`.
+
+    It has either `address` and `port`, or a `fwmark`, or a `group`. With firewall marks, `protocol` is None.
+    """
 
     id: str
     name: str | None
@@ -152,6 +156,7 @@ def _describe_server(vs: model.VirtualServer, rs: model.RealServer, locate: Loca
 
 
 def _describe_pool(pool: model.RealServer, locate: Locator) -> DnsPool:
+    # The label of a pool begins with its DNS name.
     return DnsPool(name=pool.label.split()[0], checks=_describe_checks(pool, locate), **_common(pool, locate))
 
 

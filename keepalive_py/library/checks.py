@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterator
-from dataclasses import dataclass  # the standard one, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass
 from typing import Literal
 
 from keepalive_py.cli.commands import try_checks
@@ -45,8 +47,10 @@ async def run_checks(
     assert loaded.config is not None
     selected = try_checks.select(loaded.config, server, service)
     running = try_checks.try_checks(selected, try_checks.credentials_of(loaded))
+    # A task with a context of its own keeps the checks' log lines out of the caller's output.
     rows = await asyncio.create_task(running, context=log.silent_context())
     rows += _disabled_scripts(loaded, server, service)
+    # With `server`, that server was checked as a member of each pool that could list it.
     if not server:
         rows += _checks_of_pools(loaded.config, service)
     if not rows:
@@ -89,6 +93,7 @@ def _disabled_scripts(
     loaded: LoadedConfig, server: str | None, service: str | None
 ) -> Iterator[try_checks.Row]:
     """Yield the result `unknown` for each check that was left out because its script cannot run."""
+    # `unvetted` is the configuration before the checks with missing or unsafe scripts were removed.
     if loaded.unvetted is None or loaded.unvetted.config is None:
         return
     verdict = Unknown(Reason.LOCAL_ERROR, "the script cannot run: see the warnings of the configuration")

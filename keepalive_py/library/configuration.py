@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field  # the standard ones, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Literal
 
@@ -138,23 +140,30 @@ def load(
         can_start = not any(_refusals(item, strict=False) for item in readings.values())
         raise ConfigError(_explain(errors, can_start))
     warnings = _warnings(readings)
+    # Choose the reading to show: the only one, else this host's, else that of a node which no `@ID` names.
     own = readings.get("") or readings.get(node_of(options))
     if own is None:
         own = readings.get(OTHER_NODES) or _read(options)
         names = ", ".join(sorted(own.named_ids))
         warnings.append(f"this host is none of the nodes {names}: pass `config_id` to see the lines of one")
-    if own.ready.config is None:  # every named node has a definition (`$NAME=`) that this host lacks
+    # The files are valid only on the named nodes, as when each of them defines a `$NAME`. Show the first.
+    if own.ready.config is None:
         own = next(iter(readings.values()))
     services = _servers_by_service(_config_of(own.written))
     return Configuration(services, own.ready.files, tuple(warnings), _Readings(options, own, readings))
 
 
 def _read(options: Options) -> Reading:
+    """Read the files for one node. What only this host lacks, such as an interface, is just a warning."""
     return replace(read_node(options), is_for_this_host=False)
 
 
 def _refusals(reading: Reading, strict: bool) -> list[Diagnostic]:
-    """Return the diagnostics for which `load` refuses the files."""
+    """Return the diagnostics for which `load` refuses the files.
+
+    If the daemon could start, these are only the errors that make it ignore a setting, and only with
+    `strict`.
+    """
     errors = [item for item in reading.diagnostics if item.severity is Severity.ERROR]
     if reading.ready.config is None or reading.ready.lacks_a_file:
         return errors or reading.diagnostics
@@ -193,6 +202,7 @@ def diff(old: Configuration, new: Configuration) -> list[Change]:
     before = old._loaded
     after = new._loaded
     are_single_readings = "" in before.nodes and "" in after.nodes
+    # Different `config_id`s ask for a comparison of two nodes. Otherwise each node is compared with itself.
     if are_single_readings or before.options.config_id != after.options.config_id:
         pairs = {"": (before.own.written, after.own.written)}
     else:

@@ -98,8 +98,11 @@ class Connection:
     async def _send(
         self, session: aiohttp.ClientSession, method: str, resource: str, body: Mapping[str, object] | None
     ) -> aiohttp.ClientResponse:
-        """Send the request. A Unix socket with a full backlog refuses at once, before anything is sent, so
-        that error is retried."""
+        """Send the request, and retry while the control socket's backlog is full.
+
+        A Unix socket then refuses at once instead of waiting. Nothing has been sent at that point, so a retry
+        is safe. The caller's timeout ends the loop.
+        """
         while True:
             try:
                 return await session.request(method, self._base + resource, json=body, allow_redirects=False)

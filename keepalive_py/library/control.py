@@ -8,7 +8,9 @@ import os
 import secrets
 import time
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
-from dataclasses import dataclass, fields  # the standard ones, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass, fields
 from typing import Any, Final, Literal
 
 from keepalive_py.cli.client import REPLY_TIMEOUT, VARIABLE, RequestRejected
@@ -51,7 +53,11 @@ class ServerStatus:
 
 @dataclass(frozen=True, kw_only=True)
 class Hold:
-    """A reason for which the daemon does not run these files."""
+    """A reason for which the daemon does not run these files, but an earlier configuration.
+
+    The `cause` is "damaged" for files that are damaged, "undone" for an edit that the daemon has reverted, as
+    after a failed trial, and "rolled_back" after an operator's rollback.
+    """
 
     cause: Literal["damaged", "undone", "rolled_back"]
     files: tuple[str, ...]
@@ -95,6 +101,7 @@ class Control:
         return [ServerStatus(**{name: row[name] for name in names}) for row in rows]
 
     async def _server_rows(self, service: str | None, server: str | None) -> list[Row]:
+        """Return the rows of /v1/servers. Raises RequestRejected for a name that selects nothing."""
         rows: list[Row] = (await self.get("/v1/servers", service=service, server=server))["servers"]
         if not rows and service and not (await self.get("/v1/services", service=service))["services"]:
             known = (await self.get("/v1/services"))["services"]
@@ -111,8 +118,11 @@ class Control:
 
     async def wait_healthy(self, server: str, *, service: str | None = None, timeout: float = 60.0) -> None:
         """Wait until the server is up, and each of its checks has passed in a run that began after this call.
-        Raises TimeoutError with the reasons, and KeepaliveError for a server without a check, or with one
-        that is left out. It ignores overrides, such as a drain."""
+
+        Overrides, such as a drain, are ignored. Raises TimeoutError with the reasons. Raises KeepaliveError
+        if the server has no check, or has one that the daemon does not run because its script is missing or
+        unsafe.
+        """
         deadline = asyncio.get_running_loop().time() + timeout
         started_at = await self._run_checks(server, service)
         while True:
@@ -130,7 +140,9 @@ class Control:
                 return
             if asyncio.get_running_loop().time() >= deadline:
                 raise TimeoutError(f"after {timeout:g} s: {'; '.join(reasons)}")
-            if health.lacks_runs(rows, started_at):  # retries and `rise` keep their own intervals
+            # Trigger checks only until each has completed a round or failed. Further runs, for retries and
+            # `rise`, must keep their configured intervals.
+            if health.lacks_runs(rows, started_at):
                 await self._run_checks(server, service)
             await asyncio.sleep(POLL_INTERVAL)
 
@@ -140,7 +152,9 @@ class Control:
         try:
             reply = await self._connection.post("/v1/checks/run", server=server, service=service)
         except RequestRejected as error:
-            if error.status != NOT_FOUND:  # none of its checks has runs now
+            # "Not found" means that the server has no check that could be started now, which is no error
+            # here.
+            if error.status != NOT_FOUND:
                 raise
             reply = {}
         return float(reply.get("at", time.time()))
@@ -154,17 +168,21 @@ class Control:
     async def reload(self, *, confirm: bool = False) -> list[str]:
         """Apply the files, and return the lines that describe the changes. Raises ReloadRefused.
 
-        Without `confirm` it does not end a rollback or apply what a trial has undone, even if the files were
-        edited since: such an edit is usually about something else."""
+        After a rollback or a failed trial, the files are on hold. Without `confirm`, the reload is then
+        refused, even if they were edited since. Such an edit is usually about something else, and would bring
+        back the change that was undone.
+        """
         config = await self.get("/v1/config")
         keep_holds = None
         if "holds" in config:
-            keep_holds = not confirm  # the daemon decides when the reload starts, which may be after a trial
+            # Let the daemon test for holds when the reload starts. A running trial may still add one.
+            keep_holds = not confirm
         elif config["instead_of_files"] and not confirm:  # release 0.7 does not know `keep_holds`
             raise ReloadRefused(f"{config['instead_of_files']}\n{CONFIRM_HINT}")
         config = await self._connection.post("/v1/config/apply", confirm=confirm, keep_holds=keep_holds)
         while not config.get("finished", True) and config["reloading"]:
             await asyncio.sleep(POLL_INTERVAL)
+            # Only the reply to the request has `finished`. Keep it false, so that `reloading` ends the loop.
             config = {**await self.get("/v1/config"), "finished": False}
         if config["refused"]:
             hints = [CONFIRM_HINT] if config["refused"].get("reasons") else []
@@ -214,7 +232,9 @@ class Control:
         drain and no other override. After an exception or a cancellation the drain stays, because the work is
         not done."""
         target = _target(server, service, vip, node, local)
-        own_reason = f"{reason} ({secrets.token_hex(4)})"  # the daemon keeps one override for each reason
+        # The daemon keeps one override for each reason. A unique reason keeps this drain apart from all
+        # others.
+        own_reason = f"{reason} ({secrets.token_hex(4)})"
         reply = await self._override(
             "drain", target, seconds=seconds, reason=own_reason, force=force, keep_others=True
         )
@@ -230,7 +250,8 @@ class Control:
         try:
             await self._connection.delete("/v1/overrides", **target, reason=own_reason)
         except RequestRejected as error:
-            if error.status != NOT_FOUND:  # it has expired, or an operator has ended it
+            # "Not found" means that the drain has expired, or that an operator has ended it.
+            if error.status != NOT_FOUND:
                 raise
 
     async def undrain(
@@ -271,7 +292,7 @@ class Control:
         reason: str | None = None,
         force: bool = False,
     ) -> None:
-        """Take a real server out of the table until `enable`, which ends its connections."""
+        """Take a real server out of the table, which ends its connections. `enable` puts it back."""
         target = _target(server, service, None, False, local)
         await self._override("disable", target, seconds=seconds, reason=reason, force=force)
 
@@ -288,7 +309,11 @@ class Control:
         return dict(reply)
 
     async def _end(self, target: Row, **query: object) -> None:
-        """Delete an override. It is no error if the real server exists and has no override."""
+        """Delete an override. It is no error if the real server exists and has no override.
+
+        It is an error if `reason` matches none of the server's overrides, because the caller would believe
+        that the server is back.
+        """
         try:
             await self._connection.delete("/v1/overrides", **target, **query)
         except RequestRejected as error:

@@ -18,9 +18,13 @@ __all__ = ["Editor"]
 class Editor:
     """Changes a configuration in memory until `save`, and keeps every byte that it is not asked to change.
 
-    Each change returns False if the files have it already. One that cannot be made raises EditError, and
-    leaves the earlier ones as they are. The arguments are those of `load`. With `extensions_in_main`,
-    keywords that keepalived does not know go into the main file instead of the side file."""
+    Each method that makes a change returns False if the files have that change already. If the change cannot
+    be made, it raises EditError, and the earlier changes stay.
+
+    The arguments are those of `load`. Keywords that keepalived does not know go into the side file
+    (`extra_file`), so that keepalived can still read the main file. With `extensions_in_main`, they go into
+    the main file.
+    """
 
     def __init__(
         self,
@@ -42,7 +46,9 @@ class Editor:
         like: str | None = None,
         settings: Mapping[str, Value] | None = None,
     ) -> bool:
-        """Add a real server to `service`, or a copy of the server `like` wherever that is."""
+        """Add a real server to `service`, or as a copy of the server `like` to each service that has
+        `like`.
+        """
         return self._session.apply(lambda node: add_server(node, server, service, like, settings or {}))
 
     def remove_server(self, server: str, *, service: str | None = None) -> bool:

@@ -6,7 +6,9 @@ import asyncio
 import json
 import time
 from collections.abc import AsyncGenerator, Mapping
-from dataclasses import dataclass, field  # the standard ones, for users' own tools
+
+# Not `keepalive_py.dataclasses`: users of the library apply their own tools to these classes.
+from dataclasses import dataclass, field
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, Final
 
@@ -52,12 +54,17 @@ def event_from(fields: Mapping[str, Any]) -> Event:
 
 
 async def follow_events(connection: Connection, kind: str | None) -> AsyncGenerator[Event, None]:
-    """Yield a daemon's new events. Raises NotAnswered if it stays away for the timeout of the connection."""
+    """Yield a daemon's new events, and reconnect whenever the stream breaks.
+
+    Raises NotAnswered if the daemon cannot be reached again within `connection.timeout`.
+    """
     if kind is not None and kind not in EVENT_KINDS:
         meant = nearest(kind, EVENT_KINDS)
         raise ValueError(
             f"there is no kind of event `{kind}`" + (f": did you mean `{meant}`?" if meant else "")
         )
+    # The stream continues after `last_id`. If there is no event yet, `oldest` starts it at the first one, so
+    # that an event between this request and the opening of the stream is not lost.
     latest = (await connection.get("/v1/events", follow="false", limit=1))["events"]
     last_id = latest[-1]["id"] if latest else ""
     resource = with_query("/v1/events", {"kind": kind, "oldest": "true"})
@@ -81,7 +88,10 @@ async def follow_events(connection: Connection, kind: str | None) -> AsyncGenera
 
 
 async def _next_message(stream: StreamReader) -> dict[str, str]:
-    """Return the fields of the next server-sent event, or nothing at the end of the stream."""
+    """Return the fields of the next server-sent event, or {} at the end of the stream.
+
+    A comment line gives a field with the name "", so the daemon's heartbeat is a message without `data`.
+    """
     message: dict[str, str] = {}
     async with asyncio.timeout(STREAM_TIMEOUT):
         async for line in stream:
@@ -93,6 +103,7 @@ async def _next_message(stream: StreamReader) -> dict[str, str]:
 
 
 def _event_in(data: Mapping[str, Any]) -> Event:
+    """Convert the data of a message. The daemon's notice of missed events becomes an event of kind `lost`."""
     if "kind" in data:
         return event_from(data)
     return event_from(

@@ -37,7 +37,10 @@ def _runs_needed(check: Row) -> int:
 
 
 def lacks_runs(servers: Sequence[Row], moment: float) -> bool:
-    """Return whether any check has neither completed a round nor failed since `moment`."""
+    """Tell whether any check has neither completed a round nor failed since `moment`.
+
+    A round is one run for each part of a check, such as each `url`.
+    """
     for server in servers:
         for check in server["checks"]:
             results = _results_since(check, moment)

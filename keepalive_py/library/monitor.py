@@ -41,6 +41,7 @@ class Monitor:
         self._credentials = credentials
         self._emit = emit
         self._clock = time.monotonic
+        # A timer for the changes that time alone causes, such as slow start and the end of damping.
         self._guards = GuardClock(self._clock, lambda _, events: self._publish(events))
         self._without_probe: list[
             CheckerState
@@ -68,6 +69,7 @@ class Monitor:
             await loop.create_future()  # wait until cancelled
 
     def _start(self, probes: Probes, known: lifecycle.Known) -> None:
+        """Create the health state and start the checks. `known` supplies the first results of FILE_CHECKs."""
         services, events = lifecycle.start(self._config, self._clock(), known=known)
         self._publish(events)
         self._guards.watch(services)
@@ -77,15 +79,23 @@ class Monitor:
                 self._report_unknown(checker, NEEDS_DAEMON)
 
     def _on_result(self, checker: CheckerState, verdict: Verdict, _started: float, _ended: float) -> float:
+        """Take a result from the engine, and return the seconds until the next run.
+
+        Only the first of several unknown results in a row gets an event.
+        """
         if isinstance(verdict, Unknown) and not isinstance(checker.last, Unknown):
             self._report_unknown(checker, verdict)
         return self._report(checker, verdict)
 
     def _apply(self, checker: CheckerState, verdict: Verdict) -> None:
+        """Take the result of a FILE_CHECK, which has no next run to schedule."""
         self._report(checker, verdict)
 
     def _report(self, checker: CheckerState, verdict: Verdict) -> float:
-        """Return the seconds until the next run."""
+        """Update the health state with a verdict, and emit its events.
+
+        Return the seconds until the next run.
+        """
         delay, events = report(checker, verdict, self._clock())
         self._publish(events)
         if events and checker.server is not None and checker.server.service is not None:
