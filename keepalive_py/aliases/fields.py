@@ -58,6 +58,7 @@ class Shape:
                 self.add_present(item)
 
 
+# In each shape below, the dict has {former name: present name}, and the keywords name nested objects.
 UNCHANGED: Final = Shape()
 EVENT: Final = Shape({"vs": "service", "rs": "server"})
 OVERRIDE: Final = Shape({"since": "created_at", "until": "expires_at"})
@@ -130,7 +131,8 @@ RESOURCES: Final = {
     "overrides": OVERRIDES,
     "config": CONFIGURATION,
 }
-LISTS: Final = {**RESOURCES, "virtual_servers": SNAPSHOT}  # by the field that has the rows
+# The shapes of responses that are sent in chunks, by the name of the field that has their rows.
+LISTS: Final = {**RESOURCES, "virtual_servers": SNAPSHOT}
 LOCAL_ADDRESSES: Final = Shape(local_addresses=LOCAL_ADDRESS)
 EXPORT: Final = Shape(bgp_announcer=Shape(KEYWORDS["bgp_announcer"]))
 

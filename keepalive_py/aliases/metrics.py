@@ -34,6 +34,7 @@ def with_former_families(name: str, doc: str, rows: list[str]) -> Iterator[tuple
     """Yield the name, help text and sample lines of a metric family, and then the same under its former name.
 
     `rows` are lines in the text format of Prometheus."""
+    # Repeat each sample whose state was renamed under the former value, in the same family.
     for former, present in STATES.get(name, {}).items():
         label = f'state="{present}"'
         rows = rows + [row.replace(label, f'state="{former}"') for row in rows if label in row]

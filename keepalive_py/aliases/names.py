@@ -11,6 +11,7 @@ OPTIONS: Final = {"roll-back": "rollback", "state-dir": "dump-dir"}  # of keepal
 
 # Commands of keepalive-ctl. `cli/commands/former.py` has the old commands whose arguments differ too.
 COMMANDS: Final = {"config apply": "reload", "check now": "checks run"}
+# By command, its renamed options. Below that: by command and option, the renamed values of that option.
 COMMAND_OPTIONS: Final = {"sessions": {"--vip": "--service", "--rs": "--server"}}
 COMMAND_CHOICES: Final = {("sessions", "--sort"): {"virtual": "service"}}
 
@@ -52,7 +53,8 @@ EVENT_KINDS: Final = {
 FORMER_KINDS: Final = {present: former for former, present in EVENT_KINDS.items()}
 VIP_STATES: Final = {"held": "not_announced"}
 
-# Names in keepalive_py.testing.
+# Names in keepalive_py.testing: those of the module, the members by class, and the keyword arguments by class
+# and method.
 PYTHON_NAMES: Final = {"running": "run_daemon", "Happening": "RecordedEvent"}
 PYTHON_MEMBERS: Final = {
     "Daemon": {"heal": "recover", "say": "set_results", "settled": "wait_synced"},
@@ -70,5 +72,5 @@ PYTHON_ARGUMENTS: Final = {
     ("Daemon", "expect_table"): {"wanted": "expected"},
     ("Server", "withholds_reply"): {"peer": "client"},
 }
-OPTIONS_FIELDS: Final = {"roll_back": "rollback", "state_dir": "dump_dir"}
-BEHAVIOURS: Final = {"deaf": "blackhole"}
+OPTIONS_FIELDS: Final = {"roll_back": "rollback", "state_dir": "dump_dir"}  # of the class `Options`
+BEHAVIOURS: Final = {"deaf": "blackhole"}  # of the test kit's servers
