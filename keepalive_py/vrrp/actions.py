@@ -3,9 +3,12 @@
 Both run in the event loop of the VRRP process. `vrrp/interface/` implements `InterfaceState` and reports
 `InterfaceEvent` values; the protocol decides who is master and calls the methods.
 
-Adverts go out of the same loop, so no method and no callback may keep it for more than 3 ms: longer work
-continues in the loop. A call only says what is wanted, and one writer makes the host fit. The interface side
-logs its errors and retries; it never raises them.
+Adverts are sent from the same loop, so no method and no callback may block it for more than 3 ms. A method
+therefore only records the desired state, and a reconciler (`interface.writer`) changes the host afterwards.
+The interface side logs its errors and retries; it never raises them.
+
+A VMAC is a macvlan interface that has the virtual MAC address of an instance. GARP is gratuitous ARP, and NA
+is its IPv6 counterpart, the unsolicited neighbour advertisement.
 """
 
 from __future__ import annotations
@@ -28,8 +31,8 @@ NOT_RENAMED: Final[Mapping[str, str]] = MappingProxyType({})
 class InterfaceSettings:
     """What the configuration wants from the interface side, apart from changes of mastership.
 
-    The GARP and NA intervals (seconds between two frames on an interface, 0: none) are by interface; "" has
-    the global ones.
+    `garp_intervals` and `na_intervals` are pairs of an interface and the seconds between two frames on it (0:
+    no pause). The interface "" stands for the global setting.
     """
 
     instances: tuple[VrrpInstance, ...] = ()
@@ -112,11 +115,14 @@ class InterfaceState(Protocol):
         masters: Collection[str] = (),
         renamed: Mapping[str, str] = NOT_RENAMED,
     ) -> None:
-        """Use these settings from now on. `masters`: instances (by name) that were masters in the previous
-        process and continue. `renamed` has the new names of instances by the old one."""
+        """Use these settings from now on.
+
+        `masters` names the instances that were masters in the previous process and stay masters. `renamed`
+        maps the old name of each renamed instance to its new name.
+        """
 
     def add_instance_state(self, instance: VrrpInstance) -> None:
-        """Set the rules of `no_accept`, all addresses, routes and rules of a new master."""
+        """Set all addresses, routes and rules of a new master, and the packet filters of `no_accept`."""
 
     def remove_instance_state(self, instance: VrrpInstance) -> None:
         """Remove what `add_instance_state` has set, in reverse order."""
@@ -126,7 +132,10 @@ class InterfaceState(Protocol):
         after its addresses were set."""
 
     def send_gratuitous_for(self, interface: str, addresses: Sequence[Address]) -> None:
-        """Send one for other addresses: unicast instances announce their source when a fault ends."""
+        """Send one gratuitous ARP for each of these addresses, which are not virtual ones.
+
+        A unicast instance announces its source address this way when a fault ends.
+        """
 
     def link(self, name: str) -> Link | None:
         """Return the state of an interface, or None if it does not exist. Cheap: no system call."""

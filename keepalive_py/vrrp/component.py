@@ -3,9 +3,14 @@
 It starts that process (`Supervisor`), sends it the configuration and the results of tracked objects
 (`AllTrackers`), and turns its messages into notifications, events and status.
 
-Two kinds of instances give up their addresses. A *yielding* instance is never master, for example during a
-drain. An *unfit* instance is on a node that cannot forward for its addresses: it is master only while no fit
-node takes over.
+The node can make an instance give up its addresses in two ways:
+
+- A *yielding* instance is never master, for example during a drain.
+- An *unfit* instance is on a node that cannot forward traffic for its addresses. It is master only while no
+  fit node takes over.
+
+The daemon calls the methods of `Component`. `Node` calls those of `AddressHolder`, such as `wake` when a
+drain begins or ends.
 """
 
 from __future__ import annotations
@@ -62,8 +67,8 @@ OnRole = Callable[[str, bool], None]  # instance, whether it is master now
 class VrrpOptions:
     """The options of the component that do not come from the configuration file.
 
-    `keeps_addresses` tells at a stop whether the addresses stay: another process continues, or the operator
-    wants it. With `pid_file` "" none is written.
+    `keeps_addresses` is called at a stop, and returns whether the virtual addresses stay on the host: because
+    another process continues, or because the operator wants it. If `pid_file` is "", no pid file is written.
     """
 
     state: StateDirectory
@@ -99,23 +104,25 @@ class VrrpComponent(Component):
         options: VrrpOptions,
         node: Node,
     ) -> None:
-        self.observers: list[Callable[[object], None]] = []  # get each message of the process
+        self.observers: list[Callable[[object], None]] = []  # callbacks for each message of the VRRP process
         self._options = options
         self._event_log = event_log
         self._notifications = Notifications(notifier)
         self._trackers = AllTrackers(asyncio.get_running_loop(), engine, self._send_values, options.host)
         self._on_role: OnRole = lambda instance, is_master: None
         self._settings = VrrpSettings()
-        self._worker: Supervisor | None = None
+        self._worker: Supervisor | None = None  # None while the configuration needs no VRRP process
         self._launcher = engine.launcher
         self._scripts = messages.SpareScripts()
         self._fresh_until = 0.0  # until then `refresh` requests no new status
         self._has_status = asyncio.Event()
+        # What the VRRP process has reported: the status of each instance, the state of each sync group, and
+        # the names of the masters.
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
         self._lacks: dict[str, str] = {}  # why this Python cannot run an instance, by its name
-        self._has_all_services = True
+        self._has_all_services = True  # every virtual server is at an address of VRRP
         self._inherited: tuple[str, ...] = ()  # masters that were taken over from keepalived
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
@@ -124,8 +131,11 @@ class VrrpComponent(Component):
     def connect(
         self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]], on_role: OnRole
     ) -> None:
-        """Work with the load balancer from now on. `on_role` is called for the present masters, and for each
-        change between master and not master: the IPVS sync daemon follows."""
+        """Connect VRRP with the load balancer, whose BFD sessions and services instances can track.
+
+        `on_role` lets the IPVS sync daemon follow the mastership. It is called now for the present masters,
+        and later for each change between master and not master.
+        """
         self._trackers.connect(bfd, services)
         self._on_role = on_role
         for name in self._masters:
@@ -145,7 +155,7 @@ class VrrpComponent(Component):
         return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
 
     async def configure(self, config: Config) -> None:
-        """Start the process with the first instance, and change or end what runs."""
+        """Apply a configuration: start the VRRP process, reconfigure it, or stop it if it is not needed."""
         before = self._settings
         self._settings = self._settings_of(config)
         self._lacks = {}
@@ -159,7 +169,8 @@ class VrrpComponent(Component):
             await self._start_worker(config)
             return
         self._trackers.configure(config, self._settings)
-        if self._worker is not None:  # also without instances: it reports the last ones as deleted
+        # The process gets even a configuration without instances, so that it reports them as deleted.
+        if self._worker is not None:
             self._rename(match_routers(before.routers, self._settings.routers))
             self._worker.send(self._configuration())
             self._worker.send(self._scripts)
@@ -206,7 +217,7 @@ class VrrpComponent(Component):
             self._worker.send(messages.SendGratuitous(name))
 
     def _rename(self, former: Mapping[str, str]) -> None:
-        """Follow instances whose name has changed. They keep their state."""
+        """Carry the state of renamed instances over to their new names. `former` maps new to old names."""
         for name in [new for new, old in former.items() if new != old and old in self._masters]:
             self._on_role(name, True)
         names = {old: new for new, old in former.items()}
@@ -289,6 +300,7 @@ class VrrpComponent(Component):
             else:
                 state = AddressState.UNFIT
             faults = self._instances.get(name, {}).get("faults", {})
+            # An unfit instance is explained by why the node cannot forward, any other by its faults.
             obstacle = unfit.get(name) or "; ".join(faults.values())
             for address in addresses:
                 yield HeldAddress(address, state, is_exclusive=True, obstacle=obstacle)
@@ -309,7 +321,7 @@ class VrrpComponent(Component):
             yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""))
 
     def _explained(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Add why scripts fail, which only this process knows."""
+        """Add to a status why its tracked scripts fail. They run here, so the VRRP process does not know."""
         if not (failed := status.get("failed_trackers")):
             return status
         return {
@@ -344,8 +356,9 @@ class VrrpComponent(Component):
     def _unfit(self) -> dict[str, str]:
         """Return the instances that a fit node should take over, each with the reason.
 
-        The addresses of a sync group move together, so the whole group stays if one of its addresses is in
-        use.
+        The addresses of a sync group move together. So the group is not unfit, and stays on this node, if any
+        of its addresses may still serve clients here. A node without a dataplane has no unfit instances,
+        because `_yielding` covers that case.
         """
         fitness = self._node.fitness
         if not fitness.obstacles or fitness.lacks_dataplane:
@@ -368,16 +381,20 @@ class VrrpComponent(Component):
         host = self._options.host
         worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file, host)
         self._inherited = await asyncio.to_thread(host.find_offered_masters, config.vrrp_instances)
+        # `keepalive-ctl takeover` can roll back for as long as it still offers its masters (see `handover`).
+        # All offers end with that command, so it is enough to test one.
         self._trackers.is_on_trial = lambda: bool(host.find_offered_masters(self._inherited[:1]))
         masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")
+        # None means that the result of a tracker is not known yet, but that its instance is already master.
         values: dict[TrackedObject, int | None] = {
             (tracker.kind, tracker.name): None
             for router in routers
             if router.name in masters
             for tracker in router.trackers
         }
+        # In an upgrade the old VRRP process is still running, and knows all states and results.
         if saved := await worker.look_at_predecessor():
             states = {name: router["state"] for name, router in match_saved(saved, routers).items()}
             values = {(kind, name): value for kind, name, value in saved["values"]}
@@ -400,7 +417,11 @@ class VrrpComponent(Component):
         self._groups = {}
 
     def _greeting(self, predecessor: int | None, alarm: int | None) -> Iterator[object]:
-        """Yield the first messages for a new process. After a crash the addresses stay, and masters go on."""
+        """Yield the first messages for a new VRRP process.
+
+        If it replaces one that has crashed, the addresses are still on the host, and `masters` lets their
+        instances continue as masters.
+        """
         yield messages.Configure(
             self._settings,
             masters=tuple(sorted(self._masters)),
@@ -420,6 +441,7 @@ class VrrpComponent(Component):
             self._worker.send(messages.TrackerValues(tuple(values)))
 
     def _on_tick(self) -> bool:
+        """Handle a tick of the supervisor, and return whether the VRRP process needs further heartbeats."""
         self._trackers.on_tick()
         return self._settings.tracks_results
 
@@ -446,7 +468,9 @@ class VrrpComponent(Component):
                     request.set_result(message)
                     break
         elif isinstance(message, messages.Status):
-            is_first = not self._instances  # instances that continue report no change
+            # Instances that continue from a previous process send no `StateChanged`, so the node has to learn
+            # of them from the first status.
+            is_first = not self._instances
             self._instances = dict(message.instances)
             self._groups = message.groups
             self._has_status.set()

@@ -20,7 +20,9 @@ __all__ = ["VrrpCore"]
 class VrrpCore:
     """The virtual routers and their interfaces, controlled by the messages of the main process.
 
-    They reach the host only through `kernel` and `open_socket`. `send` sends a message to the main process.
+    The routers and interfaces reach the host only through `kernel` and `open_socket`, which the test kit
+    replaces. `send` sends a message to the main process. On Linux, `process.VrrpProcess` extends this class,
+    and overrides `_configure` and `_notify`.
     """
 
     def __init__(
@@ -31,6 +33,8 @@ class VrrpCore:
         uptime: Callable[[], float] = read_uptime,
     ) -> None:
         self.send = send
+        # The interfaces and the speaker need each other. The lambda looks up `self.speaker` only when an
+        # event arrives, which is after the next line has set it.
         self.interfaces = HostInterfaces(lambda event: self.speaker.on_interface_event(event), kernel)
         self.speaker: Speaker = Speaker(self.interfaces, self._notify, open_socket, uptime)
 
@@ -41,6 +45,8 @@ class VrrpCore:
             with log.attempt("the configuration of VRRP"):
                 self._configure(message)
         elif isinstance(message, messages.TrackerValues):
+            # New values cause the evaluation of only some routers, so a success here does not show that an
+            # earlier failure is repaired.
             with log.attempt(STATES, ends_failure=False):
                 self.speaker.on_values(message.values)
         elif isinstance(message, messages.YieldMastership):

@@ -1,8 +1,9 @@
 """The event loop of the VRRP process. It adds two things to that of asyncio.
 
 Shortcuts. After a second of sleep, one iteration of asyncio costs twice as much as handling the advert that
-ended the sleep. So an advert that only repeats the last one is handled inside `select`, where it postpones
-the `MovableTimer` of its backup.
+ended the sleep. So a socket can have a *shortcut*: a function that reads it inside `select`. If the advert
+only repeats the last one, the shortcut postpones the `MovableTimer` of its backup, and `select` goes back to
+sleep without returning to asyncio.
 
 A watchdog, called the alarm. Before the loop sleeps, it sets a timerfd (timerfd_create(2)) to some time after
 the end of the sleep. The main process waits for that timer, and so wakes only if this process hangs.
@@ -51,12 +52,14 @@ class _Selector(selectors.EpollSelector):
     def __init__(self) -> None:
         super().__init__()
         self.shortcuts: dict[int, Shortcut] = {}
-        self.deadlines: dict[MovableTimer, float] = {}
-        self.alarm: int | None = None
+        self.deadlines: dict[MovableTimer, float] = {}  # the timers that asyncio does not know yet
+        self.alarm: int | None = None  # the descriptor of the watchdog's timerfd
         self._alarm_at = 0.0
+        # The same epoll instance as that of the base class, to poll it without the overhead of `selectors`.
         self._epoll = select.epoll.fromfd(os.dup(self.fileno()))
 
     def select(self, timeout: float | None = None) -> list[tuple[selectors.SelectorKey, int]]:
+        """Wait until asyncio has work: a timeout, a due timer, or an event that no shortcut has handled."""
         now = time.monotonic()
         end = math.inf if timeout is None else now + timeout
         events = None
@@ -66,7 +69,8 @@ class _Selector(selectors.EpollSelector):
                 break
             if wake_at + MIN_GRACE > self._alarm_at:
                 self._set_alarm(wake_at + max(MAX_GRACE, 2 * (wake_at - now)))
-            events = self._epoll.poll(wake_at - now, 2)  # two events show that there is more than one
+            # A shortcut is used only for a single event, so asking for at most two is enough.
+            events = self._epoll.poll(wake_at - now, 2)
             if len(events) > 1:
                 break
             try:
@@ -82,7 +86,8 @@ class _Selector(selectors.EpollSelector):
         if self.deadlines and min(self.deadlines.values()) <= now:
             for timer in [timer for timer, when in self.deadlines.items() if when <= now]:
                 timer.become_due()
-        if events == []:  # the last wait has timed out, so no descriptor is ready
+        # An empty list: the last poll has timed out, so no descriptor is ready. None: there was no poll.
+        if events == []:
             return []
         return super().select(0)
 
@@ -110,13 +115,17 @@ class VrrpLoop(asyncio.SelectorEventLoop):
         super().__init__(self._waits)
 
     def use_alarm(self, descriptor: int) -> None:
-        """Keep the timer of `open_alarm` from expiring for as long as this loop runs."""
+        """Use the timer of `open_alarm` as the watchdog: this loop keeps postponing it while it works."""
         os.set_inheritable(descriptor, False)
         self._waits.alarm = descriptor
 
 
 class MovableTimer:
-    """Like the result of `call_at`, but a shortcut can move it. asyncio gets it only when it is due."""
+    """A timer like that of `call_at`, whose deadline a shortcut can move cheaply.
+
+    The deadline is only an entry in a dictionary of the selector. When it passes, the selector calls
+    `become_due`, which hands the callback to asyncio. From then on `move` has no effect.
+    """
 
     def __init__(self, loop: VrrpLoop, when: float, callback: Callable[[], None]) -> None:
         self._loop = loop

@@ -27,12 +27,15 @@ MAX_HANDOVER_TIME: Final = 60.0  # s between two programs: a large configuration
 
 
 def save_masters(state: StateDirectory, masters: Collection[str]) -> None:
-    """Save the masters with the present time. Blocks, as `load_masters` does."""
+    """Save the names of the masters with the present time. This blocks."""
     state.save(FILE, {"at": time.monotonic(), "masters": sorted(masters)})
 
 
 def load_masters(state: StateDirectory) -> set[str]:
-    """Return the masters of the program that this one replaces, if that was a moment ago."""
+    """Return the masters that the previous daemon has saved, and delete the file. This blocks.
+
+    The result is empty if the file is older than MAX_HANDOVER_TIME.
+    """
     masters = state.load(FILE, _parse)
     state.remove(FILE.name)
     return masters or set()
@@ -56,7 +59,7 @@ def find_offered_masters(instances: Iterable[str]) -> tuple[str, ...]:
     """Return the instances that this daemon takes over from keepalived. Blocks."""
     try:
         return tuple(name for name in instances if find_listener(_socket_name(name)) is not None)
-    except OSError:  # no descriptors, at a reload that adds the first instance
+    except OSError:  # out of file descriptors, which can happen at a reload that adds the first instance
         return ()
 
 

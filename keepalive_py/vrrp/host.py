@@ -10,7 +10,8 @@ from keepalive_py.system.worker import OnMessage, WorkerProcess
 from keepalive_py.vrrp.handover import find_offered_masters
 from keepalive_py.vrrp.trackers.processes import read_command_lines
 
-if TYPE_CHECKING:  # the VRRP process is forked with this module, and would keep a copy of these
+# The VRRP process is forked after this module is imported, and would keep these modules in its memory.
+if TYPE_CHECKING:
     from keepalive_py.config.blocks.vrrp.script import TrackScript
     from keepalive_py.probing import Engine
     from keepalive_py.probing.jobs import Report

@@ -1,4 +1,8 @@
-"""The VRRP process notices when the main process is silent, and then runs the notify scripts itself."""
+"""Let the VRRP process notice when the main process is silent, and run the notify scripts in its place.
+
+Normally the main process runs the scripts. It is *silent* if it has sent no message for too long, although
+heartbeats are due.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,8 @@ TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of th
 MAX_IDLE_TICKS: Final = 4  # if it uses no processor time
 MAX_BUSY_TICKS: Final = 30  # if it computes, as in a large reload
 MAX_UPGRADE_TICKS: Final = 120  # if an upgrade is replacing it
-BY_SHELL: Final = ("/bin/sh", "-c", 'exec "$@"', "sh")  # also for a file without `#!`
+# Scripts are started through the shell, which can also execute a file without `#!`.
+BY_SHELL: Final = ("/bin/sh", "-c", 'exec "$@"', "sh")
 
 
 def parent_time() -> int:
@@ -36,7 +41,9 @@ def parent_time() -> int:
 class MainWatch:
     """A watchdog. It calls `on_change(True)` when the main process is silent, and with False when it is back.
 
-    Silence counts only while `is_needed`: otherwise the main process sends no heartbeats."""
+    Silence counts only while `is_needed` returns True: otherwise the main process sends no heartbeats.
+    `used_time` returns the processor time of the main process, which tells a busy process from a stuck one.
+    """
 
     def __init__(
         self,
@@ -49,13 +56,13 @@ class MainWatch:
         self._on_change = on_change
         self._used_time = used_time
         self._ticks = self._idle_ticks = 0
-        self._time: int | None = None
+        self._time: int | None = None  # the result of `used_time` at the last tick
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self.start()
 
     def start(self) -> None:
-        """Watch again, because `is_needed` may have changed."""
+        """Start the timer unless it is running. Call this whenever `is_needed` may have become true."""
         if self._timer is None:
             self._ticks = 0
             self._idle_ticks = 0
@@ -84,6 +91,7 @@ class MainWatch:
         else:
             self.is_silent = self._ticks >= MAX_BUSY_TICKS or self._idle_ticks >= MAX_IDLE_TICKS
         if self.is_silent:
+            # `_timer` keeps its expired handle, so `start` does nothing until the next message arrives.
             self._on_change(True)
         else:
             self._timer = self._loop.call_later(TICK, self._tick)
@@ -93,7 +101,8 @@ class SpareNotifier:
     """The fallback that runs notify scripts in the VRRP process while the main process is silent.
 
     `unhandled` has the last change of each instance and group that the main process has not confirmed: its
-    serial number, state and priority.
+    serial number, state and priority. Both processes count the changes, and each heartbeat of the main
+    process says how many it has handled.
     """
 
     def __init__(self) -> None:
@@ -127,7 +136,9 @@ class SpareNotifier:
         if command is None:
             return
         for number in signal.valid_signals() - subprocesses.IGNORED_BY_PYTHON:
-            if signal.getsignal(number) is signal.SIG_IGN:  # a child would inherit that, but no handler
+            # A script would inherit an ignored signal, whereas a handler is reset by execve(2). So an empty
+            # handler takes the place of SIG_IGN.
+            if signal.getsignal(number) is signal.SIG_IGN:
                 signal.signal(number, lambda *_: None)
         try:
             child = subprocesses.start(

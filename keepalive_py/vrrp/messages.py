@@ -31,8 +31,11 @@ class Command:
 
 @dataclass(frozen=True, slots=True)
 class SpareScripts:
-    """The notify scripts for a time without the main process: by INSTANCE or GROUP and name, then by state.
-    That of `notify` has the state ""."""
+    """The notify scripts that the VRRP process runs itself while the main process does not answer.
+
+    The key of `commands` is "INSTANCE" or "GROUP" with a name. The inner key is the state, or "" for the
+    general `notify` script.
+    """
 
     commands: Mapping[tuple[str, str], Mapping[str, Command]] = field(default_factory=dict)
     environment: Mapping[str, str] = field(default_factory=dict)
@@ -98,8 +101,14 @@ class RequestStatus:
 
 @dataclass(frozen=True, slots=True)
 class YieldMastership:
-    """These instances hand their addresses over to another node, each for its reason. Those in `unfit` do
-    so only if the other node is fit. Others take part."""
+    """The complete list of the instances that should hand their addresses over to another node.
+
+    - `reasons`: the instances that must not be master, each with the reason.
+    - `unfit`: the instances for whose addresses this node cannot forward. They hand over only to a node that
+      can.
+
+    All other instances take part in elections as usual.
+    """
 
     reasons: Mapping[str, str]
     unfit: frozenset[str] = frozenset()
@@ -152,7 +161,10 @@ class LowerPriorityReceived:
 
 @dataclass(frozen=True, slots=True)
 class AdvertRefused:
-    """An advert from `address` was refused, for a new reason. If this node is master, there may be two."""
+    """An advert from `address` was refused, for a reason that was not reported recently.
+
+    If this node `is_master`, there may be two masters.
+    """
 
     instance: str
     address: str
@@ -180,7 +192,7 @@ class Status:
 
 @dataclass(frozen=True, slots=True)
 class Dump:
-    """The status, whose instances have what only the dump files need, and the links of the host."""
+    """The answer for the dump files: a status with further details of each instance, and the host's links."""
 
     status: Status
     links: tuple[Mapping[str, Any], ...]

@@ -1,8 +1,8 @@
 """Notify scripts, FIFO lines and mails of VRRP.
 
-Scripts of one instance run one after the other. One that has not started yet is dropped when a newer state is
-there, so that the last script is always that of the present state. A script that keeps running holds
-the next one back for a short time only.
+The scripts of one instance or group run one after the other. When the state changes, the scripts that are
+still waiting are dropped, so that the last script to run is always that of the present state. A script that
+keeps running delays the next one by at most MAX_WAIT or URGENT_WAIT; then both run side by side.
 """
 
 from __future__ import annotations
@@ -50,9 +50,11 @@ class ScriptQueue:
     - `waiting`: one list of scripts for each state change. `current` is the rest of the list that is running.
     - `of_state`: the scripts of the present state. Callbacks compare it by identity to see if the state has
       changed.
-    - `failures`: those of them whose last run has failed, with the reason. They run again after `retry`
-      seconds.
-    - `on_other_result` gets the results of all other scripts.
+    - `failures`: the scripts of the present state whose last run has failed, with the reason. They run again
+      after `retry` seconds (`notify_retry`), unless that is None.
+    - `on_other_result` gets every result that does not go into `failures`: successes, and failures of scripts
+      that do not belong to the present state.
+    - `timer` starts the next script if the running one takes longer than `max_wait`.
     """
 
     launch: Launch
@@ -63,9 +65,9 @@ class ScriptQueue:
     is_master: bool = False
     timer: asyncio.TimerHandle | None = None
     max_wait: float = MAX_WAIT
-    started: int = 0  # number of scripts
+    started: int = 0  # the number of scripts started so far, which identifies the latest
     started_at: float = 0.0
-    latest: Running | None = None
+    latest: Running | None = None  # the script that was started last
     of_state: tuple[Script, ...] = ()
     failures: dict[Script, str] = field(default_factory=dict)
     retry: float | None = None
@@ -82,7 +84,9 @@ class ScriptQueue:
         self.is_master = is_master
         self.max_wait = MAX_WAIT if is_master else URGENT_WAIT
         for script, failure in self.failures.items():
-            if version_of(script.argv[0]) is None:  # a missing file is still a problem in the next state
+            # The failures of the old state end here. But a script whose file cannot be executed is a problem
+            # in any state, so that failure is passed on.
+            if version_of(script.argv[0]) is None:
                 self.on_other_result(script, failure)
         self.of_state = tuple(scripts)
         self.failures = {}
@@ -104,7 +108,11 @@ class ScriptQueue:
         self.timer = asyncio.get_running_loop().call_at(self.started_at + wait, self._on_wait_over)
 
     def _on_wait_over(self) -> None:
-        """Let no script overtake one that is still starting: notify_master would follow notify_backup."""
+        """Start the next script, although the latest has not ended.
+
+        If the process of the latest script does not even exist yet, as on a slow disk, keep waiting.
+        Otherwise the order could be reversed, and notify_master could run after notify_backup.
+        """
         if self.latest is not None and self.latest.is_starting:
             self.timer = asyncio.get_running_loop().call_later(START_POLL_INTERVAL, self._on_wait_over)
         else:
@@ -128,6 +136,7 @@ class ScriptQueue:
         number = self.started
         self.started_at = asyncio.get_running_loop().time()
         of_state = self.of_state
+        # `on_exit` reads this variable, which gets its value only when `launch` has returned.
         running = None
 
         def on_exit() -> None:
@@ -135,6 +144,7 @@ class ScriptQueue:
                 self._note_result(script, "" if running is None else running.failure)
                 if running is not None and running.failure and running.was_held_up:
                     self._repeat_held_up(script)
+            # If a later script has been started beside this one, the end of that script continues the queue.
             if number == self.started:
                 self._run_next()
 
@@ -150,7 +160,10 @@ class ScriptQueue:
                 self._set_timer()
 
     def _repeat_held_up(self, script: Script) -> None:
-        """Start a script that a stalled disk has kept from running, unless its state is over by then."""
+        """Retry a script that could not start because its disk stalled, unless the state changes before.
+
+        With `notify_retry`, the timer of `plan_retry` does that already.
+        """
 
         def repeat() -> None:
             if of_state is self.of_state and script in self.failures:
@@ -186,12 +199,17 @@ class Notifications:
     def __init__(self, notifier: Notifier) -> None:
         self.notifier = notifier
         self.config = Config()
-        self._former: Mapping[str, StateKeywords] = {}
+        self._former: Mapping[str, StateKeywords] = {}  # the instances of the previous configuration
+        # The key of both is "INSTANCE" or "GROUP" with a name.
         self._queues: dict[tuple[str, str], ScriptQueue] = {}
-        self._mailed: dict[tuple[str, str], str] = {}
+        self._mailed: dict[tuple[str, str], str] = {}  # the last state, so that it is not mailed twice
 
     def configure(self, config: Config) -> None:
-        """Use the scripts of `config`. Those of removed instances still report their end."""
+        """Use the scripts of `config`.
+
+        The previous instances are remembered, because a removed instance reports DELETED only after this
+        call, and its scripts have to run then.
+        """
         self._former = dict(self.config.vrrp_instances)
         self.config = config
         self._forget_removed()
@@ -305,7 +323,7 @@ def scripts_for(block: StateKeywords, kind: str, name: str, state: str, priority
 
 
 def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
-    """Return what the VRRP process needs to run the notify scripts itself while this process is silent."""
+    """Return what the VRRP process needs to run the notify scripts itself if this process hangs."""
     blocks: dict[tuple[str, str], StateKeywords] = {
         **{("INSTANCE", name): block for name, block in config.vrrp_instances.items()},
         **{("GROUP", name): block for name, block in config.vrrp_groups.items()},
@@ -315,7 +333,7 @@ def spare_scripts(config: Config, launcher: Launcher) -> messages.SpareScripts:
         for state in ("MASTER", "BACKUP", "FAULT", "STOP", ""):
             script = getattr(block, f"notify_{state.lower()}") if state else block.notify
             if script is not None:
-                with contextlib.suppress(LocalProbeError):  # without its account it never runs
+                with contextlib.suppress(LocalProbeError):  # a script whose account is missing never runs
                     user = launcher.credentials_of(script)
                     numbers = () if user is None else (user.uid, user.gid, user.groups)
                     commands.setdefault(key, {})[state] = messages.Command(script.argv, *numbers)

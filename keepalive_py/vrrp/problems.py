@@ -38,6 +38,7 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
     status = view.status
     failed = status.get("failed_trackers", {})
     faults = {key: failed.get(key, text) for key, text in status.get("faults", {}).items()}
+    # `other_master` has three values. False: certainly no other node is master. None: that is unknown.
     if (
         status.get("other_master") is False
         and status["state"] != "MASTER"
@@ -52,6 +53,7 @@ def _of_state(view: InstanceView, where: str) -> Iterator[Problem]:
         yield Problem(
             "vrrp_unfit", "is master only while no other node can forward", where, view.unfit, FIX_CAUSE
         )
+    # A drain causes the fault "yield". The operator has asked for it, so it is no problem.
     causes = [text for key, text in faults.items() if key != "yield" or not view.is_drained]
     if causes:
         yield Problem("vrrp_fault", "cannot become master", where, "; ".join(causes), FIX_CAUSE)
@@ -73,13 +75,17 @@ def _follows_foreign_master(status: Mapping[str, Any]) -> bool:
 def _is_recent(at: float) -> bool:
     """Tell whether a Unix time is recent.
 
-    A time far in the future is from before a step of the clock. If such adverts still come, the next one
-    renews it.
+    A time far in the future does not count either: it was recorded before the clock was set back. If such
+    adverts are still arriving, the next one records a correct time.
     """
     return abs(time.time() - at) < REFUSAL_TIME
 
 
 def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
+    """Yield the problems with refused, foreign and unsent adverts, and with a second master.
+
+    A *foreign* advert has our VRID but none of our addresses, so it is from another cluster.
+    """
     refused = status.get("refused_advert")
     foreign = status.get("foreign_advert")
     is_split = status.get("state") == "MASTER" and bool(status.get("other_master"))
@@ -95,6 +101,7 @@ def _of_adverts(status: Mapping[str, Any], where: str) -> Iterator[Problem]:
             remedy = "give the instance the same settings on all nodes"
             severity = Severity.CRITICAL if is_split else Severity.WARNING
             yield Problem("vrrp_advert_refused", what, where, evidence, remedy, severity)
+    # The problem about refused adverts already mentions two masters, so do not report them twice.
     is_split_reported = refused and is_refusing and refused["has_our_address"]
     rival = status.get("second_master")
     if rival and not is_split_reported:

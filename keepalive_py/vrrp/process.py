@@ -38,8 +38,10 @@ MAX_WRITER_WAIT: Final = 2.0  # s before the state is handed over
 
 
 class VrrpProcess(VrrpCore):
-    """The core on Linux, with what a process of its own needs: scheduling, a watch on the main process, and
-    upgrades."""
+    """`VrrpCore` on Linux, with scheduling, a watchdog for the main process, and the handover in upgrades.
+
+    `spare` runs the notify scripts while the main process is silent; see `main_watch`.
+    """
 
     def __init__(self, channel: Channel, state_directory: str) -> None:
         self.channel = channel
@@ -48,7 +50,7 @@ class VrrpProcess(VrrpCore):
         self.interfaces.adopt(self.kernel.record.inherited(self.kernel.table))
         self.spare = SpareNotifier()
         self.watch = MainWatch(self._on_silence, is_needed=self._depends_on_main)
-        self._scheduled: ProcessSettings | None = None
+        self._scheduled: ProcessSettings | None = None  # as last applied; None before the first configuration
         self._scheduling = Condition()
 
     def handle(self, message: object) -> None:
@@ -60,15 +62,18 @@ class VrrpProcess(VrrpCore):
         super().handle(message)
 
     def _configure(self, message: messages.Configure) -> None:
-        """Apply a configuration. The slow steps come first: in an upgrade the old process still sends
-        adverts.
+        """Apply a configuration.
+
+        The slow steps come before `_take_state`. In an upgrade the old process sends the adverts until that
+        call, so those steps cause no gap.
         """
         process = message.settings.process
         interfaces = message.settings.interfaces
         os.umask(process.umask)
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
-        # Import the slow pyroute2 now if it will be needed, unless masters are waiting for their adverts.
+        # pyroute2 is slow to import. If it will be needed, import it at the first configuration, before any
+        # router runs. Skip that if there are masters for which no old process sends adverts meanwhile.
         has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)
         has_links = any(instance.has_own_links for instance in interfaces.instances)
         if has_time and (has_links or has_routes(interfaces)):
@@ -91,9 +96,11 @@ class VrrpProcess(VrrpCore):
         self.spare.note(message)
         self.watch.start()
         if self.watch.is_silent:
-            asyncio.get_running_loop().call_soon(self.spare.run)  # after the addresses
+            # Deferred, so that the changes of addresses that are already scheduled begin first.
+            asyncio.get_running_loop().call_soon(self.spare.run)
 
     def _depends_on_main(self) -> bool:
+        """Tell whether silence of the main process matters: it owes us notify scripts, or tracker results."""
         return bool(self.spare.unhandled) or self.speaker.settings.tracks_results
 
     def _on_silence(self, is_silent: bool) -> None:
@@ -172,13 +179,17 @@ async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:
     if isinstance(message, messages.GoOn):
         await process.wait_for_successor()
     await process.close(keep=isinstance(message, messages.Stop) and message.keep)
+    # Without `Stop` the main process is gone, so the notify scripts for the stop have to run here.
     if not isinstance(message, messages.Stop):
         process.spare.run()
     channel.send(messages.Stopped())
 
 
 def report_masters(speaker: Speaker, inherited: tuple[str, ...]) -> None:
-    """Report the masters of a takeover, and their groups: scripts expect the state at each start."""
+    """Report the masters that were taken over from keepalived, and their groups.
+
+    Their state has not changed, but notify scripts expect to be told the state at each start.
+    """
     routers = [port.router for name, port in speaker.ports.items() if name in inherited]
     masters = [router for router in routers if router.state is RouterState.MASTER]
     for router in masters:

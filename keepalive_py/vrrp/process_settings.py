@@ -1,6 +1,7 @@
 """What the VRRP process needs to know. Pure.
 
-It does not import the model of the configuration: that takes longer than the rest of its start.
+This module does not import the configuration model, which would take longer than all the rest of the start of
+the VRRP process.
 """
 
 from __future__ import annotations
@@ -27,14 +28,18 @@ class ProcessSettings:
     realtime_priority: int | None = None
     nice: int | None = None
     cpus: tuple[int, ...] = ()
-    is_locked: bool = False
+    is_locked: bool = False  # lock the memory, so that it is never swapped out
     umask: int = 0o177
     name: str = "keepalive-vrrp"  # in ps(1)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class VrrpSettings:
-    """All that the VRRP process needs to know. `link_delays`: seconds by interface, down and up."""
+    """All that the VRRP process needs to know.
+
+    Each entry of `link_delays` is an interface, and the seconds for which it must be down, or up, before that
+    counts.
+    """
 
     routers: tuple[RouterSettings, ...] = ()
     groups: tuple[GroupSettings, ...] = ()

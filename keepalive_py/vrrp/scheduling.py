@@ -1,7 +1,8 @@
 """Scheduling of the VRRP process.
 
-It starts with the highest ordinary priority, and gets a real-time priority when it is ready. Otherwise its
-start would delay packets: under load the kernel forwards them in an ordinary thread (ksoftirqd).
+The process starts with the highest ordinary priority (`hasten_start`), and gets a real-time priority only
+when it is ready (`schedule`). With a real-time priority, the work of its start would delay the forwarding of
+packets, which under load the kernel does in an ordinary thread (ksoftirqd).
 """
 
 from __future__ import annotations
@@ -27,9 +28,11 @@ def hasten_start(pid: int) -> None:
 
 
 def schedule(settings: ProcessSettings) -> list[Problem]:
-    """Let this process run before all ordinary ones, if the host allows it. Its children are ordinary.
+    """Give this process a real-time priority, and apply the other settings. Children do not inherit it.
 
-    Return the refusals of what the configuration asks for. Many containers refuse the default priority."""
+    Return a problem for each configured setting that the kernel refuses. If it refuses the default priority,
+    as in many containers, that is only logged.
+    """
     problems = []
     try:
         lock_memory(settings.is_locked)

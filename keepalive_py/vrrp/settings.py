@@ -1,7 +1,7 @@
 """Translate the configuration into the settings of the VRRP process, with all defaults resolved. Pure.
 
 `build_settings` is the entry point. A keyword of an instance takes precedence over that of `global_defs`
-(`first_set`), and strict mode overrides many of both.
+(`first_set`). Strict mode (`vrrp_strict`), which enforces the RFC, overrides many keywords of both.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ MAX_CLOCK_WINDOW: Final = 300
 
 
 def build_settings(config: Config, process_name: str = "keepalive-vrrp") -> VrrpSettings:
-    """Return the settings for a configuration, which may replace `process_name`."""
+    """Return the settings for a configuration. `process_name` is used unless it names the process itself."""
     defs = config.global_defs
     groups = {name: group for group in config.vrrp_groups.values() for name in group.members}
     instances = tuple(instance for instance in config.vrrp_instances.values() if instance.is_complete)
@@ -80,6 +80,7 @@ def _interfaces(config: Config, instances: tuple[VrrpInstance, ...]) -> Interfac
     for group in config.garp_groups:
         arp += [(interface, group.garp_interval) for interface in group.interfaces]
         neighbours += [(interface, group.gna_interval) for interface in group.interfaces]
+    # Rules without a priority are numbered in one sequence for each family, across all instances.
     counts: Counter[Family] = Counter()
     static_rules = tuple(number_rules(config.static_rules, counts))
     return InterfaceSettings(
@@ -118,8 +119,12 @@ def _resolved(instance: VrrpInstance, defs: GlobalDefs, rule_counts: Counter[Fam
 
 
 def accepts_packets(instance: VrrpInstance, defs: GlobalDefs) -> bool:
-    """Tell whether a master accepts packets to its addresses. Their owner always does (RFC 9568 section
-    6.1)."""
+    """Tell whether a master accepts packets that are sent to its virtual addresses.
+
+    - The address owner (priority 255) always does (RFC 9568 section 6.1).
+    - In strict mode, another master does only in version 3, and only if `accept` is written explicitly.
+    - Otherwise `accept` and `no_accept` decide.
+    """
     is_owner = priority_of(instance) == OWNER_PRIORITY
     is_allowed = "accept" in instance.written and version_of(instance, defs) == 3
     return is_owner or (instance.accept and (is_allowed or not is_strict(instance, defs)))
@@ -195,7 +200,10 @@ def multicast_group(instance: VrrpInstance, defs: GlobalDefs) -> Address:
 
 
 def _authentication(instance: VrrpInstance, version: int, strict: bool) -> tuple[Authentication, bytes]:
-    """Only version 2 over IPv4 has authentication."""
+    """Return the type and the password, of which the packet has room for 8 bytes.
+
+    Only version 2 over IPv4 has authentication, and strict mode turns it off.
+    """
     block = instance.authentication
     if block is None or block.password is None or version != 2 or strict or instance.family is Family.INET6:
         return Authentication.NONE, b""
@@ -205,6 +213,7 @@ def _authentication(instance: VrrpInstance, version: int, strict: bool) -> tuple
 def _hmac(block: HmacAuthentication | None, interval: float, strict: bool) -> HmacSettings | None:
     if block is None:
         return None
+    # The default window is three advert intervals, within the limits.
     window = block.time_window or min(max(3 * int(interval), MIN_CLOCK_WINDOW), MAX_CLOCK_WINDOW)
     return HmacSettings(
         keys=tuple((key.id, decode_key(key.secret)) for key in block.keys if key.secret is not None),
@@ -225,6 +234,7 @@ def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
 
     delay = global_value("vrrp_garp_master_delay", 0)
     repeat = global_value("vrrp_garp_master_repeat", 1)
+    # In strict mode, 0 overrides both settings for adverts with a lower priority. `first_set` skips None.
     strict_value = 0 if is_strict(instance, defs) else None
     return {
         "garp_delay": float(first_set(instance.garp_master_delay, delay)),
@@ -246,7 +256,10 @@ def _gratuitous(instance: VrrpInstance, defs: GlobalDefs) -> dict[str, Any]:
 
 
 def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> Iterator[Tracked]:
-    """Yield what the instance depends on, and what its group does."""
+    """Yield the trackers of the instance and of its sync group, and then the implicit ones.
+
+    Those are the other interfaces on which the instance has tracked addresses or routes.
+    """
     yield from (Tracked(*tracker) for tracker in trackers_of(instance, group, config))
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
     needed = [address.interface for address in addresses if address.is_tracked]
@@ -257,7 +270,7 @@ def _trackers(instance: VrrpInstance, group: SyncGroup | None, config: Config) -
 
 
 def has_all_services(config: Config) -> bool:
-    """Tell whether clients reach the virtual servers only at addresses of VRRP, so that a backup has none."""
+    """Tell whether all virtual servers are at virtual addresses of VRRP, so that a backup gets no clients."""
     vrrp_addresses: set[Address] = set()
     for instance in config.vrrp_instances.values():
         lines = (*instance.virtual_addresses, *instance.excluded_addresses)

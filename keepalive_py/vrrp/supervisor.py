@@ -1,7 +1,8 @@
 """Start the VRRP process from the main process, replace it if it hangs, and stop it.
 
-Heartbeats are sent only while one side waits for the other. Otherwise a watchdog timer, the *alarm*, shows
-that the process hangs: see `event_loop` and `main_watch`.
+Heartbeats are sent only while they are needed: until the VRRP process has answered, and while it depends on
+this process (see `main_watch`). The rest of the time a watchdog timer, the *alarm*, detects a hang. The VRRP
+process keeps postponing that timer (see `event_loop`), so it expires only if the process is stuck.
 
 In an upgrade the VRRP process of the old program keeps running until the new one has taken its state. The old
 process is called the *predecessor*; see `system.succession`.
@@ -33,17 +34,22 @@ __all__ = ["Supervisor"]
 TITLE: Final = "VRRP"
 MODULE: Final = "keepalive_py.vrrp.process"
 TICK: Final = 1.0  # s. Ticks are counted instead of time, so that a pause of the whole host is a single tick.
-LATE_TICKS: Final = 3  # without an answer, after which the states of the instances count as unknown
-HUNG_TICKS: Final = 6  # after which the process is replaced
-START_TICKS: Final = 60  # the same before its first answer
-REPORT_TIME: Final = 600.0  # s for which a replaced process is a problem
+# Numbers of ticks without an answer from the VRRP process:
+LATE_TICKS: Final = 3  # the states of the instances count as unknown
+HUNG_TICKS: Final = 6  # the process is replaced
+START_TICKS: Final = 60  # a process that has never answered is replaced
+REPORT_TIME: Final = 600.0  # s for which the replacement of a process is shown as a problem
 
 
 class Supervisor:
     """The main process's handle of the VRRP process.
 
-    `greeting` returns the first messages for each process; it gets `Configure.predecessor` and `alarm`.
-    `on_tick` returns whether the process needs further heartbeats. `pid_file` "" writes none.
+    `greeting` returns the first messages for each new process; it gets `Configure.predecessor` and `alarm`.
+    `on_tick` returns whether the process needs further heartbeats. If `pid_file` is "", no pid file is
+    written.
+
+    The owner calls `look_at_predecessor`, then `start`, and in the end either `stop` or, for an upgrade,
+    `leave_running`.
     """
 
     def __init__(
@@ -92,7 +98,7 @@ class Supervisor:
 
     @staticmethod
     def dismiss_predecessor() -> None:
-        """Make the process of the previous program give up its addresses: this one runs no VRRP."""
+        """Make the predecessor, if any, give up its addresses and end, because this program runs no VRRP."""
         predecessor = succession.find(TITLE)
         if predecessor is not None:
             predecessor.dismiss(cleans_up=True)
@@ -125,7 +131,7 @@ class Supervisor:
         self.process.descriptors = tuple(descriptors)
 
     async def start(self) -> None:
-        with contextlib.suppress(OSError):  # then the heartbeats never pause
+        with contextlib.suppress(OSError):  # without an alarm, `_tick` sends heartbeats all the time
             self._alarm = open_alarm()
             asyncio.get_running_loop().add_reader(self._alarm, self._on_alarm)
         self._pass_descriptors()
@@ -133,7 +139,8 @@ class Supervisor:
         self.send_heartbeats()
 
     def _on_start(self) -> None:
-        if self.process.pid is not None and self._predecessor is None:  # a predecessor still sends adverts
+        # The start needs no higher priority while a predecessor is still sending the adverts.
+        if self.process.pid is not None and self._predecessor is None:
             hasten_start(self.process.pid)
         self._handled = 0
         self._silent_ticks = 0
@@ -158,8 +165,11 @@ class Supervisor:
         self._silent_ticks = 0
         if isinstance(message, messages.Heartbeat):
             self._max_ticks = HUNG_TICKS
+            # The heartbeat is our own, echoed. If more changes were handled since, another must confirm them.
             self._is_due = message.handled != self._handled
             self._answered.set()
+            # The first answer comes after the configuration, in which the new process has taken the state of
+            # the predecessor.
             if self._predecessor is not None:
                 self._end_predecessor()
                 self._write_pid()
@@ -172,16 +182,18 @@ class Supervisor:
             self._on_message(message)
 
     def send_heartbeats(self) -> None:
-        """Send one each tick, until the process has answered and needs no more."""
+        """Send a heartbeat at each tick, until the process has answered and needs no more."""
         self._is_due = True
         if self._timer is None and not self.process.is_stopping:
             self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
 
     def _on_alarm(self) -> None:
+        """Start probing the process with heartbeats, because it has let the watchdog timer expire."""
         assert self._alarm is not None
         with contextlib.suppress(BlockingIOError):  # the process has moved the timer meanwhile
             os.read(self._alarm, 8)
             if self._timer is None:
+                # The process has been stuck for some time already, so it counts as late at the next tick.
                 self._silent_ticks = LATE_TICKS - 1
                 self.send(messages.Heartbeat(self._handled))
                 self.send_heartbeats()
@@ -200,13 +212,13 @@ class Supervisor:
         self.send(messages.Heartbeat(self._handled))
 
     async def wait_for_answer(self) -> bool:
-        """Tell whether the process works."""
+        """Send a heartbeat, and return whether the process answers it in time."""
         self._answered.clear()
         self.send(messages.Heartbeat(self._handled))
         return await self._wait(self._answered)
 
     async def _wait(self, event: asyncio.Event) -> bool:
-        """Wait for as long as the process may be silent."""
+        """Wait for the event, but give up if the process hangs or ends. Return whether it is set."""
         for _ in range(self._max_ticks):
             if event.is_set() or not self.process.is_connected:
                 break
@@ -244,7 +256,10 @@ class Supervisor:
             await self.process.stop()
 
     async def stop(self, *, keep: bool) -> None:
-        """End the process. If it is dead or hangs, a new one removes the addresses."""
+        """End the VRRP process, which removes its addresses unless `keep` is set.
+
+        If the process is dead or hangs, a new one is started just to remove the addresses.
+        """
         if not await self._send_last(messages.Stop(keep)) and not keep:
             await self.process.stop()
             await self.process.start()

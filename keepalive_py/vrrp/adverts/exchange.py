@@ -65,7 +65,11 @@ class AdvertExchange:
         self._logged = LogOnce(LOG_INTERVAL)
 
     def open_sockets(self, ports: Iterable[Port]) -> None:
-        """Open what the routers need, and close the rest. A socket that cannot be opened is a fault."""
+        """Open the sockets that these routers need, and close all others.
+
+        If a socket cannot be opened, the reason is left in `Port.socket_problem`, which puts the router into
+        FAULT.
+        """
         self._by_endpoint = {}
         for port in ports:
             self._open(port)
@@ -81,8 +85,11 @@ class AdvertExchange:
     def read_before_timer(self, state: RouterState, late: float) -> None:
         """Read pending adverts before a timer is handled.
 
-        Otherwise a backup whose timer is late could take over, and one of many masters could send an advert
-        although that of a better master has arrived.
+        Otherwise the router would act on outdated knowledge in two cases:
+
+        - A backup whose timer is late could take over, although the master's advert is waiting in the socket.
+        - A master whose socket is read in batches could advertise, although the advert of a better master is
+          waiting.
         """
         if state is RouterState.MASTER or late > LATE:
             self._transport.read_all(only_waiting=state is RouterState.MASTER)
@@ -90,6 +97,7 @@ class AdvertExchange:
     def send(self, port: Port, priority: int) -> None:
         if port.sender is None or port.writer is None:
             return
+        # The sequence number must also exceed the last one received, which may be from the previous master.
         port.sequence = port.writer.next_sequence(max(port.sequence, port.reader.sequence))
         port.send_errors = self._transport.send(port.sender, port.writer, priority, port.sequence)
         if len(port.send_errors) < len(port.writer.destinations):
@@ -97,6 +105,7 @@ class AdvertExchange:
             port.router.statistics.pri_zero_sent += priority == 0
 
     def _open(self, port: Port) -> None:
+        """Give a port its advert writer and its sockets, or none while its interface or source is missing."""
         settings = port.router.settings
         port.socket_problem = ""
         interface = self._interfaces.transmit_interface(port.instance)
@@ -110,6 +119,8 @@ class AdvertExchange:
             port.writer = AdvertWriter(_fit_addresses(settings, link), source)
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
             port.reader.settings = port.writer.settings
+        # Routers with equal endpoints share their sockets. With IPv4 multicast no socket is bound to the
+        # source address, so the source is left out of the endpoint.
         needs_source = settings.group is None or settings.family is Family.INET6
         endpoint = Endpoint(
             interface=interface,
@@ -125,7 +136,11 @@ class AdvertExchange:
         self._by_endpoint.setdefault(endpoint, {}).setdefault(settings.virtual_router_id, []).append(port)
 
     def _on_packet(self, endpoint: Endpoint, router_id: int, packet: Packet, now: float) -> Accepted | None:
-        """Handle a received packet. Return the advert if equal packets need no checks."""
+        """Handle a received packet.
+
+        Return the advert if the receiver may cache it: identical packets then skip the checks, and go to
+        `_on_repeated`.
+        """
         ports = self._by_endpoint.get(endpoint, {}).get(router_id)
         if ports is None:
             # The socket of a VMAC also gets the adverts for the other routers of its interface.
@@ -145,8 +160,9 @@ class AdvertExchange:
             self._on_accepted(accepted, now)
         settings = port.router.settings
         has_sequence = settings.authentication is Authentication.AH or settings.hmac is not None
-        # With sequence numbers no two packets are equal. Each advert of a foreign cluster has to be handled
-        # in full, because that records that the cluster is still there.
+        # Two kinds of adverts are not cached. Those with a sequence number never repeat. Those of a foreign
+        # cluster (our VRID, but none of our addresses) must pass `_read_advert` each time, because it records
+        # that the cluster is still there.
         if has_sequence or port.foreign_advert.get("address") == str(packet.source):
             return None
         return accepted
@@ -166,12 +182,14 @@ class AdvertExchange:
         if router.state is RouterState.BACKUP or router.state is RouterState.MASTER:
             router.on_advert(advert.priority, advert.source, advert.interval, now)
             advert.port.schedule()
-        elif advert.priority:
+        elif advert.priority:  # a cached advert in FAULT or INIT: only record that a master exists
             advert.port.heard_until = now + advert.port.master_timeout(advert.interval)
 
     def _read_advert(self, port: Port, packet: Packet) -> Accepted | None:
-        """Check a packet. A refused advert does not keep a backup from taking over, so its reason is
-        reported.
+        """Validate a packet, and return its advert, or None if it is refused.
+
+        A backup ignores refused adverts and takes over, which can make two masters. So the reason for a
+        refusal is logged, kept for the status, and sent to the main process.
         """
         router = port.router
         try:
@@ -212,6 +230,8 @@ class AdvertExchange:
         for note in port.reader.remarks:
             if self._logged.is_new((router.settings.name, note)):
                 router.host.log(router, note)
+        # The reader has detected a peer with the checksum of old keepalived releases, so send that form too.
+        # A new writer is needed because the old one has cached its encoded adverts.
         if port.writer is not None and port.reader.uses_old_checksum != port.writer.uses_old_checksum:
             port.writer = AdvertWriter(port.writer.settings, port.writer.source)
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
@@ -243,7 +263,10 @@ def _likeness(port: Port, packet: Packet) -> tuple[bool, bool]:
 
 
 def _fit_addresses(settings: RouterSettings, link: Link | None) -> RouterSettings:
-    """Leave out the addresses that do not fit into an advert. A master has them all the same."""
+    """Return the settings with only as many addresses as fit into one advert on this link.
+
+    This affects only the adverts: a master still sets all its addresses.
+    """
     authentication = AH_LENGTH if settings.authentication is Authentication.AH else 0
     if settings.hmac is not None and settings.hmac.signs:
         authentication = TRAILER_LENGTH

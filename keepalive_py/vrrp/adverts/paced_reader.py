@@ -14,9 +14,12 @@ from keepalive_py.vrrp.event_loop import VrrpLoop
 
 
 class PacedReader:
-    """A reader of one socket. With `pace` 0 it reads packets as they arrive.
+    """The reader of one socket, which has two modes.
 
-    Otherwise it reads every `pace` seconds for as long as packets keep coming.
+    - Immediate: the event loop watches the socket, and each packet is read when it arrives. With `pace` 0 the
+      reader stays in this mode.
+    - Batched (`_timer` is set): after a packet, the socket is not watched, but read every `pace` seconds. A
+      read that finds nothing returns to the immediate mode.
     """
 
     def __init__(self, receiver: Receiver) -> None:
@@ -26,6 +29,8 @@ class PacedReader:
         self._timer: asyncio.TimerHandle | None = None
         self._last_read = 0.0
         self._loop.add_reader(receiver.fileno(), self._on_readable)
+        # `VrrpLoop` calls a shortcut inside its selector, which saves a whole iteration of asyncio. Other
+        # loops have no shortcuts, so the entry goes into a dictionary that nothing reads.
         self._shortcuts = self._loop.shortcuts if isinstance(self._loop, VrrpLoop) else {}
         self._shortcuts[receiver.fileno()] = self._read_repeated
 
@@ -37,8 +42,9 @@ class PacedReader:
     def read(self) -> int:
         """Read what has arrived, and return the number of packets.
 
-        Packets that were left waiting get the time of the previous read as their arrival, so that pacing
-        never delays a takeover.
+        The arrival time of a batched packet is unknown, so the time of the previous read is used, which is
+        the earliest possible. A backup counts its timeout from the arrival, so batching never delays a
+        takeover.
         """
         now = self._loop.time()
         self.receiver.arrived_at = now if self._timer is None else self._last_read
@@ -46,7 +52,10 @@ class PacedReader:
         return self.receiver.read()
 
     def _read_repeated(self) -> bool:
-        """Read one packet, and tell whether it only repeats the last one."""
+        """Read one packet, as the shortcut of `VrrpLoop`.
+
+        Return True if the packet only repeated the last advert, so that the loop can go on sleeping.
+        """
         if self.pace:
             return False
         receiver = self.receiver
@@ -75,6 +84,7 @@ class PacedReader:
     def _on_time(self) -> None:
         count = self.read()
         if count and self.pace:
+            # A full batch means that more packets may be waiting.
             delay = 0.0 if count == MAX_PACKETS else self.pace
             self._timer = self._loop.call_later(delay, self._on_time)
         else:

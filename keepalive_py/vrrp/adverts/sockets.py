@@ -1,6 +1,7 @@
 """Raw sockets for adverts. One pair serves all virtual routers of an interface, protocol and destination.
 
-The sending sockets receive nothing: IPPROTO_RAW never does (raw(7)), and that of IPv6 has a filter.
+The sending sockets must not collect received packets, since nothing reads them. The IPv4 one uses
+IPPROTO_RAW, which never receives (raw(7)), and the IPv6 one has a filter that drops everything.
 """
 
 from __future__ import annotations
@@ -88,7 +89,7 @@ class Sender:
         except OSError:
             self._socket.close()
             raise
-        # A router on the way must not be used for multicast, and is needed for unicast.
+        # Multicast adverts stay on the link, so they bypass gateways. A unicast peer may be behind one.
         self._flags = socket.MSG_DONTROUTE if endpoint.group is not None else 0
 
     def _set_up_ipv4(self) -> None:
@@ -113,7 +114,11 @@ class Sender:
             sock.bind((str(endpoint.source), 0, 0, scope))
 
     def send(self, packet: bytes, destination: str, hop_limit: int | None) -> None:
-        """Send a packet: with its IP header over IPv4. Each router has its own hop limit. Raises OSError."""
+        """Send a packet, which for IPv4 includes its IP header. Raises OSError.
+
+        `hop_limit` is for IPv6 unicast. The routers that share this socket may each have their own limit, so
+        the socket option is changed whenever the limit differs from the last one.
+        """
         if self.endpoint.family is Family.INET:
             self._socket.sendto(packet, self._flags, (destination, 0))
         else:
@@ -121,6 +126,7 @@ class Sender:
                 value = -1 if hop_limit is None else hop_limit
                 self._socket.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_UNICAST_HOPS, value)
                 self._hop_limit = hop_limit
+            # Link-local (fe80) and multicast (ff) destinations need the interface as their scope.
             scope = self.endpoint.index if destination.startswith(("fe80", "ff")) else 0
             self._socket.sendto(packet, self._flags, (destination, 0, 0, scope))
 
@@ -131,8 +137,11 @@ class Sender:
 class Receiver:
     """Receives the packets of one endpoint. Raises OSError if it cannot be opened.
 
-    A master repeats its advert. If `on_packet` returns a value, `on_repeated` gets it for each
-    equal packet: that needs neither parsing nor checks."""
+    A master sends the same advert again and again, so the result of parsing and checking it is cached:
+
+    1. A new packet goes to `on_packet`. A result other than None is stored in `accepted`.
+    2. For each identical packet, `on_repeated` is called with that stored result instead.
+    """
 
     def __init__(
         self, endpoint: Endpoint, on_packet: OnPacket, on_repeated: OnRepeated, open_socket: OpenSocket
@@ -196,7 +205,8 @@ class Receiver:
 
     def _read_ipv4(self) -> bool:
         data = self._socket.recv(BUFFER)
-        # The packet without the fields that differ each time: TTL and protocol, then all from the source on.
+        # The cache key is the packet without the IP identification and header checksum, which differ each
+        # time. It has TTL and protocol (bytes 8 and 9), and everything from the source address on.
         key = data[8:10] + data[12:]
         known = self.accepted.get(key)
         if known is not None:

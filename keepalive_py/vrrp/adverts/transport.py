@@ -31,7 +31,9 @@ class AdvertWriter:
         self.source = source
         self.uses_old_checksum = bool(settings.old_unicast_checksum)
         self._identification = 0
-        self._contents: dict[tuple[int, str], bytes] = {}  # a text is hashed faster than an address
+        # The encoded adverts, by priority and destination. The destination is a text because that is hashed
+        # faster than an address.
+        self._contents: dict[tuple[int, str], bytes] = {}
         is_multicast = settings.group is not None
         # Nodes often share one list of peers. An advert to this node itself would look like another master's.
         peers = tuple(peer.address for peer in settings.peers if peer.address != source)
@@ -40,12 +42,18 @@ class AdvertWriter:
         self._ttl = MULTICAST_TTL if is_multicast or settings.ttl is None else settings.ttl
 
     def next_sequence(self, last: int) -> int:
-        """Return the number of the next advert. Peers refuse one that is not above the last."""
+        """Return the sequence number of the next advert. Peers refuse a number that is not above the last.
+
+        AH uses a 32-bit counter that skips 0, and `auth_hmac` a number that is derived from the clock.
+        """
         hmac = self.settings.hmac
         return last % 0xFFFFFFFF + 1 if hmac is None else next_sequence(last, time.time(), hmac.window)
 
     def packets(self, priority: int, sequence: int) -> Iterable[tuple[bytes, str]]:
-        """Yield a packet for each destination. All have the same identification, as in keepalived."""
+        """Yield the packet and the address for each destination.
+
+        All packets of one advert have the same IP identification, as in keepalived.
+        """
         self._identification = self._identification % 0xFFFF + 1
         trailer = b""
         hmac = self.settings.hmac
@@ -76,6 +84,8 @@ class AdvertWriter:
         has_no_pseudo_header = settings.version == 2 or settings.checksum_without_pseudo_header
         if has_no_pseudo_header or settings.family is not Family.INET:
             return vrrp.encode(advert)
+        # The checksum of version 3 covers the destination. keepalived up to 1.3.6 used the multicast group
+        # there, also for unicast packets; `uses_old_checksum` imitates that.
         summed_destination = (
             (settings.old_checksum_group or vrrp.GROUP_IPV4) if self.uses_old_checksum else destination
         )
@@ -136,8 +146,11 @@ class Transport:
         return self._senders.get(endpoint)
 
     def keep(self, endpoints: set[Endpoint]) -> None:
-        """Close the sockets of all other endpoints. Packets are checked again, since settings may have
-        changed."""
+        """Keep the sockets of these endpoints, and close all others.
+
+        The caches of accepted packets are cleared too, because the settings that accepted them may have
+        changed.
+        """
         for reader in self.readers.values():
             reader.receiver.accepted.clear()
         for endpoint in self.readers.keys() - endpoints:
@@ -159,7 +172,7 @@ class Transport:
         return errors
 
     def read_all(self, *, only_waiting: bool) -> None:
-        """Read what has arrived; with `only_waiting` from the sockets that are not read at once."""
+        """Read the packets that have arrived. `only_waiting` limits that to sockets in batched mode."""
         for reader in list(self.readers.values()):
             if reader.is_waiting or not only_waiting:
                 reader.read()

@@ -6,7 +6,7 @@
 | `as_json` | keepalived.json |
 | `statistics` | keepalived.stats |
 
-They have no passwords, and no numbers of descriptors.
+Unlike keepalived's files, they contain no passwords and no file descriptor numbers.
 """
 
 from __future__ import annotations

@@ -60,6 +60,7 @@ def _data(instance: Instance, state: State) -> dict[str, Any]:
         "version": router.version,
         "smtp_alert": instance.sends_mail,
         "notify_deleted": block.notify_deleted is not None,
+        # The general `notify` script has the word "", and so the key `script`.
         **{f"script_{word}".rstrip("_"): quoted(script) for word, script in instance.scripts()},
         "vips": addresses,
         "evips": excluded,

@@ -28,6 +28,7 @@ TRACKED: Final = {
     "process": "processes",
     "bfd": "BFDs",
 }
+# The titles of notify scripts that are not just the capitalized state. "" is the general `notify` script.
 SCRIPT_TITLES: Final = {"": "Generic", "master_rx_lower_pri": "Master rx lower priority advert"}
 SCRIPT_STATUS: Final = {None: "INIT", 0: "BAD", 1: "GOOD"}
 IFF_UP: Final = 0x1  # linux/if.h

@@ -45,10 +45,11 @@ class Instance:
         if kind != "interface":
             return trackers
         named = {tracker.name for tracker in self.block.track_interface}
+        # An interface can be tracked twice, by name and for an address. The dictionary lists it once.
         return list({tracker.name: tracker for tracker in trackers if tracker.name in named}.values())
 
     def addresses(self) -> tuple[list[str], list[str]]:
-        """Return the texts of the addresses in adverts, and of the excluded ones."""
+        """Return the texts of the advertised addresses, and those of `virtual_ipaddress_excluded`."""
         every = (*self.block.virtual_addresses, *self.block.excluded_addresses)
         texts = [self._address(*pair) for pair in zip(every, self.status["address_interfaces"], strict=False)]
         return texts[: len(self.block.virtual_addresses)], texts[len(self.block.virtual_addresses) :]
@@ -72,7 +73,7 @@ class Instance:
         return " ".join(words)
 
     def scripts(self) -> Iterator[tuple[str, Script]]:
-        """Yield the notify scripts, each with the word for its state, which is empty for all states."""
+        """Yield each notify script with the state that it is for. The general `notify` script has ""."""
         for word in ("backup", "master", "fault", "stop", "deleted", "", "master_rx_lower_pri"):
             script = getattr(self.block, f"notify_{word}".rstrip("_"))
             if script is not None and script.argv:

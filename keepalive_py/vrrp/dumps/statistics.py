@@ -9,6 +9,7 @@ __all__ = ["statistics_text"]
 
 Status = Mapping[str, Any]
 
+# Each entry is a title with either the name of one counter, or a group of titles and counter names.
 COUNTERS: Final = (
     ("Advertisements:", (("Received", "advert_rcvd"), ("Sent", "advert_sent"))),
     ("Became master", "become_master"),

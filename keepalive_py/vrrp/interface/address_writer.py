@@ -1,6 +1,10 @@
 """Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
 
 An address is identified by an `AddressKey`: the index of its link, its packed form and its prefix length.
+`table.places` has all addresses of the host by that key. An address is *marked* if the kernel has stored
+VRRP's protocol number with it, and *claimed* if we have recorded that we may have added it (`wanted.Claims`).
+
+In one pass, `Writer` calls `take_missing`, `remove`, `add` and `announce`, and sometimes `retry_refused`.
 """
 
 from __future__ import annotations
@@ -60,13 +64,20 @@ class AddressWriter:
         return missing
 
     def is_ours(self, key: AddressKey, layout: Layout, claimed: Collection[AddressKey]) -> bool:
-        """Tell whether we may remove an address that the host has."""
+        """Tell whether we may remove an address that the host has.
+
+        That is so if we have added or adopted it, if it is both claimed and marked, or if only a master may
+        have it. On a kernel without marks the claim alone decides.
+        """
         entry = self._kernel.table.places[key]
         is_marked = entry.proto == VRRP_MARK.proto or not self._kernel.has_marks
         return key in self.held or (is_marked and key in claimed) or layout.is_virtual(key, entry)
 
     async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[AddressKey]) -> bool:
-        """Remove what is ours and not wanted, or not in this form. Return whether there was something."""
+        """Remove our addresses that are not wanted, or are wanted with other options.
+
+        Return whether any removal was attempted.
+        """
         table = self._kernel.table
         held = self.held
         entries = []
@@ -77,6 +88,8 @@ class AddressWriter:
                 continue
             if not self.is_ours(key, layout, claimed):
                 continue
+            # A wanted address whose options are unknown, such as one from a previous process, is adopted as
+            # it is. Removing and adding it would interrupt its traffic.
             if desired is not None and options is None:
                 held[key] = desired.options
                 continue
@@ -91,7 +104,8 @@ class AddressWriter:
         if not entries:
             self.stuck = set()
             return False
-        # The kernel deletes the secondary addresses of a subnet with its first one.
+        # The kernel deletes the secondary IPv4 addresses of a subnet together with the primary one. So on
+        # each link where a subnet also has addresses that stay, it is told to promote those instead.
         leaving = set(map(address_key_of, entries))
         staying = wanted.keys() & (table.places.keys() - leaving)
         shared = _subnets(leaving) & _subnets(staying)
@@ -124,6 +138,8 @@ class AddressWriter:
                     f"Cannot add {desired}: {os.strerror(error_number)}; retrying",
                     address=str(desired.value.address),
                 )
+        # The refusals of addresses that are not wanted now are kept: they hold their instance in FAULT until
+        # `retry_refused` succeeds.
         unwanted = {key: code for key, code in self.refused.items() if key not in wanted}
         self.refused = unwanted | errors
 
@@ -141,7 +157,7 @@ class AddressWriter:
         } | errors
 
     def fault_of(self, addresses: Addresses) -> str:
-        """Return why an instance cannot be master: the kernel takes none of its addresses."""
+        """Return why an instance cannot be master if the kernel refuses all of its `addresses`, else ""."""
         if all(map(self._is_refused, addresses)):
             return self.refusal_of(addresses)
         return ""
@@ -149,9 +165,12 @@ class AddressWriter:
     def refusal_of(self, addresses: Addresses) -> str:
         """Return why an instance lacks one of its tracked addresses, or "".
 
-        While it has others, the instance is only unfit. With the same file and the same kernel settings its
-        partner refuses the address too, so a fault would take the other addresses from both nodes. A partner
-        that can add all of them takes over, and a wrong guess about that costs one change of the master."""
+        If the kernel accepts other addresses of the instance, this is no fault. The instance is only *unfit*:
+        it stays master unless a node without that problem takes over. A fault would be worse, because a
+        partner with the same configuration and kernel settings refuses the address too, and then neither node
+        would serve the other addresses. If the partner turns out to be no better, the cost is one change of
+        the master.
+        """
         if self.refused:
             for key, desired in addresses.items():
                 if self._is_refused(key) and desired.value.is_tracked:
@@ -162,8 +181,12 @@ class AddressWriter:
         return key in self.refused and self.refused[key] not in (*TRANSIENT, errno.EEXIST)
 
     def announce(self, layout: Layout, owners: Collection[str], repeats: Mapping[str, int]) -> None:
-        """Send gratuitous ARP as requested, and for each address that is new, or whose link came up or has
-        another MAC address."""
+        """Send gratuitous ARP for the static addresses, and for those of the masters in `owners`.
+
+        An address is announced if its instance has requested that, if it is new, if its link has come up, or
+        if the MAC address of its link has changed. `repeats` has the rounds by instance for all but the first
+        case.
+        """
         table = self._kernel.table
         macs = {link.ifindex: link.hardware_address for link in table.links.values() if is_up(link)}
         announced: dict[AddressKey, bytes] = {}

@@ -15,8 +15,10 @@ from keepalive_py.system import log
 BATCH: Final = 64  # packets of one wakeup
 PAUSE: Final = 0.02  # s between two wakeups, so that a flood does not keep a real-time process busy
 ETH_P_ARP: Final = 0x0806
-# Classic BPF: the sender's address is the target's; type 136 without the flag Solicited.
-# Classic BPF programs. Each instruction is (opcode, jump if true, jump if false, constant).
+
+# Classic BPF programs that let only announcements reach the sockets: ARP whose sender and target address are
+# equal, and neighbour advertisements without the flag Solicited. Each instruction is (opcode, jump if true,
+# jump if false, constant).
 IS_GRATUITOUS: Final = [
     (0x20, 0, 0, 14),  # load the sender's IP address
     (0x07, 0, 0, 0),  # copy it to X
@@ -83,6 +85,7 @@ class AnnouncementReader:
             self._loop.add_reader(channel, self._read)
 
     def _read(self) -> None:
+        """Read one batch from each socket, and then stop watching the sockets for PAUSE."""
         announcements: set[Announcement] = set()
         for channel in self._sockets:
             self._loop.remove_reader(channel)

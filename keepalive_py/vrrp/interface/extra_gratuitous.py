@@ -1,7 +1,7 @@
 """Gratuitous ARP for addresses on further interfaces (`garp_extra_if`).
 
-Adverts leave by the interface of the instance only. Without other frames, switches forget on which port the
-VMACs on further interfaces are.
+Adverts are sent only on the instance's own interface. A VMAC (an interface with the virtual MAC address) on
+any other interface may send nothing for a long time, and switches then forget its port.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ class ExtraGratuitous:
         self._timers: dict[str, asyncio.TimerHandle] = {}
 
     def follow(self, name: str) -> None:
-        """Start the timer of an instance that is master, or shorten it to a new interval."""
+        """Start the timer of a master. A running timer is only shortened, to fit a new interval."""
         instance = self._host.active.get(name)
         extra = None if instance is None else instance.garp_extra
         if extra is None or not extra.interval:

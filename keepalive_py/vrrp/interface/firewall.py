@@ -1,12 +1,14 @@
-"""Packet filters of VRRP: `no_accept`, and what the kernel would send by itself from a VMAC.
+"""The packet filters of VRRP. They implement `no_accept`, and keep VMACs from sending on their own.
+
+A VMAC is a macvlan interface with the virtual MAC address, stacked on a *base* interface.
 
 The tables are those of keepalived, `ip keepalived` and `ip6 keepalived`:
 
     chain in  { type filter hook input priority -1;  ip daddr @vips drop }
     chain out { type filter hook output priority -1; ip saddr @vips drop }
 
-Neighbour discovery passes, because other hosts have to find the virtual router. Link-local addresses are
-matched with their interface.
+Neighbour discovery is exempt from the drop, because other hosts have to find the virtual router. Link-local
+addresses are matched together with their interface.
 """
 
 from __future__ import annotations
@@ -35,7 +37,7 @@ LINK_LOCAL = "vips_link_local"
 REDIRECT = "vmac_reports"
 IGMP = 2
 ICMPV6 = 58
-# of neighbours
+# The ICMPv6 types of neighbour discovery.
 SOLICITATION = 135
 ADVERTISEMENT = 136
 MLD: Final = (131, 132, 143)  # report, done, and the report of version 2
@@ -47,7 +49,9 @@ class Firewall:
     def __init__(self) -> None:
         self.tables: dict[tuple[str, Family], NamedTable] = {}
         self._condition = Condition()
-        self._reduced: set[tuple[str, Family]] = set()  # tables whose rules for VMACs were refused
+        # The tables that have only the rules of `no_accept`, because the kernel refused those for VMACs.
+        # Their problem stays, although writing the reduced table has succeeded.
+        self._reduced: set[tuple[str, Family]] = set()
 
     def close(self) -> None:
         while self.tables:
@@ -68,12 +72,13 @@ class Firewall:
             if is_needed:
                 self._keep(name, family, no_accept, "no_accept has no effect")
             else:
-                self._keep(name, family, Objects(), "a table may stay")
+                self._keep(name, family, Objects(), "a table may stay")  # no objects: remove the table
 
     def remove_stale(self, name: str, addresses: Collection[bytes]) -> None:
-        """Remove an unneeded table that drops one of our addresses; loading a saved ruleset brings it back.
+        """Remove a table that we do not need but that drops one of our addresses.
 
-        A table with only other addresses may belong to another daemon, and stays.
+        Such a table returns when the host loads a ruleset that was saved while the table existed. A table
+        with only other addresses may belong to another daemon, and stays.
         """
         for family in Family:
             if (name, family) in self.tables:
@@ -110,7 +115,9 @@ class Firewall:
         try:
             if (name, family) not in self.tables:
                 self.tables[name, family] = NamedTable(name, family=NFPROTO[family])
-            # nft(8) joins the two numbers of `copy_by`: a table that it has loaded could not be saved again.
+            # An existing table is replaced and not adopted, because nft(8) may have loaded it from a saved
+            # ruleset. nft(8) merges the two numbers of `rule.copy_by`, and a table in that form could not be
+            # saved again.
             self.tables[name, family].keep(wanted, adopts=False)
         except (KeepaliveError, OSError) as error:
             is_absent = isinstance(error, FeatureMissing) or getattr(error, "errno", 0) in NO_NF_TABLES
@@ -169,8 +176,11 @@ def _no_accept_table(family: Family, filters: Filters) -> Objects:
 def _table_with_vmac_rules(family: Family, filters: Filters) -> Objects:
     """Return the table of `no_accept` with additional rules that keep the VMACs silent.
 
-    They send IGMP or MLD of a VMAC by its base interface, and drop its neighbour advertisements for the
-    addresses of the base. Switches would otherwise learn the virtual MAC address from a backup.
+    Switches would otherwise learn the virtual MAC address from a backup. The rules do two things:
+
+    - IGMP and MLD reports of a VMAC are sent through its base interface instead.
+    - Neighbour advertisements of a VMAC are dropped if they are for an address that it has copied from its
+      base.
     """
     table = _no_accept_table(family, filters)
     redirect = rule.jump(REDIRECT)
@@ -196,11 +206,15 @@ def _leaves_by(index: int) -> bytes:
 def _interface_name(index: int) -> bytes:
     try:
         return rule.encode_name(socket.if_indextoname(index))
-    except OSError:  # it has just been deleted, which causes another pass
+    except OSError:  # the link has just been deleted; that event causes the filters to be written again
         return rule.encode_name(f"deleted:{index}"[:15])
 
 
 def _icmpv6(kind: int) -> bytes:
-    """Match an ICMPv6 type. The IP header does not name the protocol if options follow, as with MLD."""
+    """Match an ICMPv6 type.
+
+    The protocol is not read from the IP header, which does not name it if an extension header follows, as
+    with MLD.
+    """
     first_byte = rule.load(rule.payload(rule.TRANSPORT_HEADER, 0, 1))
     return rule.of_protocol(ICMPV6) + first_byte + rule.compare(bytes([kind]))

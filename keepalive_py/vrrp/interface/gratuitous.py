@@ -1,7 +1,7 @@
 """Sends gratuitous ARP and neighbour advertisements, at the configured rate.
 
-Each interface has a queue of its own, so that a slow rate on one does not delay another. The event loop
-continues after each SLICE, because adverts go out of the same loop.
+Each interface has a queue of its own, so that a slow rate on one does not delay another. Adverts are sent
+from the same event loop, so a queue yields to the loop after each SLICE of sending.
 """
 
 from __future__ import annotations
@@ -54,8 +54,11 @@ class GratuitousSender:
         return self._socket
 
     def send(self, owner: str, interface: str, addresses: Iterable[Address]) -> None:
-        """Queue a frame for each address, which may be there several times. Frames that are still queued
-        count towards that, so the queue is never longer than one request. `owner` is for `cancel`."""
+        """Queue one frame for each occurrence of an address in `addresses`.
+
+        Frames that are still queued count towards the request, so repeated requests do not pile up: with 2
+        frames left, a request for 5 makes 5 and not 7. `owner` is the key for `cancel`.
+        """
         pending = self._lanes.get(interface)
         if pending is None:
             pending = self._lanes[interface] = _InterfaceQueue(self, interface)
@@ -64,7 +67,7 @@ class GratuitousSender:
         pending.start()
 
     def cancel(self, owner: str) -> None:
-        """Forget the frames of an owner that are not sent yet: its addresses go to another host."""
+        """Drop the queued frames of an owner, because its addresses are moving to another host."""
         for pending in self._lanes.values():
             for entry in [entry for entry in pending.queue if entry[0] == owner]:
                 del pending.queue[entry]

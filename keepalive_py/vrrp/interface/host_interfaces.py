@@ -51,18 +51,19 @@ class HostInterfaces:
         self.kernel = kernel
         self.loop = asyncio.get_running_loop()
         self.writer = Writer(kernel, on_event, self.source_address)
+        # The masters by name. This is the writer's own dictionary, so it must only be changed in place.
         self.active = self.writer.masters
-        self.is_prepared = False
+        self.is_prepared = False  # a pass has finished with the latest settings
         self._extra_gratuitous = ExtraGratuitous(self)
         # The configured virtual, static and source addresses, packed.
         self._virtual: set[bytes] = set()
         self._static: set[bytes] = set()
         self._sources: set[bytes] = set()
         self._reported: dict[str, object] = {}  # the state of each link at its last `LinkChanged`
-        self._failed_masters: set[str] = set()  # for which a pass has raised, and none has succeeded since
+        self._failed_masters: set[str] = set()  # masters whose last pass has raised an exception
         self._task: asyncio.Task[None] | None = None  # the running pass
-        self._delay: asyncio.TimerHandle | None = None
-        self._retry: asyncio.TimerHandle | None = None
+        self._delay: asyncio.TimerHandle | None = None  # starts a pass after EVENT_DELAY
+        self._retry: asyncio.TimerHandle | None = None  # starts a pass after RETRY_INTERVAL
         self._is_running = False  # between the first `configure` and `close`
         self._is_due = False  # another pass is needed
         self._retries = False  # the next pass also repeats failed steps
@@ -141,6 +142,8 @@ class HostInterfaces:
         for key, entry in self.kernel.table.on_interface(interface).items():
             if len(key[KEY_ADDRESS]) != length or key[KEY_ADDRESS] in self._virtual:
                 continue
+            # An address that we have set, and that the new configuration has neither as virtual nor as
+            # static, is about to be removed. It must not become the source of adverts meanwhile.
             is_leaving = key in held and key[KEY_ADDRESS] not in self._static and not self.is_prepared
             if not is_leaving and (family is Family.INET or entry.address.is_link_local):
                 return entry.address
@@ -158,7 +161,7 @@ class HostInterfaces:
         if instance.transmit_from_base or instance.unicast_peers:
             return instance.interface
         own = self.writer.plan.interface_of(instance)
-        # Adverts go on while the writer creates or repairs a VMAC.
+        # While the writer creates or repairs the instance's VMAC, adverts use the underlying interface.
         return own if is_up(self.kernel.table.links.get(own)) else instance.interface
 
     def _on_change(self, changes: Changes) -> None:
@@ -184,7 +187,7 @@ class HostInterfaces:
                 self._reported[name] = link_state
 
     def _on_announcements(self, announcements: set[Announcement]) -> None:
-        """Report each master of which another host has announced an address."""
+        """Report `AddressClaimed` for each master if another host has announced one of its addresses."""
         own_macs = {link.hardware_address for link in self.kernel.table.links.values()}
         foreign_macs: dict[tuple[int, bytes], bytes] = {}
         for ifindex, address, mac in announcements:
@@ -250,16 +253,17 @@ class HostInterfaces:
         if self._is_due:
             self._wake()
         has_changed = faults != self.writer.faults or incomplete != self.writer.incomplete
+        # After a `configure` during the pass, its results are outdated. The next pass reports instead.
         if settings is self.writer.settings and (not self.is_prepared or has_changed):
             self.is_prepared = True
             self._reported.clear()
             self.on_event(HostChanged())
 
     def _on_exception(self, error: Exception) -> None:
-        """Put instances into FAULT that lack an address after an internal error, since they must not
-        advertise.
+        """Handle an internal error in a pass: put each instance that lacks an address into FAULT.
 
-        A master that has its addresses keeps them.
+        Such an instance must not advertise addresses that it may be unable to set. A master that has all its
+        addresses keeps them.
         """
         log.hold_failure(LOG_LOCATION, error)
         self._failed_masters.update(self.active)
@@ -287,14 +291,15 @@ class HostInterfaces:
         }
 
     def adopt(self, places: Collection[AddressKey]) -> None:
-        """Treat these addresses as ours, even without our protocol mark."""
+        """Treat these addresses as ours, even if they do not carry VRRP's protocol number."""
         self.writer.addresses.held.update(dict.fromkeys(places))
 
     def resume(self, saved: Mapping[str, Any]) -> None:
         """Continue with the result of `export`."""
         self.writer.inherit(parse_claims(saved))
         self.adopt(parse_address_keys(saved["held"]))
-        # The first pass tries these again, and learns the real error.
+        # The errors of refused addresses are not handed over, so EAGAIN is a placeholder. The first pass
+        # tries these addresses again, and learns the real error.
         self.writer.addresses.refused.update(
             dict.fromkeys(parse_address_keys(saved["refused"]), errno.EAGAIN)
         )

@@ -30,7 +30,8 @@ INHERITED_FILE: Final = "vrrp-inherited.json"  # addresses from keepalived, whic
 class HostRecord:
     """The content of that file, and the owner of the sysctls that VRRP sets.
 
-    `originals` has the values before our change by path below /proc/sys/net. All methods block.
+    `originals` has the value that each sysctl had before we changed it, by its path below /proc/sys/net.
+    `unsaved` has a problem while the file cannot be written. All methods block.
     """
 
     def __init__(self, directory: str) -> None:
@@ -47,7 +48,7 @@ class HostRecord:
         return self.sysctls.originals
 
     def load(self, table: InterfaceTable) -> Claims:
-        """Read the record of this boot."""
+        """Read the file, and return its claims. A file from before the last boot counts as empty."""
         try:
             load = partial(stored_files.load, self._directory, FILE, _parse)
             saved = disk.call(self._path, load, wait=disk.STALL_TIME) if self._directory else None
@@ -63,7 +64,10 @@ class HostRecord:
         return _present(self._inherited, table)
 
     def save(self) -> None:
-        """Write the record before the host is changed. A disk that hangs does not hold the change back."""
+        """Write the record, which has to precede the change of the host that it describes.
+
+        The wait for the disk is limited, so that a disk that hangs cannot prevent the change.
+        """
         if self._directory:
             record = {"boot_id": boot_id(), "sysctls": dict(self.originals), **self.claims.export()}
             disk.start(self._path, partial(self._write, record), key=FILE.name).wait()
@@ -118,8 +122,11 @@ def _parse(record: Json) -> tuple[dict[str, str], Claims]:
 def _reverse_path_filters(
     excepted: Collection[str], settings: sysctls.SysctlManager
 ) -> Iterator[tuple[str, int]]:
-    """Move the value of `all` to each interface: the kernel uses the maximum of both, so `all` would apply to
-    the macvlans, too."""
+    """Yield the sysctls that turn off the reverse path filter on the `excepted` interfaces only.
+
+    For each interface the kernel uses the maximum of its own rp_filter and that of `all`. So `all` has to
+    become 0, and its former value is copied to every other interface, which thus keeps its filter.
+    """
 
     def original(interface: str) -> int:
         return int(settings.original(f"ipv4/conf/{interface}/rp_filter") or 0)
@@ -139,4 +146,4 @@ def promoting_secondaries(interfaces: Collection[str]) -> Iterator[None]:
         try:
             yield
         finally:
-            settings.switch_on()  # requires none any more, which restores the original values
+            settings.switch_on()  # with no names, all settings return to their original values

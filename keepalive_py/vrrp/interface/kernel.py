@@ -22,14 +22,17 @@ class Kernel(Protocol):
 
     A method that changes something returns the errno of each item that failed. While it is awaited, other
     tasks run and the host may change.
+
+    `open` is called first, `configure` for each configuration, and `close` last. *Claims* are the objects
+    that we may have created on the host, and may therefore remove (`wanted.Claims`).
     """
 
-    table: InterfaceTable
-    has_marks: bool  # the kernel stores which program has set an address
+    table: InterfaceTable  # our cached copy of the host's links and addresses
+    has_marks: bool  # the kernel stores with each address which program has set it
     obstacle: str  # why this process can change nothing, or ""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
-        """Read the table, follow it, and return the claims that the previous process has saved."""
+        """Fill `table` and keep it up to date. Return the claims that the previous process has saved."""
 
     def configure(self, settings: InterfaceSettings) -> None: ...
 
@@ -43,12 +46,12 @@ class Kernel(Protocol):
     async def write_filters(self, table: str, filters: Filters) -> None: ...
 
     async def prepare(self, addresses: Addresses) -> None:
-        """Get ready to add these addresses fast."""
+        """Do in advance what adding these addresses needs, so that a later takeover is fast."""
 
     async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]: ...
 
     async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
-        """Add each address, and remove it in the same request."""
+        """Test whether the kernel accepts these addresses: add each, and remove it in the same request."""
 
     async def remove_addresses(
         self, entries: Sequence[AddressEntry], promoting: Collection[int] = ()
@@ -60,7 +63,11 @@ class Kernel(Protocol):
         """
 
     async def add_routes(self, routes: Sequence[Route]) -> dict[Route, int]:
-        """EEXIST says that the kernel has the route: only it knows which routes are equal."""
+        """Add routes and rules, and return the errors.
+
+        EEXIST means that the route is already there. Callers rely on this to test for a route, because only
+        the kernel knows which routes are equal.
+        """
 
     async def remove_routes(self, routes: Sequence[Route]) -> dict[Route, int]: ...
 

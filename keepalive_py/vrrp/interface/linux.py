@@ -69,6 +69,7 @@ class LinuxKernel:
     """The kernel of this host. `state_directory` has the record for a start after a crash ("": none)."""
 
     def __init__(self, state_directory: str = "") -> None:
+        # `open` replaces this callback.
         self.table = InterfaceTable(lambda changes: None)
         self.record = HostRecord(state_directory)
         self.gratuitous = GratuitousSender(self.table)
@@ -79,7 +80,7 @@ class LinuxKernel:
         self._channel = NetlinkSocket(NETLINK_ROUTE)
         self._routes: NetlinkSocket | None = None
         self._announcements: AnnouncementReader | None = None
-        self._protocols: set[object] = set()  # of our routes
+        self._protocols: set[object] = set()  # the protocol numbers of our routes, to ignore other deletions
         self._on_route_deleted: Callable[[], None] = lambda: None
         self._additions: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
         self.has_marks = self._thread.marks
@@ -135,6 +136,8 @@ class LinuxKernel:
         )
 
     def _keep_record(self) -> None:
+        """Keep restoring our sysctls, and retrying a failed save of the record, while either is needed."""
+
         def is_idle() -> bool:
             return self.record.sysctls.is_idle and not self.record.unsaved.problems
 
@@ -166,6 +169,7 @@ class LinuxKernel:
     # ------------------------------------------------------------ addresses
 
     async def prepare(self, addresses: Addresses) -> None:
+        """Remove stale filters of these addresses, and encode their netlink requests in advance."""
         if addresses and self._unchecked_table:
             table = self._unchecked_table
             self._unchecked_table = ""
@@ -180,11 +184,12 @@ class LinuxKernel:
 
     async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         def on_result(key: AddressKey, error_number: int) -> None:
-            if (
-                error_number == 0 and len(key[KEY_ADDRESS]) > 4
-            ):  # the notification of an IPv6 address comes later
+            # The kernel's notification of an IPv6 address (more than 4 bytes) comes late, so the address is
+            # entered into the table here.
+            if error_number == 0 and len(key[KEY_ADDRESS]) > 4:
                 self.table.put_address(_entry(key, addresses[key]))
 
+        # Decoding the notifications of our own additions would delay the remaining additions.
         if len(addresses) > BATCH:
             self.table.delay_reading(MAX_DELAY)
         steps = ((key, self._addition(key, wanted)) for key, wanted in addresses.items())
@@ -225,6 +230,7 @@ class LinuxKernel:
     async def _send(
         self, steps: Iterator[tuple[AddressKey, bytes]], on_result: Callable[[AddressKey, int], None]
     ) -> dict[AddressKey, int]:
+        """Send requests in batches, with a turn of the event loop between them. Return the errors."""
         errors: dict[AddressKey, int] = {}
         while batch := list(islice(steps, BATCH)):
             failed = self._execute([message for _, message in batch])
@@ -241,6 +247,7 @@ class LinuxKernel:
             return execute_messages(self._channel, messages)
         except (KeepaliveError, OSError) as error:
             log.frequent_condition("vrrp_host_refused", f"Cannot change addresses: {error}")
+            # ENOBUFS counts as transient, so the addresses are retried and cause no fault.
             return dict.fromkeys(range(len(messages)), errno.ENOBUFS)
 
     # ------------------------------------------------------------ routes and rules
@@ -252,7 +259,7 @@ class LinuxKernel:
         return await self._thread.run(_change_routes, "del", routes)
 
     def _read_routes(self, channel: NetlinkSocket) -> None:
-        """Report deletions that may concern us, and lost notifications."""
+        """Report each deleted route or rule that may be ours. None stands for lost notifications."""
         for message in channel.notifications():
             if (
                 message is None
@@ -264,6 +271,7 @@ class LinuxKernel:
     # ------------------------------------------------------------ links
 
     async def change_links(self, changes: LinkChanges) -> dict[str, int]:
+        # Without changes the thread is only needed if sysctls that we have set may have to be restored.
         if not any(changes) and not self.record.originals and self.record.sysctls.is_idle:
             return {}
         errors = await self._thread.run(self._change_links, changes)
@@ -271,6 +279,7 @@ class LinuxKernel:
         return errors
 
     def _change_links(self, changes: LinkChanges) -> dict[str, int]:
+        """Execute the changes in the thread. Return the first errno of each link that has one."""
         results = {entry.name: _change_link("del", index=entry.ifindex) for entry in changes.deleted}
         for link, base in changes.created:
             results[link.name] = _create_link(link, base)
@@ -338,7 +347,10 @@ def _change_routes(command: str, routes: Sequence[Route]) -> dict[Route, int]:
 
 
 def _with_table_number(arguments: dict[str, Any]) -> dict[str, Any]:
-    """Replace the name of a table. Raises KeyError for an unknown one, which pyroute2 takes for `main`."""
+    """Replace the name of a routing table by its number.
+
+    Raises KeyError for an unknown name. pyroute2 would silently use the table `main` for it.
+    """
     from pyroute2.netlink.rt_files import RtTablesFile  # pyroute2 is slow to import, and often not needed
 
     name = arguments.get("table")

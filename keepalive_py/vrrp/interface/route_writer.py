@@ -1,7 +1,7 @@
 """Add and remove the virtual and static routes and rules. `Writer` calls it.
 
-The kernel drops IPv4 routes with their link or address, without a notification. So after each such event all
-routes are added again, and the answers say which ones were missing.
+When a link or address goes away, the kernel drops its IPv4 routes without a notification. So after each such
+event all routes are added again, and the answer tells whether a route was missing: EEXIST if it was not.
 """
 
 from __future__ import annotations
@@ -15,15 +15,18 @@ from keepalive_py.system import log
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.interface.routing import Item, Route, describe
 
-BATCH: Final = 8  # routes between two looks for more urgent work; each takes about 1 ms
+BATCH: Final = 8  # routes added between two calls of `must_pause`; each takes about 1 ms
 ABSENT: Final = (errno.ENOENT, errno.ESRCH, errno.ENODEV, errno.EINVAL)
 
 
 class RouteWriter:
     """The record of which routes and rules are ours, and the steps that change them.
 
-    `possible` has those that the kernel may have, in the order of their addition. `failed` has the errno of
-    changes that are retried.
+    - `possible`: the routes that the kernel may have, as an ordered set. They are removed in reverse order.
+    - `failed`: the errno of each change that has failed and is retried.
+    - `_confirmed`: the routes that are known to exist since the last event. `add` skips them.
+    - `_expected`: the routes that the kernel had no reason to drop. If one of them turns out to be missing,
+      another program has deleted it.
     """
 
     def __init__(self, kernel: Kernel) -> None:
@@ -31,20 +34,26 @@ class RouteWriter:
         self.failed: dict[Route, int] = {}
         self._texts: dict[Route, tuple[str, str]] = {}  # action and reason of each failure
         self._kernel = kernel
-        self._confirmed: set[Route] = set()  # known to exist since the last event
-        self._expected: set[Route] = set()  # if one of these is missing, another program has deleted it
+        self._confirmed: set[Route] = set()
+        self._expected: set[Route] = set()
 
     def check_again(self) -> None:
-        """Check all routes again, after an event with which the kernel may have dropped some."""
+        """Make the next `add` check all routes, after an event with which the kernel may have dropped some.
+
+        A missing route is then restored without being reported as lost.
+        """
         self._confirmed = set()
         self._expected = set()
 
     def on_deleted(self) -> None:
-        """Check all routes again, after the notification that one was deleted."""
+        """Make the next `add` check all routes, after the notification that a route was deleted.
+
+        `_expected` stays, so a missing route is reported as lost.
+        """
         self._confirmed = set()
 
     def sweep(self, routes: Iterable[Route]) -> None:
-        """Note that a previous process may have left these routes."""
+        """Note that a previous process may have left these routes, so that `remove` deletes unwanted ones."""
         self.possible.update(dict.fromkeys(sorted(routes)))
 
     async def remove(self, wanted: Mapping[Route, Item]) -> None:
@@ -55,7 +64,9 @@ class RouteWriter:
         if not routes:
             return
         errors = await self._kernel.remove_routes(routes)
-        self.check_again()  # a request also matches routes with further attributes
+        # A deletion also matches routes that have further attributes, so it may have removed another route of
+        # ours.
+        self.check_again()
         for route in routes:
             error_number = errors.get(route, 0)
             if error_number in (0, *ABSENT):
@@ -65,7 +76,10 @@ class RouteWriter:
                 self._fail(route, error_number, f"remove the route or rule {route.arguments}")
 
     async def add(self, wanted: Mapping[Route, Item], must_pause: Callable[[], bool]) -> list[Route]:
-        """Add what may be missing. Return the routes that another program had deleted."""
+        """Add the routes that may be missing, and return those that another program had deleted.
+
+        This stops early if `must_pause` returns True, because more urgent work is waiting.
+        """
         routes = [route for route in wanted if route not in self._confirmed]
         lost = []
         for start in range(0, len(routes), BATCH):
@@ -73,7 +87,9 @@ class RouteWriter:
                 break
             batch = routes[start : start + BATCH]
             self.possible.update(dict.fromkeys(batch))
-            # an event meanwhile replaces them
+            # An event during the awaits below replaces these sets with empty ones, to have all routes checked
+            # again. The results of this batch may be outdated then, so they go into the old sets, which are
+            # discarded. Otherwise a route that was just dropped would count as confirmed.
             confirmed = self._confirmed
             expected = self._expected
             errors = await self._kernel.add_routes(batch)

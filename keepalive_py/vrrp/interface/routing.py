@@ -1,7 +1,7 @@
 """Convert the configured virtual and static routes and rules to the arguments of pyroute2. Pure.
 
-They have the protocol number of keepalived. A removal names that number too, so that an equal route of
-another program stays.
+Our routes and rules carry the protocol number of keepalived. A removal names that number too, so that it
+cannot delete an otherwise equal route of another program.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ RULE: Final = "rule"
 
 
 class Route(NamedTuple):
-    """A route or rule, with links by index. Another process can remove it without the configuration."""
+    """The request for a route or rule, in which links are given by their index.
+
+    It is self-contained, so that a later process can remove the route without knowing the configuration.
+    """
 
     command: str  # RULE, or how a route is added
     arguments: str  # of pyroute2, as JSON
@@ -68,7 +71,7 @@ def _plain(attributes: Iterable[tuple[str, Any]]) -> dict[str, Any]:
 
 
 def _hop_arguments(hop: NextHop, indexes: Mapping[str, int]) -> Iterator[tuple[str, Any]]:
-    yield "hops", hop.weight - 1
+    yield "hops", hop.weight - 1  # the kernel stores the weight less one (rtnh_hops)
     if hop.gateway is not None:
         yield "gateway", str(hop.gateway)
     if hop.interface is not None:

@@ -2,7 +2,7 @@
 
 A virtual link is stacked on a *base* interface. An instance needs one for each *attachment*, which is a pair
 of base interface and address family. The links have the names, the mode and the sysctls that keepalived gives
-them. Pure.
+them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,11 @@ class VirtualLink(NamedTuple):
         return "macvlan" if self.hardware_address else "ipvlan"
 
     def lower_index(self, links: Links) -> int | None:
-        """Return the index of the link below. The kernel does not stack interfaces of one kind."""
+        """Return the index of the link that the kernel puts below this one, or None if the base is missing.
+
+        That is normally the base. But the kernel does not stack links of one kind: a macvlan that is created
+        on a macvlan ends up on the base of the latter.
+        """
         base = links.get(self.base)
         if base is None:
             return None
@@ -58,15 +62,15 @@ class LinkChanges(NamedTuple):
     deleted: list[LinkEntry]
     created: list[tuple[VirtualLink, int]]  # with the index of the base
     sysctls: dict[str, int]  # all that are wanted, by path below /proc/sys/net
-    set_up: list[tuple[str, int | None]]  # with the index of its VRF, if that has to change
-    groups: dict[str, int]  # of links that stay and have another one
+    set_up: list[tuple[str, int | None]]  # links to bring up, with the index of their VRF if it changes
+    groups: dict[str, int]  # the new interface group of each existing link that has a wrong one
 
 
 class LinkPlan:
     """The virtual links that the configuration needs, with their names.
 
-    `by_attachment` has them by the name of the instance, the name of the base, and the family. `claimed` are
-    the names that earlier plans had: we may delete those links.
+    `by_attachment` has the links by the name of the instance, the name of the base, and the family. `claimed`
+    are the link names of earlier plans. Those links are ours, so we may delete them or reuse their names.
     """
 
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
@@ -92,11 +96,13 @@ class LinkPlan:
             for name, entry in links.items()
             if entry.kind == "macvlan"
         }
+        # For each needed link: the name of an existing VMAC with the same base and MAC address, or "".
         present = [vmacs.get((link.lower_index(links), link.hardware_address), "") for _, link in needed]
         self._ours.update(filter(None, present))
         self._ours.update(
             link.name for _, link in needed if link.name in links and link.matches(links[link.name], links)
         )
+        # A link that serves as a base must never be deleted or replaced.
         self._ours -= {link.base for _, link in needed}
         taken = links.keys() - self._ours
 
@@ -112,7 +118,12 @@ class LinkPlan:
             self.by_attachment[instance.name, link.base, link.family] = link._replace(name=name)
 
     def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
-        """Yield the possible names of a link, the best first. `present` is that of an existing VMAC."""
+        """Yield the possible names of a link, the best first. For the prefix `vrrp` and VRID 51 they are:
+
+        1. the name in the configuration;
+        2. `present`, the name of the existing VMAC, if it has the form of the following names;
+        3. vrrp.51, then for IPv6 vrrp6.51, then vrrp1.51, vrrp2.51 and so on.
+        """
         settings = self.settings
         number = instance.virtual_router_id
         is_own = (link.base, link.family) == _attachment_of(instance)
@@ -157,13 +168,17 @@ class LinkPlan:
         if link is None or not _has_link(instance, address):
             return base
         # An ipvlan interface has the MAC address of its base, and would not get the replies to its own ARP.
+        # So virtual addresses stay on the base, and only a VMAC carries them itself.
         return link.name if address is None or link.hardware_address else base
 
     def own_addresses(
         self, instance: VrrpInstance, link_locals: Mapping[str, Address | None]
     ) -> Iterator[tuple[str, VirtualAddress]]:
-        """Yield the addresses of the instance's own interfaces. An IPv6 VMAC has the source of the adverts,
-        by default the link-local address of its base. An ipvlan interface has that of its line."""
+        """Yield the addresses that the instance's virtual links have in every state, each with its link.
+
+        - An IPv6 VMAC has the source address of the adverts, by default the link-local address of its base.
+        - An ipvlan interface has the address that `use_ipvlan` gives it.
+        """
         for attachment in _attachments(instance):
             link = self.by_attachment[instance.name, *attachment]
             is_own = attachment == _attachment_of(instance)
@@ -202,6 +217,7 @@ def _has_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
 def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
     """Return where the instance needs an interface of its own."""
     addresses = (*instance.virtual_addresses, *instance.excluded_addresses)
+    # None stands for the instance itself. The result is a dictionary only to have an ordered set.
     users = (None, *(address for address in addresses if address.use_vmac or instance.use_vmac_addr))
     return dict.fromkeys(
         _attachment_of(instance, address) for address in users if _has_link(instance, address)
@@ -209,14 +225,17 @@ def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
 
 
 def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualLink:
-    """Return the interface with the name that the configuration gives it, or with ""."""
+    """Return the link for one attachment. Its name is "" unless the configuration names it."""
     vmac = instance.virtual_mac or VirtualMac()
     ipvlan = instance.ipvlan
     is_own = (base, family) == _attachment_of(instance)
     if is_own and instance.virtual_mac is None and ipvlan is not None:
         return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)
-    written = vmac.address if is_own or base != instance.interface else None  # a base takes a MAC only once
+    # A base accepts each MAC address only once. So the link for the other family on the instance's own base
+    # does not get the configured MAC address, but the standard one of its family.
+    written = vmac.address if is_own or base != instance.interface else None
     parts = [int(part, 16) for part in (written or MAC_PREFIX[family]).split(":")]
+    # Five bytes are a prefix, which the VRID completes.
     address = bytes(parts if len(parts) == 6 else [*parts, instance.virtual_router_id]).hex(":")
     link = VirtualLink("", base, family, address)
     return link._replace(name=vmac.interface or "", group=vmac.group or 0) if is_own else link
@@ -233,7 +252,8 @@ def _sysctls(links: Collection[VirtualLink], settings: InterfaceSettings) -> Ite
     for link in macvlans:
         yield f"ipv4/conf/{link.name}/arp_ignore", 1
         if link.family is Family.INET6:
-            yield f"ipv6/conf/{link.name}/accept_ra", 0  # it would solicit routers, and try addresses
+            # With router advertisements the VMAC would solicit routers, and probe addresses of its own.
+            yield f"ipv6/conf/{link.name}/accept_ra", 0
             yield f"ipv6/conf/{link.name}/addr_gen_mode", NO_LINK_LOCAL
             continue
         yield f"ipv4/conf/{link.base}/arp_ignore", 1

@@ -19,7 +19,9 @@ from keepalive_py.vrrp.interface.virtual_links import LinkPlan
 
 STATIC: Final = ""  # the owner of static addresses, routes and rules
 LINKS: Final = "\0links"  # the owner of the addresses that VMACs have in every state
-VRRP_MARK: Final = Mark(18)  # that of keepalived, so that each finds what the other has left
+# The protocol number that the kernel stores with our addresses. keepalived uses the same number, so each
+# program recognises the addresses that the other has left.
+VRRP_MARK: Final = Mark(18)
 FLAGS: Final = {"nodad": 0x02, "home": 0x10, "mngtmpaddr": 0x100, "noprefixroute": 0x200, "autojoin": 0x400}
 
 
@@ -46,9 +48,12 @@ NOTHING: Final = Resources({}, {})
 class Filters(NamedTuple):
     """The input for the packet filters of `firewall`.
 
+    A VMAC is a macvlan interface with the virtual MAC address, stacked on a *base* interface.
+
     - `dropped`: the addresses of `no_accept`.
-    - `vmacs`, `vmacs6`: the index of each VMAC with that of its base, by which its IGMP or MLD has to leave.
-    - `copies`: the addresses of bases that their VMACs have too, and for which only the base answers.
+    - `vmacs`, `vmacs6`: pairs of the index of a VMAC and that of its base. IGMP or MLD reports of the VMAC
+      have to be sent through the base.
+    - `copies`: the addresses that a VMAC has copied from its base. Only the base may answer for them.
     """
 
     dropped: frozenset[AddressKey] = frozenset()
@@ -99,10 +104,16 @@ def parse_claims(saved: Mapping[str, Any]) -> Claims:
 
 
 class Layout:
-    """The configuration on the present links. `resources` has what each owner needs: an instance while it is
-    master, STATIC and LINKS always. `missing` has the names of links that do not exist.
+    """The configuration, applied to the links that exist now.
 
-    `link_locals` has the IPv6 source of each base of a VMAC."""
+    - `resources`: what each owner needs. An instance needs it while it is master, STATIC and LINKS always.
+    - `everything`: all resources together, as if every instance were master.
+    - `missing`: the names of configured links that do not exist. Their addresses and routes are left out.
+    - `claims`: all objects that this layout may create.
+
+    `indexes` has the index of each link by name. `link_locals` has the IPv6 link-local address of each base
+    of a VMAC.
+    """
 
     def __init__(
         self, plan: LinkPlan, indexes: Mapping[str, int], link_locals: Mapping[str, Address | None]
@@ -129,9 +140,11 @@ class Layout:
         for (ifindex, packed, _), wanted in self.everything.addresses.items():
             if wanted.owner not in (STATIC, LINKS) and packed not in sources:
                 self._virtual.add((ifindex, packed))
+        # The instances with `no_accept`, whose addresses are filtered while they are masters.
         self._refusing = [instance.name for instance in settings.instances if not instance.accept]
         vmacs = plan.vmac_indexes(indexes, Family.INET)
         vmacs6 = plan.vmac_indexes(indexes, Family.INET6)
+        # The filters that keep the VMACs from sending on their own. They apply in every state.
         self._silence = Filters(
             vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
             vmacs6=frozenset(vmacs6.items()),
@@ -176,8 +189,14 @@ class Layout:
     def is_virtual(self, key: AddressKey, entry: AddressEntry) -> bool:
         """Tell whether only a master may have this address, whichever program has set it.
 
-        That is not so if it is the source of adverts, if another feature of this daemon has set it, or if it
-        gives the host an IPv4 subnet that the configuration does not name."""
+        A virtual address of the configuration is exempt, and so is never removed as a leftover, in three
+        cases:
+
+        - It is also the source address of adverts.
+        - Another feature of this daemon has set it, as the protocol numbers VIRTUAL and LOCAL show.
+        - Another program has set it with an IPv4 prefix length that the configuration does not have. Removing
+          it would take that subnet from the host.
+        """
         ifindex, packed, _ = key
         if (ifindex, packed) not in self._virtual or entry.proto in (VIRTUAL.proto, LOCAL.proto):
             return False

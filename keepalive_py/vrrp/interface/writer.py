@@ -33,8 +33,9 @@ from keepalive_py.vrrp.interface.wanted import LINKS, STATIC, VRRP_MARK, Claims,
 class Writer:
     """The reconciler of links, filters, addresses and routes.
 
-    Its input is `settings` and `masters`. Its results are `faults` (why an instance cannot be master, by
-    name) and `incomplete` (the instances of which the kernel refuses an address).
+    Its input is `settings` and `masters`, which `HostInterfaces` keeps up to date. Its results are `faults`
+    (why an instance cannot be master, by name) and `incomplete` (the instances that lack an address because
+    the kernel refuses it).
     """
 
     def __init__(
@@ -53,15 +54,16 @@ class Writer:
         self.layout = Layout(self.plan, {}, {})
         self.addresses = AddressWriter(kernel)
         self.routes = RouteWriter(kernel)
-        self._saved = Claims()  # those on disk; the previous process can hand over claims that are not
+        # The claims that are on disk. `claims` can have more, which the previous process has handed over.
+        self._saved = Claims()
         self._on_event = on_event
         self._source_address = source_address
         self._laid_out_for: object = None  # the inputs of `layout`
         self._encoded: Layout | None = None  # the layout whose netlink requests the kernel has prepared
         self._checks_links = True  # the next pass has to compare the links
         self._link_errors: dict[str, int] = {}
-        self._filters = Filters()
-        self._checks_filters = True
+        self._filters = Filters()  # as they were written last
+        self._checks_filters = True  # the next pass has to write the filters even if they are unchanged
         self._registry = registry.current()
 
     def inherit(self, claims: Claims) -> None:
@@ -86,7 +88,14 @@ class Writer:
         return bool(self._link_errors or self.addresses.refused or self.addresses.stuck or self.routes.failed)
 
     async def reconcile(self, *, retries: bool) -> None:
-        """Make one pass. With `retries`, also try the steps that have failed and cause events themselves."""
+        """Make one pass: links, filters, removals, addresses, gratuitous ARP, and last the routes.
+
+        `retries` also repeats failed link changes and the test of refused addresses. These steps cause kernel
+        events, and each event causes a pass, so repeating them in every pass would never end.
+
+        If `configure` replaces the settings meanwhile, the pass returns early, and the next one does the
+        work.
+        """
         settings = self.settings
         await self.kernel.refresh()
         self._report_lost_addresses()
@@ -102,7 +111,8 @@ class Writer:
         def is_outdated() -> bool:
             return settings is not self.settings or masters.keys() != self.masters.keys()
 
-        # An address of `no_accept` is filtered for as long as it exists.
+        # An address of `no_accept` must be filtered for as long as it exists. So the filters first cover both
+        # the old and the new addresses, and the old ones are dropped from them after the removal.
         await self._write_filters(layout, filters._replace(dropped=filters.dropped | self._filters.dropped))
         await self.routes.remove(wanted.routes)
         if await self.addresses.remove(wanted.addresses, layout, self.claims.addresses):
@@ -110,6 +120,7 @@ class Writer:
         await self.addresses.add(wanted.addresses)
         if settings is not self.settings:
             return
+        # Announce only for the instances that are still masters after the awaits above.
         owners = [name for name in masters if name in self.masters]
         self.addresses.announce(layout, owners, dict(settings.garp_repeats))
         await self._write_filters(layout, filters)
@@ -122,7 +133,7 @@ class Writer:
         await self._finish(layout)
 
     async def _finish(self, layout: Layout) -> None:
-        """Give up the claims on what is gone, and find the faults."""
+        """End a pass: drop the claims on objects that are gone, and update the faults and problems."""
         if self._encoded is not layout:
             self._encoded = layout
             await self.kernel.prepare(layout.everything.addresses)
@@ -187,7 +198,11 @@ class Writer:
         self.addresses.take_missing()
 
     async def _change_links(self, changes: LinkChanges) -> dict[str, int]:
-        """A new VMAC gets its filters first: IGMP and MLD follow as soon as it is up."""
+        """Apply the changes of links, and return the errors.
+
+        A VMAC sends IGMP and MLD reports as soon as it is up. So a new VMAC is created down, gets its
+        filters, and only then is brought up.
+        """
         if not any(link.hardware_address for link, _ in changes.created):
             return await self.kernel.change_links(changes)
         errors = await self.kernel.change_links(changes._replace(set_up=[]))
@@ -261,6 +276,10 @@ class Writer:
                         )
 
     def _report_lost(self, owner: str, value: VirtualAddress | Item, what: str, interface: str = "") -> None:
+        """Report a deleted address, route or rule to the masters that track it.
+
+        That is its owner, or for a static item the instances of its `track_group`.
+        """
         if self.layout.settings is not self.settings:
             return
         names: tuple[str, ...] = (owner,) if value.is_tracked else ()

@@ -6,6 +6,8 @@
 - `groups`: instances that change state together.
 - `trackers`: priorities and faults that come from scripts, files, interfaces and others.
 
-Differences from keepalived: an instance that was late itself waits for one more advert before it takes over,
-and every end of a split is followed by gratuitous ARP.
+There are two differences from keepalived:
+
+- A backup whose own timer fires late, as on a paused host, waits for one more advert before it takes over.
+- Whenever a split brain (two masters) ends, the remaining master sends gratuitous ARP.
 """

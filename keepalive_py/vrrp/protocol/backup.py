@@ -11,14 +11,19 @@ from keepalive_py.vrrp.protocol.states import NEVER, Reason
 if TYPE_CHECKING:
     from keepalive_py.vrrp.protocol.router import VirtualRouter
 
-LATE_SHARE: Final = 0.5  # of the advert interval: a timer that is handled later does not count
+# If the timer is handled later than this fraction of the advert interval, the host itself was late. The
+# backup then waits once more instead of taking over.
+LATE_SHARE: Final = 0.5
 
 
 class BackupRole:
     """The behaviour of a router in the Backup state, and what it knows of the master.
 
     `master` is the master's address, None before its first advert. `wants_master`: the timer has ended, but
-    other members of the sync group are not ready. For "unfit" and "offer", see `VirtualRouter`.
+    other members of the sync group are not ready.
+
+    A router is *unfit* if its node cannot forward for the addresses. An unfit master makes *offers*, which
+    are adverts with priority 0 that invite a backup to take over. `VirtualRouter` has the rules.
     """
 
     def __init__(self, router: VirtualRouter) -> None:
@@ -27,11 +32,12 @@ class BackupRole:
         self.master_priority = 0
         self.wants_master = False
         self._master_interval = router.settings.advert_interval
-        self._preempt_at = NEVER
-        self._was_late = False
+        self._preempt_at = NEVER  # the end of `preempt_delay`, once that has begun
+        self._was_late = False  # it has already waited once more because this host was late
         self._outranks_master = False  # it would preempt if it were fit
-        # The fast path of `on_repeated_advert`: it applies while our priority is this one (0: never), and
-        # uses this cached `master_down_time`.
+        # For the fast path, `on_repeated_advert`: our priority when the last advert was accepted, and the
+        # cached `master_down_time`. The path applies only while our priority is still the same. No router has
+        # the priority 0, so that value turns the path off.
         self._repeated_priority = 0
         self._repeated_time = 0.0
 
@@ -115,8 +121,12 @@ class BackupRole:
     def _time_to_accept(self) -> float:
         """Return the time from an advert with priority 0 to the takeover.
 
-        An unfit router lets all fit ones go first. Unless it outranks the master, it also waits until the
-        master's offer has ended, which takes two steps.
+        A fit router waits for its skew time, as in the RFC. An unfit router waits longer, in steps of a
+        length in which every fit backup takes over:
+
+        - If it outranks the master, it waits one step, so that fit backups go first.
+        - Otherwise it waits 2.5 steps. A master that has only made an offer advertises again after two steps,
+          and so stays master. This router takes over only if the master has really gone.
         """
         if not self.router.is_unfit:
             return self.skew_time
@@ -133,7 +143,7 @@ class BackupRole:
         self.router.deadline = now + self.master_down_time
 
     def _is_preemption_delayed(self, now: float) -> bool:
-        """Start the delay with the first lower advert."""
+        """Tell whether `preempt_delay` is still running. The first advert with a lower priority starts it."""
         delay = self.router.settings.preempt_delay
         if not delay:
             return False

@@ -1,8 +1,10 @@
 """Validate received adverts: length, TTL, version, authentication, checksum and source. Pure.
 
-The checks and their order are those of keepalived, which also accepts adverts with other addresses than its
-own (after version 2.2.7). Refused adverts do not keep a backup from taking over, so the reason is important:
-status and log show it.
+The checks and their order are those of keepalived. Like keepalived after version 2.2.7, we accept an advert
+whose addresses differ from ours.
+
+A backup ignores refused adverts and takes over, which can make two masters. So each refusal has a reason,
+which the status and the log show.
 """
 
 from __future__ import annotations
@@ -43,8 +45,10 @@ class Packet:
 
 
 class AdvertReader:
-    """The validator of the adverts for one router. `remarks` has notes on the last accepted advert, for the
-    log.
+    """The validator of the adverts for one router.
+
+    `remarks` has notes on the last accepted advert, for the log. `uses_old_checksum` becomes true once a peer
+    is seen to use the checksum of keepalived up to 1.3.6.
     """
 
     def __init__(self, settings: RouterSettings) -> None:
@@ -84,7 +88,7 @@ class AdvertReader:
         return advert
 
     def _check_authentication_header(self, packet: Packet) -> bytes:
-        """Return the VRRP packet."""
+        """Verify the IPsec authentication header (AH), if any, and return the VRRP packet without it."""
         expected = self.settings.authentication is Authentication.AH
         present = bool(packet.header) and packet.header[IPV4_PROTOCOL_OFFSET] == vrrp.PROTOCOL_AH
         if expected != present:
@@ -105,7 +109,10 @@ class AdvertReader:
         return content
 
     def _split_trailer(self, advert: Advert, content: bytes) -> tuple[bytes, bytes]:
-        """Return packet and authentication trailer. Ethernet never pads with as many bytes."""
+        """Split the content into the VRRP packet and the trailer of `auth_hmac`, which is b"" if absent.
+
+        The length alone identifies a trailer, because Ethernet padding is never that long.
+        """
         length = vrrp.length_of(advert, 4 if self.settings.family is Family.INET else 6)
         has_trailer = self.settings.hmac is not None and len(content) == length + TRAILER_LENGTH
         return (content[:length], content[length:]) if has_trailer else (content, b"")
@@ -131,6 +138,8 @@ class AdvertReader:
         expected = vrrp.length_of(advert, 4 if self.settings.family is Family.INET else 6) + len(trailer)
         length = len(content) + len(trailer)
         excess = length - expected
+        # Ethernet pads a short packet to 46 bytes. The length of an advert is a multiple of 4, so padding
+        # leaves a remainder of 2.
         is_padding = len(packet.header) + expected < SHORTEST_ETHERNET_PAYLOAD and excess % 4 == 2
         if excess and not is_padding:
             text = f"vrrp packet from {packet.source} too long, length {length} and expect {expected}"
@@ -174,6 +183,8 @@ class AdvertReader:
 
     def _has_old_checksum(self, packet: Packet, content: bytes) -> bool:
         """Recognize keepalived up to 1.3.6, which sums the multicast group for unicast packets."""
+        # The setting has three values. False: never accept this checksum. None: accept it in unicast packets.
+        # True: always accept it.
         choice = self.settings.old_unicast_checksum
         if choice is False or (packet.is_multicast and not choice):
             return False

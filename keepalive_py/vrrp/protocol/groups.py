@@ -19,7 +19,11 @@ class GroupHost(Protocol):
 
 
 def group_state(members: Sequence[VirtualRouter]) -> RouterState:
-    """Return the state that all members must have. One that has not started has no vote."""
+    """Return the state that all members must have. A member in INIT does not count, except for its faults.
+
+    The group is MASTER if at least one member is master, and all others only wait for the group
+    (`wants_master`).
+    """
     started = [router for router in members if router.state is not RouterState.INIT]
     if not started:
         return RouterState.INIT
@@ -32,13 +36,17 @@ def group_state(members: Sequence[VirtualRouter]) -> RouterState:
 
 
 class SyncGroup:
-    """A sync group. `state` is the last result of `group_state`, and has been reported."""
+    """A sync group. `state` is the last result of `group_state`, and has been reported.
+
+    The constructor sets `group` of each member to the new object.
+    """
 
     def __init__(self, name: str, host: GroupHost, members: tuple[VirtualRouter, ...]) -> None:
         self.name = name
         self.host = host
         self.state = RouterState.INIT
         self._members = members
+        # True while the group changes its members. Each change calls `settle`, which must not recurse.
         self._is_settling = False
         for router in members:
             router.group = self
@@ -47,15 +55,17 @@ class SyncGroup:
         return self._members
 
     def leave(self, router: VirtualRouter) -> None:
-        """Change the state without this router, which a reload removes."""
+        """Take out a router that a reload removes, so that it no longer affects the state of the group."""
         self._members = tuple(other for other in self._members if other is not router)
 
     def has_fault(self) -> bool:
         return any(router.faults for router in self._members)
 
     def start(self, now: float) -> None:
-        """Start all members, when each of them is ready."""
+        """Start all members. The caller has checked that each of them is ready."""
         self.state = RouterState.FAULT if self.has_fault() else RouterState.BACKUP
+        # The order of notifications is that of keepalived. The group is reported before its members, unless a
+        # member had to wait for the first result of a script with weight 0.
         trackers = (tracked for router in self._members for tracked in router.settings.trackers)
         needs_script = any(tracked.kind == "script" and not tracked.weight for tracked in trackers)
         if not needs_script:
@@ -64,8 +74,9 @@ class SyncGroup:
         for router in self._members:
             router.start(now)
         self._is_settling = False
-        if needs_script:  # the same order of notifications as in keepalived
+        if needs_script:
             self.host.on_group_state(self)
+        # A group of address owners (priority 255) takes over at once: their timers expire now.
         if self.state is RouterState.BACKUP and all(
             router.settings.starts_as_owner and not router.is_unfit for router in self._members
         ):

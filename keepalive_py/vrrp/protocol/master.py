@@ -1,4 +1,4 @@
-"""The Active state (RFC 9568 section 6.4.3): send adverts, and answer those of other masters. Pure."""
+"""The Master state, which RFC 9568 section 6.4.3 calls Active: send adverts, answer other masters. Pure."""
 
 from __future__ import annotations
 
@@ -18,7 +18,13 @@ CLAIM_ROUND: Final = 2 * MAX_CLAIM_DELAY + 1  # s from one claim of a second mas
 
 
 class MasterRole:
-    """The behaviour of a router in the Master state. For "unfit" and "offer", see `VirtualRouter`.
+    """The behaviour of a router in the Master state.
+
+    A router is *unfit* if its node cannot forward for the addresses. An unfit master makes *offers*, which
+    are adverts with priority 0 that invite a backup to take over. `VirtualRouter` has the rules.
+
+    Gratuitous ARP is sent in a first burst, in a second burst after a delay, and then at the refresh
+    interval, if one is configured.
 
     `gratuitous_at` is the time of the next gratuitous ARP. `missed_at` is the time from which a backup may
     have taken over, unless another advert is sent before.
@@ -31,7 +37,7 @@ class MasterRole:
         self.missed_at = NEVER
         self._second_burst: int | None = None  # rounds of the pending burst of ARP; None: a refresh is next
         self._is_offering = False
-        self._claimed_at = -NEVER
+        self._claimed_at = -NEVER  # when we last scheduled an answer to a claim
         self._claim_delay = FIRST_CLAIM_DELAY
 
     def begin(self, now: float) -> None:
@@ -55,7 +61,10 @@ class MasterRole:
         self.router.host.log(self.router, "sent 0 priority", detail=True)
 
     def offer(self, now: float) -> None:
-        """Let a backup take over, also one that does not preempt. Without one this router stays master."""
+        """Invite a backup to take over, even one that does not preempt.
+
+        This router keeps its addresses. If no backup takes over, it advertises again after two `offer_step`.
+        """
         router = self.router
         self.resign()
         router.deadline = now + 2 * router.offer_step
@@ -63,8 +72,10 @@ class MasterRole:
         self._is_offering = True
 
     def on_due(self, now: float) -> None:
-        """Send the next advert. An unfit master alternates between adverts and offers, together with its
-        group.
+        """Send the next advert.
+
+        An unfit master alternates between an advert and an offer. All masters of its sync group make the
+        offer together, since their addresses must move together.
         """
         if self._is_offering or not self.router.is_unfit:
             self.send_advert(now)
@@ -82,7 +93,12 @@ class MasterRole:
         self.missed_at = now + max(settings.down_timer_adverts, 2) * settings.advert_interval
 
     def on_missed(self, now: float) -> None:
-        """Handle a pause of this host. The neighbours may have learnt another master meanwhile."""
+        """Handle a pause of this host, in which a backup may have taken over.
+
+        With `timer_expired_backup`, become a backup if the pause has also outlasted the skew time of the best
+        other node, which is then master. Otherwise stay master, and send gratuitous ARP, because the
+        neighbours may have learnt the other node's MAC address.
+        """
         router = self.router
         settings = self.router.settings
         late = now - self.missed_at
@@ -106,6 +122,7 @@ class MasterRole:
             return
         if priority:
             evidence = f"{source} goes on advertising with priority {priority}"
+            # The other master counts as present until it has missed two of its adverts, plus a margin.
             self.rival.note(evidence, now, settings.advert_interval, 2 * interval + 0.5, is_heard=True)
         else:
             self.rival = Rival()
@@ -158,13 +175,15 @@ class MasterRole:
     def on_claim(self, address: Address, mac: str, now: float) -> None:
         """Schedule gratuitous ARP to take an address back from a host that has announced it.
 
-        That host may have returned to Backup without sending an advert. If it is a better master, its advert
-        arrives first and cancels this. The delay doubles each time, so that two masters answer each other
-        less and less often.
+        That host may have returned to Backup without sending an advert, and the neighbours would keep sending
+        to it. The answer is delayed: if the host is a better master, its advert arrives first, and this
+        router becomes a backup and sends nothing. The delay doubles each time, so that two masters answer
+        each other less and less often.
         """
         settings = self.router.settings
         evidence = f"{mac} claims {address} again and again, and no advert of it arrives"
         self.rival.note(evidence, now, settings.advert_interval, CLAIM_ROUND, is_heard=False)
+        # A burst that is already scheduled soon enough serves as the answer.
         is_due = self._second_burst is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
         if is_due or not settings.garp_lower_prio_repeat:
             return
@@ -187,7 +206,10 @@ class MasterRole:
         self._schedule_gratuitous(now, 0.0, 0)
 
     def configure(self, now: float) -> None:
-        """Wait no longer than the new settings say. Frequent reloads must not prevent a refresh."""
+        """Adapt the timer of gratuitous ARP to new settings.
+
+        The timer is only ever shortened, not restarted, so that frequent reloads cannot prevent a refresh.
+        """
         settings = self.router.settings
         if self._second_burst is not None:
             longest = max(settings.garp_delay, settings.garp_lower_prio_delay)

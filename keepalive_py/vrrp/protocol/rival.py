@@ -1,7 +1,7 @@
 """Detect a second master that persists. Pure.
 
-A sign of a second master is its advert or its gratuitous ARP. A single sign is normal in an election, which
-ends with it, so only a series of signs counts.
+A *sign* of a second master is its advert or its gratuitous ARP. A single sign is normal during an election,
+and the election resolves it. So only a series of signs that lasts for MIN_DURATION counts.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ MIN_DURATION: Final = 3.0  # s from the first sign to the last, and at least two
 
 
 class Rival:
-    """The series of signs of a second master. `is_heard`: its adverts arrive, and not only its gratuitous
-    ARP.
+    """The present series of signs of a second master.
+
+    `is_heard` is true if the signs are adverts, and false if only its gratuitous ARP arrives.
     """
 
     def __init__(self) -> None:
@@ -25,12 +26,14 @@ class Rival:
         self._until = -NEVER  # when it ends without a further sign
 
     def note(self, evidence: str, now: float, interval: float, lasts: float, *, is_heard: bool) -> None:
-        """Record a sign. `interval` is our advert interval, `lasts` the time within which the next sign is
-        due.
+        """Record a sign, which `evidence` describes.
+
+        `interval` is our advert interval. The series ends unless another sign follows within `lasts` seconds.
         """
         is_in_series = now < self._until
         if is_in_series and self.is_heard and not is_heard:
-            return  # adverts tell sooner when it is over
+            # Ignore ARP while adverts arrive: its longer `lasts` would delay noticing the end of the series.
+            return
         if not is_in_series or is_heard != self.is_heard:
             self._since = now
         self._until = now + lasts

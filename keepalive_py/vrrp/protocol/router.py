@@ -1,7 +1,8 @@
 """The state machine of one virtual router (RFC 9568 section 6.4, with the additions of keepalived). Pure.
 
 Every method gets the present time. The router tells its `Host` what to do, and sets `wake_at`: the time at
-which `on_timer` must be called. `SyncGroup` overrides decisions of its members through `Host`.
+which `on_timer` must be called. A member of a sync group consults the group through `SyncMember`, and the
+group changes the states of its members to keep them equal.
 """
 
 from __future__ import annotations
@@ -44,13 +45,21 @@ class Host(Protocol):
 
 
 class VirtualRouter:
-    """One instance. `priority` is the effective one. At `deadline` a master sends its next advert, and a
-    backup takes over.
+    """The state machine of one instance. `as_backup` and `as_master` have the behaviour in those states.
 
-    `is_unfit`: the node cannot forward for the addresses. Such a router keeps its priority, but as master it
-    follows each advert with an *offer*, which is an advert with priority 0. A fit backup takes over at once.
-    An unfit backup does so later, and only if it would preempt. So fit routers come before unfit ones,
-    priorities decide within each kind, and one router is always master."""
+    `priority` is the effective priority, with the weights of trackers. `faults` has the text of each present
+    fault, by its cause. At `deadline` a master sends its next advert, and a backup takes over.
+
+    `is_unfit` means that the node cannot forward for the addresses. Such a router keeps its priority, but as
+    master it follows each advert with an *offer*, which is an advert with priority 0. Then:
+
+    - A fit backup takes over at once.
+    - An unfit backup takes over later, and only if it would preempt the master.
+    - If no backup takes over, the unfit master stays master.
+
+    So fit routers come before unfit ones, priorities decide within each kind, and one router is always
+    master.
+    """
 
     def __init__(self, settings: RouterSettings, host: Host) -> None:
         self.settings = settings
@@ -77,7 +86,10 @@ class VirtualRouter:
 
     @property
     def offer_step(self) -> float:
-        """The time in which every fit backup accepts an offer: its skew time is shorter."""
+        """A time within which every fit backup accepts an offer, because no skew time is longer.
+
+        The skew time is below one advert interval in version 3, and below one second in version 2.
+        """
         intervals = (member.settings.advert_interval for member in self.with_group)
         return max(*intervals, 1.0 if self.settings.version == 2 else 0.0)
 
@@ -130,7 +142,7 @@ class VirtualRouter:
         self.host.on_priority(self)
 
     def set_unfit(self, is_unfit: bool, now: float) -> None:
-        """A master makes its first offer, or ends its last one, at once."""
+        """Set `is_unfit`. After a change a master acts at once: it makes an offer, or advertises again."""
         if is_unfit != self.is_unfit and self.state is RouterState.MASTER:
             self.deadline = now
         self.is_unfit = is_unfit

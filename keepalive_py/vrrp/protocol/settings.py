@@ -28,10 +28,11 @@ class Authentication(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HmacSettings:
-    """The settings of `auth_hmac`.
+    """The settings of `auth_hmac`, which appends an HMAC to each advert.
 
-    An HMAC after each advert (`auth_hmac`). `window`: seconds by which clocks may differ, 0 if times are not
-    compared. `signs`: own adverts have it. `is_required`: adverts without it are refused.
+    - `window`: the seconds by which the clocks of the nodes may differ; 0 if times are not compared.
+    - `signs`: our adverts get an HMAC.
+    - `is_required`: received adverts without an HMAC are refused.
     """
 
     keys: tuple[tuple[int, bytes], ...]  # with their ID
@@ -52,8 +53,12 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class Tracked:
-    """Something that an instance depends on. `kind` is the keyword without `track_`: interface, script, file,
-    process or bfd. With weight 0 a failure is a fault, otherwise it changes the priority."""
+    """Something that an instance depends on.
+
+    `kind` is the keyword without `track_` (interface, script, file, process or bfd), or `service` for a
+    virtual server. With weight 0 a failure is a fault; any other weight changes the priority. `reverse`
+    inverts the effect; see `trackers`.
+    """
 
     kind: str
     name: str
@@ -73,32 +78,40 @@ class RouterSettings:
     priority: int = 100
     advert_interval: float = 1.0
     addresses: tuple[Address, ...] = ()  # in adverts
+    # Elections.
     starts_as_owner: bool = False  # takes over at once
     preempt: bool = True
     preempt_delay: float = 0.0
     yields_after_pause_to: int | None = None  # `timer_expired_backup`: the highest priority of the others
+    # Authentication.
     authentication: Authentication = Authentication.NONE
     password: bytes = b""
     hmac: HmacSettings | None = None
-    source: Address | None = None  # None: that of the interface
-    tracks_source: bool = False  # without it on the host there is a fault
+    # The packets.
+    source: Address | None = None  # None: the address of the interface
+    tracks_source: bool = False  # it is a fault if the host does not have `source`
     group: Address | None = None  # None: unicast
     peers: tuple[Peer, ...] = ()
     ttl: int | None = None  # of unicast packets
     checks_source: bool = False
     checksum_without_pseudo_header: bool = False
-    old_unicast_checksum: bool | None = None  # None: adapt to the peer
-    old_checksum_group: Address | None = None  # what that checksum has as destination; None: the usual group
-    down_timer_adverts: int = 3
+    # keepalived up to 1.3.6 computes the checksum of unicast adverts with the multicast group as destination.
+    # True: do the same. False: never. None: do so once a peer does.
+    old_unicast_checksum: bool | None = None
+    old_checksum_group: Address | None = None  # the group in that checksum; None: the standard group
+    down_timer_adverts: int = 3  # the number of missed adverts after which a backup takes over
+    # Gratuitous ARP: after a takeover, periodically, and after an advert with a lower priority.
     garp_delay: float = 5.0
     garp_repeat: int = 5
     garp_refresh: float = 0.0
     garp_refresh_repeat: int = 1
     garp_lower_prio_delay: float = 5.0
     garp_lower_prio_repeat: int = 5
+    # A master's reaction to the adverts of other masters.
     lower_prio_no_advert: bool = False
     higher_prio_send_advert: bool = False
     owner_ignores_adverts: bool = False
+    # Tracking and start.
     tracks_own_interface: bool = True
     trackers: tuple[Tracked, ...] = ()
     startup_delay: float = 0.0
@@ -126,7 +139,12 @@ class Identity(NamedTuple):
 
 
 def match_identities(before: Iterable[Identity], after: Sequence[Identity]) -> dict[str, str]:
-    """Return the former name of each router that stays, by its name. The closest matches come first."""
+    """Match the routers of two configurations, and return the former name of each by its present name.
+
+    Only routers with the same `number` can match. Among them, pairs with the same name and `place` are
+    matched first, then those with the same `place`, then those with the same name, and then any. A new router
+    is not in the result.
+    """
     unmatched = {identity.name: identity for identity in before}
     former: dict[str, str] = {}
     for fields in (("name", "place"), ("place",), ("name",), ()):  # from the strictest match to the loosest

@@ -62,8 +62,12 @@ class Statistics:
 
 
 class RefusedAdvert(Exception):
-    """An advert does not count. `counter` is the field of `Statistics` that it increases, if any.
-    `error` names the kind also for those that the MIBs count for all routers together."""
+    """A received advert is invalid, and is ignored.
+
+    `counter` names the field of the router's `Statistics` to increase, or is "". `error` names the kind of
+    the refusal, by default like `counter`. It also exists for kinds that have no such field, because the SNMP
+    MIBs count them for all routers together.
+    """
 
     def __init__(self, text: str, counter: str = "", error: str = "") -> None:
         super().__init__(text)

@@ -16,12 +16,16 @@ FILE_FAULT: Final = -254  # a tracked file that adds this or less to the priorit
 
 @dataclass(frozen=True, slots=True)
 class Effect:
-    """The priority that results, the faults by object, and the objects whose first result is awaited."""
+    """The combined effect of a router's trackers.
+
+    `faults` and `failed` have a description by `KIND NAME`. `awaited` are the objects with weight 0 that have
+    no result yet: the router does not start before it knows whether they are faults.
+    """
 
     priority: int
     faults: Mapping[str, str]
     awaited: tuple[TrackedObject, ...]
-    total: int  # the priority before it is limited
+    total: int  # the priority before it is limited to 1..254
     failed: Mapping[str, str]  # the faults, and the objects that have failed and only cost priority
 
 
@@ -42,6 +46,8 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
         else:
             amount = _contribution(tracked, value)
             total += amount
+            # A file has failed if it lowers the priority. Any other object has failed if it is bad, or with
+            # `reverse` if it is good.
             has_failed = amount < 0 if tracked.kind == "file" else bool(value) == tracked.reverse
             if has_failed:
                 failed[f"{tracked.kind} {tracked.name}"] = _describe(tracked, value)
@@ -51,6 +57,12 @@ def effect_of(settings: RouterSettings, values: Mapping[TrackedObject, int | Non
 
 
 def _is_fault(tracked: Tracked, value: int) -> bool:
+    """Tell whether a value puts the router into FAULT.
+
+    - A file with weight 0: any number but 0 is a fault. With `reverse`, only 0 is.
+    - A file with a weight: a contribution of FILE_FAULT or less is a fault.
+    - Any other object: only with weight 0, if it is bad. With `reverse`, if it is good.
+    """
     if tracked.kind != "file":
         return tracked.weight == 0 and bool(value) == tracked.reverse
     if tracked.weight:
@@ -59,8 +71,11 @@ def _is_fault(tracked: Tracked, value: int) -> bool:
 
 
 def _contribution(tracked: Tracked, value: int) -> int:
-    """Return what is added to the priority. A positive weight counts while the object is good, a negative one
-    while it is bad."""
+    """Return what is added to the priority.
+
+    A file adds its number times the weight. For other objects the sign of the weight decides: 10 adds 10
+    while the object is good, and -10 subtracts 10 while it is bad. `reverse` negates the amount.
+    """
     if tracked.kind == "file":
         amount = tracked.weight * value
     else:

@@ -21,9 +21,12 @@ SECOND: Final = 2**32
 
 
 def next_sequence(last: int, clock: float, window: int) -> int:
-    """Return the number of an advert: the time, or one more than the last number if the clock was set back.
+    """Return the sequence number of the next advert, which is normally the present time.
 
-    With a window, receivers refuse times that far ahead, so the numbers then start again from the clock."""
+    If the clock was set back, the number is `last` + 1, so that it still increases. But receivers refuse a
+    number that is more than `window` seconds ahead of their clock. So if `last` is that far ahead, the
+    numbers start again from the clock.
+    """
     now = (int(clock * 2**16) << 16) & MASK  # the lowest 16 bits are left for counting
     if _is_after(now, last) or (window and _is_after(last, now + window * SECOND)):
         return now
@@ -56,7 +59,9 @@ def verify_trailer(
         raise RefusedAdvert(text, "auth_ext_invalid_hmac")
     before = last.get(source)
     if before is not None and settings.window and abs(_seconds_between(before, clock)) > settings.window:
-        before = None  # the clock of the sender was corrected; the check above refuses old packets
+        # The last number is outside the window, as after a correction of the clocks, so it is no basis for
+        # the replay check. Replays of such old packets fail the check of the window above.
+        before = None
     if before is not None and not _is_after(content.sequence, before):
         raise RefusedAdvert(f"repeated advert from {source}", "auth_ext_replay")
     last[source] = content.sequence

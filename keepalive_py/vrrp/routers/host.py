@@ -18,7 +18,11 @@ __all__ = ["RouterHost"]
 
 
 def _was_held_back(router: VirtualRouter, reason: Reason) -> bool:
-    """Tell whether a fault has ended, or the wait for the first result of a script."""
+    """Tell whether the router was kept out of elections until this change of state.
+
+    That is so if a fault has ended, or if it starts after waiting for the first result of a script with
+    weight 0.
+    """
     if reason is not Reason.START or router.state is RouterState.FAULT:
         return reason is Reason.RECOVERED
     trackers = (tracked for member in router.with_group for tracked in member.settings.trackers)
@@ -26,7 +30,10 @@ def _was_held_back(router: VirtualRouter, reason: Reason) -> bool:
 
 
 class RouterHost:
-    """The implementation of `Host` and `GroupHost`. `ports` are the speaker's routers, by name."""
+    """The implementation of `Host` and `GroupHost`. `ports` is the live dictionary of `Speaker`, by name.
+
+    Each action runs within `Port.attempt`, so that an exception in it does not abort the state transition.
+    """
 
     def __init__(
         self,
@@ -39,7 +46,7 @@ class RouterHost:
         self._interfaces = interfaces
         self._adverts = adverts
         self._notify = notify
-        self.logs_details = False  # a line for each address would delay a takeover
+        self.logs_details = False  # log each gratuitous ARP; off by default, since that delays a takeover
 
     def send_advert(self, router: VirtualRouter, priority: int) -> None:
         port = self._ports.get(router.settings.name)
@@ -88,7 +95,8 @@ class RouterHost:
             )
         )
         if _was_held_back(router, reason) and router.settings.group is None and router.source is not None:
-            # The peers must reach this address at once, or they become masters as well.
+            # A unicast router announces its own source address. Its peers must be able to reach that address
+            # at once, or there would be several masters.
             self._interfaces.send_gratuitous_for(router.settings.interface, [router.source])
         port.schedule()
 
@@ -98,7 +106,8 @@ class RouterHost:
     def on_lower_priority(self, router: VirtualRouter) -> None:
         members = router.group.members() if router.group is not None else (router,)
         for member in members:
-            self._ports[member.settings.name].schedule()  # all repeat their gratuitous ARP
+            # Every member has just scheduled more gratuitous ARP, so its timer may have to fire earlier.
+            self._ports[member.settings.name].schedule()
         self._notify(messages.LowerPriorityReceived(router.settings.name, router.priority))
 
     def on_priority(self, router: VirtualRouter) -> None:

@@ -43,7 +43,11 @@ class LinkStates:
         self._delays = {interface: (down, up) for interface, down, up in delays}
 
     def is_up(self, interface: str) -> bool:
-        """Return whether the link counts as up. The first call after a change starts its delay."""
+        """Return whether the link counts as up.
+
+        This also drives the debouncing. The first call after a change starts the delay, and sets a timer for
+        `on_event`. A call after the delay, which that event causes, makes the change effective.
+        """
         link = self._interfaces.link(interface)
         is_up = link is not None and link.is_up
         if interface not in self._delays:

@@ -32,6 +32,9 @@ class Port:
 
     `read_adverts` is called before a timer is handled, with the state and the seconds by which the timer is
     late. `reset_timers` calls `reset_timer` of all ports.
+
+    Most attributes are written by others: those about adverts by `AdvertExchange`, those about the last
+    change of state by `RouterHost`, and those about trackers by `Speaker`.
     """
 
     def __init__(
@@ -44,25 +47,28 @@ class Port:
     ) -> None:
         self.router = VirtualRouter(settings, host)
         self.instance = instance
+        # Receiving and sending. The writer and the sockets are None while the interface or source is missing.
         self.reader = AdvertReader(settings)
         self.writer: AdvertWriter | None = None
         self.sequence = 0  # of the last sent advert
         self.endpoint: Endpoint | None = None
         self.sender: Sender | None = None
+        # For the status: the last change of state, and what is wrong.
         self.changed_at = time.time()
         self.changed_monotonic = time.monotonic()
         self.refused_monotonic = 0.0  # when the advert in `refused` came
-        self.reason = ""
+        self.reason = ""  # of the last change of state
         self.refused: dict[str, Any] = {}  # the last advert that was refused
         self.last_error = ""  # the kind of that refusal
         self.foreign_advert: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
         self.send_errors: list[str] = []  # of the last own advert
-        self.socket_problem = ""
+        self.socket_problem = ""  # why the sockets cannot be opened
         self.failed_trackers: Mapping[str, str] = {}
+        # For telling whether another node is master.
         self.listens_since = math.inf  # since when it could receive adverts in its present state
         self.heard_until = -math.inf  # in FAULT or INIT: until when the last advert proves a master
-        self.last_advert: object = None
-        self._attempts: dict[str, log.attempt] = {}
+        self.last_advert: object = None  # the last accepted one, to recognise its repetitions by identity
+        self._attempts: dict[str, log.attempt] = {}  # by step; see `attempt`
         self._read_adverts = read_adverts
         self._reset_timers = reset_timers
         self._timer: asyncio.TimerHandle | MovableTimer | None = None
@@ -84,11 +90,17 @@ class Port:
         return self.router.state is not RouterState.INIT
 
     def master_timeout(self, interval: float = 0.0) -> float:
-        """Return the time in which another node would advertise, or take over. `interval` is that node's."""
+        """Return a generous time within which another node, if there is one, would advertise or take over.
+
+        `interval` is the advert interval of that node, if it is known.
+        """
         return (self.router.settings.down_timer_adverts + 2) * max(interval, self.router.offer_step) + 1
 
     def depends_on(self, interface: str) -> bool:
-        """Tell whether the state of an interface can matter to the router."""
+        """Tell whether a change of this interface can matter to the router.
+
+        For a router with a configured source address or a virtual link, every interface counts.
+        """
         settings = self.router.settings
         instance = self.instance
         return (
@@ -98,8 +110,10 @@ class Port:
         )
 
     def schedule(self) -> None:
-        """Set the timer, unless it is set to an earlier time: firing early is cheaper than setting it each
-        time.
+        """Make sure that the timer fires no later than the router needs.
+
+        A timer that is set to an earlier time stays. A backup's deadline moves with every advert, and an
+        occasional early firing is cheaper than a new timer each time.
         """
         wake_at = self.router.wake_at
         timer = self._timer
@@ -120,7 +134,7 @@ class Port:
             self._timer = self._loop.call_at(wake_at, self._on_timer)
 
     def postpone_timer(self) -> None:
-        """Follow the deadline of a backup if that is cheap."""
+        """Move a backup's timer to its new deadline, if it is a `MovableTimer`. Others fire early."""
         if type(self._timer) is MovableTimer:
             self._timer.move(self.router.deadline)
 
@@ -135,7 +149,9 @@ class Port:
         self._timer = None
         now = self._loop.time()
         if now < self.router.wake_at:
-            self._reset_timers()  # adverts have moved those of the other backups, too: each would wake us
+            # The timer is early, because adverts have moved the deadline. The same is true of the other
+            # backups, so all timers are reset now. Otherwise each of them would wake the process.
+            self._reset_timers()
             return
         with self.attempt("timer"):
             self._read_adverts(self.router.state, now - self.router.wake_at)

@@ -66,8 +66,12 @@ def resume_port(port: Port, saved: Saved, now: float) -> None:
 
 
 def match_saved(state: Saved, routers: Iterable[RouterSettings]) -> dict[str, Saved]:
-    """Return the saved routers that go on, by their present name: an upgrade also loads the files."""
+    """Return the saved routers that still exist, by their present name.
+
+    An upgrade also reloads the configuration, so routers may have been renamed or removed.
+    """
     saved = {entry["name"]: entry for entry in state.get("routers", ())}
+    # "identity" is `NUMBER PLACE`, and only NUMBER contains spaces.
     before = (Identity(name, *entry["identity"].rsplit(" ", 1)) for name, entry in saved.items())
     former = match_identities(before, [router.identity for router in routers])
     return {name: saved[old] for name, old in former.items()}

@@ -38,11 +38,11 @@ from keepalive_py.vrrp.routers.saved import Saved, export_port, match_saved, res
 
 __all__ = ["STATES", "Speaker"]
 
-# The keys of `VirtualRouter.faults`: prefixes of those that depend on the host's interfaces, and the keys of
-# those with which no advert can arrive.
+# The prefixes of those keys of `VirtualRouter.faults` that depend on the host's interfaces.
 HOST_FAULTS: Final = ("interface", "address", "socket", "host")
+# The keys of the faults with which the router cannot receive adverts.
 DEAF_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))
-LAST_PRIORITY: Final = 1
+LAST_PRIORITY: Final = 1  # the lowest priority, for a router whose tracker results are stale
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 STATES: Final = "the states of VRRP"  # names this code in the report of an internal error
 
@@ -54,7 +54,12 @@ def read_uptime() -> float:
 class Speaker:
     """All virtual routers and sync groups.
 
-    `interfaces` sets addresses, `notify` sends messages to the main process.
+    `interfaces` sets addresses, and `notify` sends messages to the main process, which in turn supplies:
+
+    - `values`: the results of the tracked objects.
+    - `yielding`: the instances that must not be master, with the reason, which becomes a fault.
+    - `unfit`: the instances for whose addresses this node cannot forward. They are master only while no fit
+      node takes over.
     """
 
     def __init__(
@@ -75,9 +80,9 @@ class Speaker:
         self.links = LinkStates(interfaces, self.on_interface_event)
         self.yielding: Mapping[str, str] = {}
         self.unfit: Collection[str] = ()
-        self.starts_at = 0.0
-        self._has_stale_values = False
-        self._timer: asyncio.TimerHandle | None = None
+        self.starts_at = 0.0  # no router leaves INIT before this time of the event loop
+        self._has_stale_values = False  # the main process is silent, so `values` may be outdated
+        self._timer: asyncio.TimerHandle | None = None  # for the next evaluation of all routers
         self._host = RouterHost(self.ports, interfaces, self.adverts, notify)
         self._loop = asyncio.get_running_loop()
 
@@ -136,6 +141,10 @@ class Speaker:
             port.reset_timer()
 
     def _remove(self, name: str, *, is_deleted: bool) -> None:
+        """Stop a router that the new configuration does not continue.
+
+        Unless it `is_deleted`, its name now belongs to a router with another VRID, interface or family.
+        """
         port = self.ports[name]
         for group in self.groups.values():
             group.leave(port.router)
@@ -154,6 +163,8 @@ class Speaker:
         for group in self.settings.groups:
             members = tuple(self.ports[name].router for name in group.members)
             self.groups[group.name] = SyncGroup(group.name, self._host, members)
+            # At the first configuration, members may continue from a previous process, which has already
+            # reported the state of their group. A group that a reload adds has not been reported yet.
             first = group_state(members) if is_first else RouterState.INIT
             self.groups[group.name].state = states.get(group.name, first)
 
@@ -179,10 +190,11 @@ class Speaker:
                 port.schedule()
 
     def _is_ready(self, port: Port) -> bool:
+        """Tell whether the router's first state is known: it has a fault, or awaits no tracker's result."""
         return bool(port.router.faults) or not self.effect_on(port).awaited
 
     def effect_on(self, port: Port) -> Effect:
-        """Combine all that the router tracks. Links are known at once."""
+        """Combine all that the router tracks. Links are read here, so their state is always known."""
         settings = port.router.settings
         links = {
             (tracked.kind, tracked.name): int(self.links.is_up(tracked.name))
@@ -240,8 +252,11 @@ class Speaker:
         )
 
     def distrust_values(self, is_stale: bool) -> None:
-        """Say whether the results of tracked objects are too old. A router that depends on one is then master
-        only if no other node can be."""
+        """Record whether the results of tracked objects are stale, because the main process is silent.
+
+        A router that depends on a stale result gets the lowest priority, and as master it invites the backups
+        to take over. So it is master only if no other node can be.
+        """
         self._has_stale_values = is_stale
         self.evaluate(self.ports.values())
         for port in self.ports.values():
@@ -260,7 +275,9 @@ class Speaker:
         """Bring faults and priorities of these routers up to date, and the states of all."""
         now = self._loop.time()
         effects = [(port, self.effect_on(port)) for port in ports]
-        for port, effect in effects:  # all first, so that a group stays in FAULT from one cause to the next
+        # All faults are updated before any state follows. Otherwise, if one member's fault ends while
+        # another's begins, their sync group would leave FAULT for a moment.
+        for port, effect in effects:
             port.router.faults = self._faults(port, effect)
             port.failed_trackers = effect.failed
             port.listens_since = min(port.listens_since, now) if self._can_hear(port) else NEVER
@@ -280,7 +297,11 @@ class Speaker:
         self._start_when_due()
 
     def _is_unfit(self, port: Port) -> bool:
-        """Tell whether another node may do better. The members of a sync group move together."""
+        """Tell whether the router should give way to a node that can serve all its addresses.
+
+        That is so if the main process says so, or if the kernel refuses an address of the router or of
+        another member of its sync group, since the members move together.
+        """
         name = port.router.settings.name
         if name in self.unfit:
             return True
@@ -300,7 +321,9 @@ class Speaker:
             "host": self.interfaces.fault_of(port.instance),
             "yield": self.yielding.get(port.router.settings.name, ""),
         }
-        if not self.interfaces.is_prepared:  # what is missing may be a VMAC or static address that comes next
+        # Until the interfaces are set up for the new configuration, a missing link or address may be one that
+        # is about to be created. So the faults of the host stay as they were.
+        if not self.interfaces.is_prepared:
             faults = {key: text for key, text in faults.items() if not key.startswith(HOST_FAULTS)}
             faults |= {key: text for key, text in port.router.faults.items() if key.startswith(HOST_FAULTS)}
         return {key: text for key, text in faults.items() if text}
@@ -320,7 +343,9 @@ class Speaker:
             return {"address": f"no address {source}"}
         receives_at_source = settings.group is None and source not in settings.addresses
         if source and receives_at_source and not self.interfaces.has_address("", source):
-            return {"address": f"no address {source}"}  # it would hear no advert, and be a second master
+            # A unicast router receives at its source address. Without that address it would hear no advert,
+            # and become a second master.
+            return {"address": f"no address {source}"}
         if port.writer is None:
             kind = "IPv4" if settings.family is Family.INET else "link-local IPv6"
             return {"address": f"no {kind} address for interface"}

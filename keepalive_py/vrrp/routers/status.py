@@ -60,12 +60,14 @@ def is_other_master(port: Port, now: float, starts_at: float) -> bool | None:
     router = port.router
     timeout = port.master_timeout()  # without an advert in this time, there is no other master
     if router.state is RouterState.MASTER:
+        # A master knows of another one by its adverts or ARP, or by refused adverts with our addresses.
         is_recent = time.monotonic() - port.refused_monotonic < timeout
         is_refused = port.refused.get("has_our_address") and is_recent
         return bool(is_refused or router.as_master.rival.evidence(now))
     if router.state is RouterState.BACKUP:
         master = router.as_backup.master
-        if router.as_backup.wants_master:  # it waits for its group
+        # This backup hears no master, and only waits for its sync group to take over too.
+        if router.as_backup.wants_master:
             if now > port.listens_since + 2 * timeout:
                 return False
             return None
@@ -119,7 +121,10 @@ def links(interfaces: HostInterfaces) -> tuple[Mapping[str, Any], ...]:
 
 
 def set_routes(interfaces: HostInterfaces) -> frozenset[tuple[str | None, str]]:
-    """Return the routes and rules that the kernel has taken: the instance, None if static, and the text."""
+    """Return our routes and rules that the kernel has accepted.
+
+    Each is the name of its instance (None for a static one) and its text in the configuration.
+    """
     writer = interfaces.writer
     routes = set()
     for owner, owned in writer.layout.resources.items():

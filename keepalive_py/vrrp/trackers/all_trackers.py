@@ -43,10 +43,11 @@ class AllTrackers:
     def __init__(self, loop: Any, engine: Engine, on_values: OnValues, host: VrrpHost) -> None:
         self.values: dict[TrackedObject, int] = {}
         self._on_values = on_values
-        self._services: Callable[[], Iterable[ServiceState]] = tuple
+        self._services: Callable[[], Iterable[ServiceState]] = tuple  # returns no services until `connect`
         self._tracked_services: frozenset[str] = frozenset()
         self._unchecked: dict[str, float] = {}  # services whose first checks are awaited, and until when
-        self._is_running = upgrade.IS_SUCCESSOR  # true after the first configuration: there may be masters
+        # Whether instances may already be masters: after the first configuration, and after an upgrade.
+        self._is_running = upgrade.IS_SUCCESSOR
         self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(
             engine.launcher,
@@ -57,14 +58,18 @@ class AllTrackers:
             lambda name, value: self._set("process", name, value), host.read_command_lines
         )
         self._loop = loop
-        self._files: Watch | None = None  # from the first tracked file on
-        # While `keepalive-ctl takeover` can still roll back, a script that fails only under this daemon must
-        # move no address. Its result waits in `withheld`.
+        self._files: Watch | None = None  # created when the first file is tracked
+        # `is_on_trial` returns whether `keepalive-ctl takeover` can still roll back to keepalived. During
+        # that time a script that fails only under this daemon must not move an address. So if the first
+        # result of a script is a failure, it waits in `withheld`, and `on_tick` reports it afterwards.
         self.is_on_trial: Callable[[], bool] = lambda: False
         self.withheld: dict[TrackedObject, int] = {}
 
     def connect(self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]]) -> None:
-        """Get the results of the load balancer. A configuration with BFD or virtual servers comes later."""
+        """Connect the sources of results for BFD sessions and virtual servers.
+
+        This is called before the first configuration that has any of those.
+        """
         self._bfd = bfd
         self._services = services
         bfd.on_session = self._on_session
@@ -75,8 +80,11 @@ class AllTrackers:
         settings: VrrpSettings,
         inherited: Mapping[TrackedObject, int | None] | None = None,
     ) -> None:
-        """Track what `settings` needs, and nothing else. `inherited` has the results of the previous program,
-        None for unknown ones: they count until there are new ones."""
+        """Track what `settings` needs, and nothing else.
+
+        `inherited` has the results of the previous program, None for unknown ones. They count until there are
+        new results.
+        """
         names = names_of(settings)
         before = inherited or {}
         known = {**before, **self.values}
@@ -112,18 +120,21 @@ class AllTrackers:
                 lambda name, text: log.event(f"track_file {name}: {text}"),
             )
             self._files.attach(self._loop)
-        self._files.apply(files, overwrites=False)  # that is the job of `FileChecks`
+        self._files.apply(files, overwrites=False)  # only `FileChecks` applies `init_file ... overwrite`
         for name in files:
             value = self._files.value(name)
             if value is not None:
                 self._set("file", name, value)
 
     def hold_services(self) -> None:
-        """Keep the results of the virtual servers until the next configuration."""
+        """Freeze the results of the virtual servers during a reload, until the next `configure`."""
         self._tracked_services = frozenset()
 
     def evaluate_services(self) -> None:
-        """Update the virtual servers that are a condition of mastership. One name may stand for several."""
+        """Update the results of the tracked virtual servers.
+
+        Several virtual servers can have the same tracked name. It is good only if all of them are up.
+        """
         if not self._tracked_services:
             return
         is_up: dict[str, bool] = {}
@@ -134,7 +145,8 @@ class AllTrackers:
             if name not in self._tracked_services:
                 continue
             is_up[name] = is_up.get(name, True) and service.is_up
-            # Until its first checks have run, a service keeps its old result, and is not reported as down.
+            # Until its first checks have run, a service keeps its previous result. If it has none, it may be
+            # reported as up, but not as down. This wait ends at the deadline.
             may_wait = name in deadlines and (("service", name) in self.values or not service.is_up)
             if may_wait and not service.has_first_verdicts:
                 self._unchecked[name] = deadlines[name]
@@ -151,7 +163,7 @@ class AllTrackers:
         return f"{text}: {run.failure}" if run is not None and run.failure and run.value == BAD else text
 
     def on_tick(self) -> None:
-        """Look for first results that caused no event."""
+        """Poll for what causes no event: the end of the wait for first checks, and the end of a takeover."""
         if self._unchecked:
             self.evaluate_services()
         for (kind, name), value in list(self.withheld.items()):

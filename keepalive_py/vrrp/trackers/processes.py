@@ -1,7 +1,7 @@
 """Watch the processes of `vrrp_track_process`.
 
-/proc is read once per second. keepalived uses the process events of the kernel, which do not exist in
-containers and network namespaces; there an instance that tracks a process stays in FAULT.
+/proc is polled once per second. keepalived uses the kernel's process events instead. Those do not exist in
+containers and network namespaces, where keepalived therefore leaves such an instance in FAULT.
 """
 
 from __future__ import annotations
@@ -48,10 +48,19 @@ def count_processes(tracker: ProcessTracker, processes: Iterable[tuple[str, list
     if not (tracker.arguments or tracker.full_command or tracker.param_match is not None):
         names = {name[:NAME_LENGTH] for name in (tracker.process, os.path.basename(tracker.process))}
         return sum(name in names for name, _ in processes)
+    # `[:1]` also works for a kernel thread, whose command line is empty.
     return sum(words[:1] == [tracker.process] and is_match(tracker, words[1:]) for _, words in processes)
 
 
 def is_match(tracker: ProcessTracker, arguments: list[str]) -> bool:
+    """Tell whether the arguments of a process match those of the tracker, as `param_match` says.
+
+    With the configured arguments `-c /etc/a`:
+
+    - `partial` allows further arguments, such as `-c /etc/a -v`.
+    - `initial` also allows a longer last argument, such as `-c /etc/a.conf`.
+    - Otherwise the arguments must be equal. With neither arguments nor `param_match`, any match.
+    """
     wanted = list(tracker.arguments)
     if tracker.param_match == "partial":
         return arguments[: len(wanted)] == wanted
@@ -92,6 +101,11 @@ class ProcessTrackers:
         self._evaluate(await asyncio.to_thread(self._read), asyncio.get_running_loop().time())
 
     def _evaluate(self, processes: list[tuple[str, list[str]]], now: float) -> None:
+        """Update the value of each tracker from a list of all processes.
+
+        The first value counts at once. A change counts only when it has lasted for `fork_delay` (to good) or
+        `terminate_delay` (to bad).
+        """
         for name, tracker in self._trackers.items():
             count = count_processes(tracker, processes)
             value = int(

@@ -44,10 +44,10 @@ class ScriptRun:
         self.result = ""  # the text that was logged last
         self.failure = ""  # why its last failed run has failed
         self._has_result = False
-        self._streak = 0
-        self._status = 0
+        self._streak = 0  # the results in a row that contradict `value`
+        self._status = 0  # the last exit status, to log its changes
         self._started_at = 0.0
-        self._paused_failures = 0  # in a row
+        self._paused_failures = 0  # the failures in a row that coincided with a pause of this host
         self._condition = Condition()
         self._child: Started | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -57,12 +57,15 @@ class ScriptRun:
         return self._child is not None
 
     def continue_with(self, value: int | None, *, has_result: bool) -> None:
-        """Keep the value from before a reload or upgrade: `init_fail` is for the start."""
+        """Continue with the value from before a reload or upgrade. `init_fail` is only for a first start."""
         self.value = value
         self._has_result = has_result and value is not None
 
     def start(self) -> None:
-        """Start the script, and again after each interval. Skip it while it runs."""
+        """Start a run now, and schedule the next. A run is skipped if the previous one has not ended.
+
+        A built-in check is handed to the probing engine instead, which repeats it.
+        """
         if self.script.checks:
             self._end_check = self._run_check(self.script, self._on_verdict)
             return
@@ -75,6 +78,8 @@ class ScriptRun:
             return
         assert self.script.script is not None
         timeout = self.script.timeout or self.script.interval
+        # The engine's reactor detects pauses of this host, such as a frozen virtual machine (see
+        # `probing.pauses`). It watches for them only while `timed_runs` is above zero.
         reactor = self.launcher.reactor
         self._started_at = reactor.clock()
         reactor.pauses.look(self._started_at)
@@ -101,11 +106,15 @@ class ScriptRun:
             self._child = None
 
     def _is_due_to_pause(self, outcome: Outcome) -> bool:
-        """Tell whether a failure is explained by a pause of this host, and so must not count."""
+        """Tell whether a failure is explained by a pause of this host, and so must not count.
+
+        After MAX_REPETITIONS such failures in a row, pauses must have taken more than half of the run.
+        Otherwise a host that is often late would never notice a real failure.
+        """
         reactor = self.launcher.reactor
         if (
             not isinstance(outcome, Exit)
-            or describe(outcome)[0]
+            or describe(outcome)[0]  # it has succeeded
             or not reactor.was_paused(self._started_at, is_timeout=outcome.timed_out)
         ):
             self._paused_failures = 0
@@ -119,7 +128,7 @@ class ScriptRun:
         """Count the result of the check, and return the seconds until its next run."""
         (check,) = self.script.checks
         target = f"{check.KIND} of {check.target if check.target.port else check.target.address}"
-        if isinstance(verdict, Unknown):  # this says nothing about what it tests
+        if isinstance(verdict, Unknown):  # the check could not run, so the value stays as it is
             what = "the check cannot run"
             where = f"vrrp_script {self.script.name}"
             evidence = f"{target}: {verdict.detail or verdict.reason.value}"
@@ -130,16 +139,18 @@ class ScriptRun:
         if isinstance(verdict, Failed):
             self.failure = ": ".join(filter(None, (target, verdict.reason.value, verdict.detail)))
             self._count(False, f"failed ({target}: {verdict.reason.value})")
-        elif verdict.partial:  # all urls of HTTP_GET make one result
+        elif verdict.partial:  # HTTP_GET has more URLs to fetch, at once; all of them make one result
             return 0.0
         else:
             self._count(True, "succeeded")
         return max(self.script.interval - (ended - started), 0.0)
 
     def _on_exit(self, outcome: Outcome) -> None:
+        """Handle the end of a run, or the failure to start it: update the problem, and count the result."""
         self._forget_child()
         if self._is_due_to_pause(outcome):
             outcome = LocalProbeError(Reason.LOCAL_ERROR, PAUSED)
+        # Our systemd unit restricts scripts, which may be the reason for a failure (see `script_needs`).
         if isinstance(outcome, Exit) and outcome.status and is_restricted():
             self._condition.set([restricted_failure(f"vrrp_script {self.script.name}", outcome.status)])
         elif isinstance(outcome, Exit):
@@ -184,7 +195,8 @@ class ScriptRun:
 def describe(outcome: Exit | ProbeFailed) -> tuple[bool, str]:
     """Return whether a script succeeded, and keepalived's words for it."""
     if isinstance(outcome, ProbeFailed):
-        # It cannot be executed, probably on any node of the pair. For keepalived that is a success too.
+        # FAULT: the script cannot be executed. That is probably so on every node of the pair, and a failure
+        # would leave no master. keepalived counts it as a success too.
         if outcome.reason is Reason.FAULT:
             return True, f"counts as succeeded ({outcome})"
         return False, f"failed ({outcome})"
@@ -209,8 +221,11 @@ class ScriptTrackers:
     def configure(
         self, scripts: Mapping[str, TrackScript], inherited: Mapping[str, int | None] | None = None
     ) -> None:
-        """Run these scripts and no others. Each keeps its value; `inherited` has those of the previous
-        program, None for an unknown one."""
+        """Run these scripts and no others.
+
+        A script whose settings have changed is restarted, but keeps its value. `inherited` has the values of
+        the previous program, None for an unknown one.
+        """
         stopped = {name: run for name, run in self.runs.items() if scripts.get(name) != run.script}
         for name in stopped:
             self.runs.pop(name).stop()
