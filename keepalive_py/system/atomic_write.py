@@ -1,9 +1,12 @@
 """Safe writing of files, as root or as another user.
 
 If another user can write to a directory (/tmp, a home, a spool), the file there may be that user's symbolic
-link, hard link, FIFO or regular file. So paths are followed name by name: a link is followed only if root or
-we created it, or if others cannot write to its directory. An existing file in a directory of others must be a
-regular one that belongs to root or us, with one name.
+link, hard link, FIFO or regular file, and root could be tricked into overwriting something else. So paths are
+resolved name by name, with two rules:
+
+- A symbolic link is followed only if it belongs to root or us, or if others cannot write to its directory.
+- An existing file in a directory that others can write to must be a regular file, belong to root or us, and
+  have no second hard link.
 
 A *draft* is the temporary file that `write_atomic` renames to its target.
 
@@ -48,7 +51,8 @@ FOREIGN_FILE_ERRORS: Final = frozenset({errno.EACCES, errno.EISDIR, errno.ELOOP,
 SHARED: Final = "in a directory that others can write to"
 ACCESS_ACL: Final = "system.posix_acl_access"
 CONTENT_HASHES: Final = ("security.ima", "security.evm")  # attributes that would be wrong for another content
-# Raised with the whole path (sys.audit): Python's own events have only the name in an open directory.
+# The event of `sys.audit` for each write, with the whole path. Python's own audit events show only the last
+# name, because files are opened relative to a directory descriptor.
 AUDIT_EVENT: Final = "keepalive_py.write"
 MAX_LINKS: Final = 40  # on the way to a file, as in the kernel (path_resolution(7))
 
@@ -61,8 +65,11 @@ class ForeignFile(PermissionError):
 
 
 class Location(NamedTuple):
-    """A name in an open directory. `shared`: others can write to the directory. `magic`: the name is a
-    descriptor of a process in /proc, which only the kernel can follow."""
+    """A name in an open directory.
+
+    `shared`: other users can write to the directory. `magic`: the name is a link in /proc, such as
+    /proc/self/fd/2, which only the kernel can follow.
+    """
 
     directory: int
     name: str
@@ -193,7 +200,7 @@ def write_atomic(
     with _locate(path) as location:
         draft = f".{location.name}.{threading.get_native_id()}"
         directory = location.directory
-        with contextlib.suppress(FileNotFoundError):  # of a process that was killed while it wrote
+        with contextlib.suppress(FileNotFoundError):  # a killed process may have left a draft of this name
             os.unlink(draft, dir_fd=directory)
         descriptor = os.open(draft, DRAFT_FLAGS, PRIVATE_MODE, dir_fd=directory)
         try:
@@ -202,12 +209,13 @@ def write_atomic(
                 stream.flush()
                 if attributes is not None:
                     _set_attributes(descriptor, attributes)
-                os.fchmod(descriptor, mode)  # first: on the file of another user it needs CAP_FOWNER
+                os.fchmod(descriptor, mode)  # before fchown: afterwards it would need CAP_FOWNER
                 if owner is not None:
                     os.fchown(descriptor, *owner)
                 if durable:
                     os.fsync(descriptor)
-                # Before the close, whose event some readers await under this name (inotify(7)).
+                # Rename before closing. Some readers wait for the close event of inotify(7) under the final
+                # name, and would miss it under the draft's name.
                 os.replace(draft, location.name, src_dir_fd=directory, dst_dir_fd=directory)
         except BaseException:
             with contextlib.suppress(OSError):
@@ -218,7 +226,7 @@ def write_atomic(
 
 
 def remove_drafts(directory: str) -> None:
-    """Remove the drafts that killed processes have left in and below a directory that only we write to."""
+    """Remove the drafts of killed processes in and below a directory, unless others can write to it."""
     with contextlib.suppress(OSError):
         if not IS_LINUX or others_can_write(os.stat(directory)):
             return
@@ -247,8 +255,10 @@ def others_can_write(status: os.stat_result) -> bool:
 
 
 def _trusted_users() -> tuple[int, ...]:
-    """Return root, the user of this process, and the owner of `/`, who stands for root in a user namespace
-    without it."""
+    """Return root, the user of this process, and the owner of `/`.
+
+    In a user namespace in which the host's root is not mapped, its files appear with the same owner as `/`.
+    """
     return (0, os.geteuid(), os.stat("/").st_uid)
 
 
@@ -266,7 +276,7 @@ def _locate(path: str, follow: bool = False) -> Iterator[Location]:
     """Find the directory and the name that `path` leads to, following a link in the last name if `follow` is
     set.
 
-    An OSError of the block gets the whole path.
+    An OSError from the body of the `with` is raised again with the whole path as its file name.
     """
     sys.audit(AUDIT_EVENT, path)
     directory = -1
@@ -288,17 +298,19 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
     Return the descriptor of the last directory, the name in it, and whether that name is `magic` (see
     Location).
     """
-    if not IS_LINUX:  # only Linux can open a link itself, so the system follows those of the directories
+    if not IS_LINUX:  # only Linux can open a link itself (O_PATH); elsewhere links are followed unchecked
         parent, name = os.path.split(os.path.realpath(path) if follow else path)
         return os.open(parent or ".", os.O_RDONLY | os.O_DIRECTORY), name, False
     names = _names(path)
     directory = os.open("/" if path.startswith("/") else ".", PATH_FLAGS | os.O_DIRECTORY)
     links = 0
     try:
+        # `names` is the stack of the names still to resolve, and `directory` the directory reached so far.
+        # The last name is inspected only if a link there has to be followed.
         while len(names) > 1 or follow:
             entry = _open_name(directory, names[-1], is_directory=len(names) > 1)
             if entry < 0:
-                break  # the caller creates it
+                break  # the last name does not exist, and the caller may create it
             try:
                 status = os.fstat(entry)
                 if not stat.S_ISLNK(status.st_mode):
@@ -307,6 +319,7 @@ def _walk(path: str, follow: bool) -> tuple[int, str, bool]:
                     directory, entry = entry, directory  # descend; `finally` closes the parent
                     names.pop()
                     continue
+                # A last name that is a link in /proc is `magic`: its text need not be a path.
                 if len(names) == 1 and os.fstat(directory).st_dev == os.stat("/proc/self").st_dev:
                     return directory, names[0], True
                 links += 1
@@ -334,8 +347,11 @@ def _names(path: str) -> list[str]:
 
 
 def _open_name(directory: int, name: str, is_directory: bool) -> int:
-    """Open a name to inspect it, or return -1 if there is no such file. O_DIRECTORY has the kernel mount
-    directories of autofs(5)."""
+    """Open a name without following it, to inspect it. Return -1 if the last name of a path does not exist.
+
+    A directory is tried with O_DIRECTORY first, which makes the kernel mount it if it belongs to autofs(5).
+    That fails for a symbolic link, which is then opened without the flag.
+    """
     if is_directory:
         with contextlib.suppress(NotADirectoryError):
             return os.open(name, PATH_FLAGS | os.O_DIRECTORY, dir_fd=directory)

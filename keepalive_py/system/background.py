@@ -20,7 +20,7 @@ __all__ = ["Starter", "leave_starter"]
 # The first byte on the pipe. After RESULT_FOLLOWS come the exit status as one byte, and a message.
 DETACHED = b"\0"
 RESULT_FOLLOWS = b"\1"
-RESULT_TIMEOUT = 10.0  # seconds; a start may wait for DPVS without a limit
+RESULT_TIMEOUT = 10.0  # s; then the starter exits with 0, since the daemon may wait for DPVS without a limit
 
 
 class Starter:
@@ -32,6 +32,8 @@ class Starter:
 
     def detach(self, *, awaits_result: bool = False) -> None:
         """Give up the working directory and the terminal, and let the starter exit.
+
+        With `awaits_result` the starter goes on waiting until `finish`.
 
         Raises BrokenPipeError if the starter was interrupted.
         """
@@ -62,7 +64,7 @@ def leave_starter() -> Starter:
     for stream in (sys.stdout, sys.stderr):
         if stream is not None:
             stream.flush()
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # if it is ignored, the status is lost
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # with SIGCHLD ignored, waitpid gets no exit status
     reading, writing = os.pipe()
     daemon = os.fork()
     if daemon == 0:
@@ -74,6 +76,7 @@ def leave_starter() -> Starter:
     if reply == RESULT_FOLLOWS:
         is_ready = select.select([reading], [], [], RESULT_TIMEOUT)[0]
         reply = os.read(reading, select.PIPE_BUF) if is_ready else DETACHED
+    # In each case `reply` is now the exit status as one byte (DETACHED is 0) and a message, or empty.
     if message := reply[1:]:
         print(os.fsdecode(message), file=sys.stderr, flush=True)
     if reply:

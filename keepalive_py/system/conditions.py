@@ -59,20 +59,23 @@ def forget_all() -> None:
 class Condition:
     """The problems of one job. They are in the status until the owner removes them.
 
-    A change of the evidence alone is not logged. `set`, `report` without `lasts`, and `clear` need no event
+    A `Problem` has a `kind`, a location `where`, a text `what`, and `evidence`. It is logged when it is new;
+    a change of the evidence alone is not logged. `set`, `report` without `lasts`, and `clear` need no event
     loop.
     """
 
     def __init__(self) -> None:
         self.problems: list[Problem] = []
         self._registry = registry.current()
-        self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}
-        self._actions: dict[str, Callable[[], None]] = {}  # that `do` repeats, by `Problem.where`
-        self._pause = 0.0
+        self._expiries: dict[tuple[str, str], asyncio.TimerHandle] = {}  # for `lasts`, by kind and location
+        self._actions: dict[str, Callable[[], None]] = {}  # the failed actions of `do`, by `Problem.where`
+        self._pause = 0.0  # the last pause of the back-off
         self._retry: asyncio.TimerHandle | None = None
+        # For `keep` and `start`: the task that repeats the attempt, the event that `wake` sets, and the
+        # problem that stands for an exception of the last attempt.
         self._task: asyncio.Task[None] | None = None
         self._woken: asyncio.Event | None = None
-        self._failure: Problem | None = None  # of the last attempt of `keep`
+        self._failure: Problem | None = None
 
     # ------------------------------------------------------------ the owner makes the attempts
 
@@ -163,9 +166,10 @@ class Condition:
     # ------------------------------------------------------------ the condition makes the attempts
 
     def do(self, action: Callable[[], object], failure: Problem, text: str = "") -> None:
-        """Call `action`, which must be quick, now and then again until it raises no more.
+        """Call `action`, which must be quick. If it raises, report `failure`, and retry with a back-off.
 
-        A later action for the same `failure.where` replaces it. `text` begins the log line.
+        A later call for the same `failure.where` replaces the action that is being retried. `text` begins the
+        log line.
         """
         try:
             action()
@@ -199,9 +203,12 @@ class Condition:
         The attempt returns the problems that it has found, or None. If it raises, `failure` is reported with
         the error as evidence, beside the earlier problems.
 
-        It is repeated `every` seconds and after `wake`. The back-off applies instead if it has raised, or if
-        it has found problems and there is no `every`. Without `waits` the first attempt runs in the
-        background too.
+        The next attempt follows after `wake`, or else after a delay:
+
+        - the back-off, if the attempt has raised, or if it has found problems and `every` is None;
+        - otherwise `every` seconds. If `every` is None, only `wake` causes another attempt.
+
+        With `waits` this method returns after the first attempt; without it, that runs in the background too.
         """
         await self.pause()
         woken = self._woken = asyncio.Event()
@@ -215,7 +222,10 @@ class Condition:
     def start(
         self, attempt: Attempt, failure: Problem, *, every: Interval = None, is_due: bool = True
     ) -> None:
-        """Like `keep`, but return at once. No attempts may be running. Unless `is_due`, pause first."""
+        """Like `keep`, but return at once. The attempts of an earlier `keep` or `start` must have ended.
+
+        If `is_due` is false, the first attempt comes only after the usual delay.
+        """
         woken = self._woken = asyncio.Event()
         if is_due:
             woken.set()
@@ -228,7 +238,9 @@ class Condition:
             delay = every() if callable(every) else every
             if self.problems and (self._failure is not None or delay is None):
                 delay = self._pause = next_pause(self._pause)
-            if delay == 0:  # the attempt has its own pause, and a timeout costs three turns of the loop
+            # With `every` 0 the attempt does its own waiting. Just yield then: `asyncio.timeout` would cost
+            # three iterations of the event loop.
+            if delay == 0:
                 await asyncio.sleep(0)
             else:
                 with contextlib.suppress(TimeoutError):

@@ -6,10 +6,11 @@ waits for a limited time and goes on. A job that takes STALL_TIME is the problem
 
     content = await disk.run(path, read)          # raises DiskStalled
     content = disk.call(path, read)               # the same, for code that cannot await
-    disk.start(path, write, key="status").wait()  # happens later if it must, and the newest write wins
+    disk.start(path, write, key="status").wait()  # goes on after the wait; the newest waiting write wins
 
-A path has a thread only while it has jobs, or for LINGER_TIME afterwards. Waits are counted in short steps,
-so a pause of the whole host is not taken for a stalled disk.
+A path has a thread only while it has jobs, or for LINGER_TIME afterwards. Waiting times and the age of jobs
+are counted in short steps instead of being read from a clock. A pause of the whole host is then a single
+step, and is not mistaken for a stalled disk.
 
 A configuration test uses this module too, so asyncio and the log are imported only where they are needed.
 """
@@ -55,8 +56,9 @@ MOMENT: Final = 0.02  # s of waiting for a status file, and in the event loop wh
 STEP: Final = 0.1  # s that the watchdog adds to the age of each running job at a time
 # A job begins with this age, because the watchdog's next step may come at once and must not count.
 NEW: Final = -STEP
-# On a busy host, the start of a thread keeps its caller waiting for the scheduler. So the threads that are
-# needed most often stay for these seconds. Others do not: a child would inherit their old namespaces.
+# On a busy host, starting a thread makes the caller wait for the scheduler. So the threads that are needed
+# most often *linger*: they wait for these seconds for another job. Other threads end at once, because a
+# thread keeps the namespaces that it was started in, and would pass outdated ones on to a child process.
 LINGER_TIME: Final = 5.0
 MAX_WAITERS: Final = 64  # coroutines in `run`; each has a thread for up to STALL_TIME
 
@@ -69,7 +71,11 @@ class DiskStalled(OSError):
 
 
 class Job(Generic[T]):
-    """Work on a path, and its outcome. Only its thread changes `path`, see `using`."""
+    """A function that runs in the thread of a path, and its result.
+
+    `path` is the file that the job is touching now; the job itself changes it with `using`. A job with the
+    path "" is only computing, so it does not age and cannot stall.
+    """
 
     def __init__(self, queue: _Queue, key: Hashable, path: str, work: Callable[[], T]) -> None:
         self.key = key
@@ -108,8 +114,9 @@ class Job(Generic[T]):
     def wait(self, seconds: float | None = None) -> bool:
         """Block until the job is done, and return whether it is.
 
-        Without `seconds`, an event loop waits briefly and another thread for STALL_TIME. The time for which
-        the path has been busy with its present job counts, so a stalled disk costs one wait only.
+        The limit is `seconds`. Its default is BRIEF_WAIT or MOMENT in an event loop, and STALL_TIME in other
+        threads. The wait also ends when the running job of this path is older than the limit, or than
+        STALL_TIME. So only the first caller loses time to a stalled disk, and later callers return at once.
         """
         limit = _usual_wait() if seconds is None else seconds
         waited = 0.0
@@ -148,12 +155,15 @@ class Job(Generic[T]):
         try:
             self._value = self.context.run(self.work)
         except BaseException as error:  # the caller gets it from `result`
-            self.error = self.error or error
+            self.error = self.error or error  # an error from `_fail_outer_job` takes precedence
         self._done.set()
 
 
 class _Reader:
-    """The key and the queue of one job of `run_reader`."""
+    """A unique object for each job of `run_reader`.
+
+    It gives the job a queue of its own, and as the job's key it tells `using` what kind of job this is.
+    """
 
 
 class _Queue:
@@ -172,6 +182,7 @@ class _Queue:
         return 0.0 if job is None else job.age
 
     def serve(self, *, lingers: bool = False) -> None:
+        """Run the jobs until none is left. `start` calls this directly if it cannot create a thread."""
         outer = _current_queue()
         _thread.queue = self
         while job := self._take_next(lingers=lingers):
@@ -258,15 +269,18 @@ _waiters = ThreadPoolExecutor(MAX_WAITERS, "disk waiter")
 def start(
     path: str, work: Callable[[], T], *, key: Hashable = None, queue: Hashable = None, lingers: bool = False
 ) -> Job[T]:
-    """Have `work` run after the earlier jobs of `path`, however long they take.
+    """Queue `work` behind the earlier jobs of `path`, however long they take, and return its job.
 
-    It takes the place of a waiting job with the same `key`, whose caller gets the newer result. That bounds
-    the queue, so a caller without a key has to withdraw its job or wait for it. Jobs with another `queue` do
-    not wait for each other. `lingers` is for a path that gets many jobs, such as a log.
+    - `key`: if a job with this key is still waiting, `work` replaces its work, and both callers get the new
+      result. That bounds the queue while the disk stalls. A caller without a key has to withdraw its job or
+      wait for it.
+    - `queue`: jobs of one path with different values do not wait for each other.
+    - `lingers`: keep the thread for LINGER_TIME. This is for a path that gets many jobs, such as a log.
     """
     name = (path, queue)
     outer = _current_queue()
-    if outer is not None and outer.name == name:  # it would wait for its own caller
+    # A job that starts another job on its own queue would deadlock, so the inner job runs at once.
+    if outer is not None and outer.name == name:
         job = Job(outer, key, path, work)
         job.execute()
         return job
@@ -283,7 +297,7 @@ def start(
         jobs.waiting[job.key] = job
         jobs.has_jobs.notify()
     if is_idle and not _start_thread(lambda: jobs.serve(lingers=lingers), "disk"):
-        jobs.serve()  # a host without threads most likely has a disk that answers
+        jobs.serve()  # no thread can be created: block instead, since the disk most likely answers
     _watchdog.wake()
     return job
 
@@ -310,8 +324,11 @@ async def run(path: str, work: Callable[[], T]) -> T:
 
 
 async def run_reader(work: Callable[[], T]) -> T:
-    """Run a long computation that reads many files, each within `using`. Raises DiskStalled for the first of
-    them that does not answer, even if `work` catches that error. The computation itself has no limit."""
+    """Run a long computation that reads many files, each within `using`.
+
+    The computation has no time limit, but each file has. Raises DiskStalled for the first file that does not
+    answer, even if `work` catches that error.
+    """
     reader = _Reader()
     job = start("", work, key=reader, queue=reader)
     await job.wait_async(math.inf)
@@ -322,8 +339,9 @@ async def run_reader(work: Callable[[], T]) -> T:
 def using(path: str) -> Iterator[None]:
     """Name the file that the body of a job touches. Outside of a job, as in a command, this does nothing.
 
-    In `run_reader` it raises DiskStalled if the file is known to be stalled, or each attempt would leave
-    another thread behind."""
+    In `run_reader` it raises DiskStalled at once if another job is already stalled on this file. Otherwise
+    each retry would leave one more blocked thread behind.
+    """
     job = _current_job()
     if job is None:
         yield
@@ -341,8 +359,11 @@ def using(path: str) -> Iterator[None]:
 
 
 def touch(*paths: str | None) -> None:
-    """In a job, read a byte of each file that a library or the kernel is about to read, so that the problem
-    names the one that stalls. Errors are left to that reader."""
+    """Read one byte of each file that a library or the kernel is about to read. Call this in a job.
+
+    If a file stalls, it then does so here, where the problem can name it. Errors are ignored, because the
+    real reader will meet them too.
+    """
     for path in filter(None, paths):
         with using(path), contextlib.suppress(OSError, ValueError):
             if stat.S_ISREG(os.stat(path).st_mode):  # opening a device can have effects
@@ -374,7 +395,8 @@ def is_in_event_loop() -> bool:
 def _usual_wait() -> float:
     if not is_in_event_loop():
         return STALL_TIME
-    # The paths of one disk stall together, and their waits must not add up.
+    # The paths of one disk stall together. Once one is slow, wait only a MOMENT for any other, so that the
+    # waits do not add up in the event loop.
     with _lock:
         is_any_slow = any(queue.is_slow and queue.age >= BRIEF_WAIT / 2 for queue in _queues.values())
     return MOMENT if is_any_slow else BRIEF_WAIT
@@ -390,7 +412,11 @@ def _current_job() -> Job[Any] | None:
 
 
 def _fail_outer_job(path: str) -> DiskStalled:
-    """Return the error for a path. A job that goes on without that file must not deliver its result."""
+    """Return DiskStalled for a path, and make the job that this thread is running fail with it too.
+
+    That job may catch the error and go on without the file. Its result would be incomplete, and must not be
+    delivered.
+    """
     error = DiskStalled(path)
     job = _current_job()
     if job is not None:

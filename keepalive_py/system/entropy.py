@@ -36,7 +36,7 @@ def is_available() -> bool:
 
 
 async def wait_available() -> None:
-    """Wait until OpenSSL can be used. That is a problem meanwhile."""
+    """Wait until OpenSSL can be used. Meanwhile the status shows the wait as a problem."""
     what = "Control API, webhooks and DPVS are waiting"
     condition = Condition()
     try:
@@ -54,7 +54,7 @@ class Deferred:
         self._task: asyncio.Task[None] | None = None
 
     async def run(self, action: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `action` instead of one that is still waiting."""
+        """Run `action` now if OpenSSL is ready, else in the background. It replaces a waiting action."""
         await self.cancel()
         if is_available():
             await action()
@@ -72,6 +72,11 @@ class Deferred:
 
 
 def _ask_kernel() -> bool:
+    """Return whether OpenSSL would get random numbers at once.
+
+    getrandom(2) answers that. Only if the call does not exist is /dev/random examined. Any other error counts
+    as available.
+    """
     try:
         os.getrandom(1, os.GRND_NONBLOCK)
     except BlockingIOError:
@@ -85,7 +90,10 @@ def _ask_kernel() -> bool:
 
 
 def _seed_openssl() -> bool:
-    """Have OpenSSL read its seed if /dev/random is readable. It does not wait for the device again."""
+    """Return whether /dev/random is ready, and if so have OpenSSL read its seed right now.
+
+    Once it is seeded, OpenSSL never waits for the device again.
+    """
     try:
         device = os.open(DEVICE, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:  # then OpenSSL does not wait for it either

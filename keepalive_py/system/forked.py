@@ -59,12 +59,14 @@ class Forked:
 
 
 def prepare(module: str, name: str, enter: Callable[[str], None], *, has_stderr: bool) -> None:
-    """Fork the process that runs `main` of a module, in place of `python -m`. If that fails, `take` returns
-    None. `name` is its command line, unless the program was started as keepalived. `enter` moves it
-    into a network namespace."""
+    """Fork a process that will run `main` of `module`, in place of starting it with `python -m`.
+
+    If the fork fails, `take` returns None later. `name` becomes the command line of the process, unless the
+    program was started as keepalived. The process calls `enter` to move into a network namespace.
+    """
     with contextlib.suppress(OSError):
         ours, theirs = socket.socketpair()
-        gc.freeze()  # a collection would write to every shared page
+        gc.freeze()  # a garbage collection would write to every shared page, and so copy it
         with theirs:
             pid = os.fork()
             if pid == 0:
@@ -96,11 +98,14 @@ def dismiss() -> None:
 
 
 def take(module: str, descriptors: Sequence[int]) -> tuple[Forked, socket.socket] | None:
-    """Start the process that waits for this module, and return it with the socket to it. It gets
-    `descriptors` under the same numbers."""
+    """Let the process that waits for this module run. Return it and the socket to it, or None.
+
+    The process gets `descriptors` under the same numbers that they have here.
+    """
     if module not in _waiting:
         return None
     process, connection = _waiting.pop(module)
+    # The message has a fixed size, so unused entries are -1.
     numbers = [*descriptors, *[-1] * (MAX_DESCRIPTORS - len(descriptors))]
     try:
         socket.send_fds(connection, [NUMBERS.pack(*numbers)], descriptors)
@@ -140,6 +145,7 @@ def _run(
             os._exit(0)
         main = importlib.import_module(module).main
         channel = _receive_descriptors(connection)
+        # As `worker.run_worker` expects it: the last argument is the descriptor of the channel.
         sys.argv = [name, *words, str(channel)]
         gc.collect()
         gc.freeze()

@@ -4,8 +4,8 @@ A configuration is hundreds of thousands of small values without reference cycle
 reload. On a large balancer each walk over them stops all checks for tens of milliseconds. They are frozen
 (`gc.freeze`); a reload frees the old ones by reference counting.
 
-Objects of other tasks are frozen with them, and those can have cycles: almost one kilobyte for each reload.
-So every THAW_INTERVAL reloads everything is collected once.
+Freezing also catches the objects of other tasks, and those can have cycles, which are then never freed:
+almost one kilobyte for each reload. So once in THAW_INTERVAL reloads, everything is unfrozen and collected.
 
 The texts of the files are large and are freed after the loading. The C library then returns their pages to
 the kernel (malloc_trim(3)), which takes 0.4 ms with 10,000 real servers and saves 6 MB.
@@ -36,7 +36,10 @@ _loads = count(1)
 
 @contextlib.contextmanager
 def gc_frozen_after() -> Iterator[None]:
-    """Freeze the objects that the body creates. Garbage is collected first, not to freeze it too."""
+    """Run the body without garbage collection, and then freeze all objects.
+
+    Garbage is collected before, so that it is not frozen too.
+    """
     if next(_loads) % THAW_INTERVAL == 0:
         gc.unfreeze()
     gc.collect()
@@ -44,7 +47,8 @@ def gc_frozen_after() -> Iterator[None]:
     try:
         yield
     finally:
-        # The parser's own objects have cycles, which hold the texts. After a small edit they are few.
+        # The parser's own objects have cycles, which keep the texts of the files alive. Collect them if there
+        # are few new objects, as after a small edit. With many, the collection would take too long.
         if gc.get_count()[0] <= MAX_COLLECTED:
             gc.collect()
         return_free_pages()
@@ -53,9 +57,12 @@ def gc_frozen_after() -> Iterator[None]:
 
 
 def map_large_blocks() -> None:
-    """Have glibc return each large block to the kernel when it is freed. By default it raises its thresholds
-    to the largest block so far, such as a file's text, and the heap of each thread then keeps twice that."""
-    with contextlib.suppress(AttributeError):
+    """Have glibc return each large block to the kernel when it is freed.
+
+    By default glibc raises its thresholds to the size of the largest block so far, such as the text of a
+    file. The heap of each thread then keeps up to twice that size unused. Fixed thresholds prevent this.
+    """
+    with contextlib.suppress(AttributeError):  # another C library may have no mallopt
         mallopt = ctypes.CDLL(None).mallopt
         mallopt(M_MMAP_THRESHOLD, LARGE_BLOCK)
         mallopt(M_TRIM_THRESHOLD, 2 * LARGE_BLOCK)

@@ -28,8 +28,8 @@ __all__ = [
 
 COMPATIBLE: Final = "Keepalived v2.2.7 (01/16,2022)"  # the release that the tests compare with
 KEEPALIVED: Final = "keepalived"
-FORKED_VRRP: Final = "keepalive-vrrp"  # the command line of that process under our own name
-OUR_SIGNAL: Final = 44  # RTMIN+10, see `signals`
+FORKED_VRRP: Final = "keepalive-vrrp"  # the command line of the VRRP process, unless we imitate keepalived
+OUR_SIGNAL: Final = 44  # RTMIN+10, the signal for an upgrade; see `signals`
 SENDER: Final = "_sender"  # a field of a log line: the title and the pid of the worker that sent it
 # linux/prctl.h
 PR_SET_MM = 35
@@ -49,7 +49,11 @@ def command_line() -> list[str]:
 
 
 def set_command_line(words: Sequence[str]) -> None:
-    """Show these words in place of the interpreter's command line, which must be longer. Raises OSError."""
+    """Show these words as the command line of this process, as in ps(1). Raises OSError.
+
+    They overwrite the original arguments in memory, so nothing changes if they need more room than those.
+    """
+    # A process that looks like keepalived must catch our signal, for `catches_our_signal`.
     if not callable(signal.getsignal(OUR_SIGNAL)):
         signal.signal(OUR_SIGNAL, lambda *_: None)
     with open("/proc/self/stat", "rb") as file:
@@ -57,7 +61,8 @@ def set_command_line(words: Sequence[str]) -> None:
     text = b"".join(os.fsencode(word) + b"\0" for word in words)
     if len(text) <= end - start:
         ctypes.memmove(start, text.ljust(end - start, b"\0"), end - start)
-        # Without CAP_SYS_RESOURCE, empty words stay at the end.
+        # Move the end of the arguments. That needs CAP_SYS_RESOURCE; without it, the padding shows as empty
+        # words at the end.
         arguments = map(ctypes.c_ulong, (PR_SET_MM_ARG_END, start + len(text), 0, 0))
         ctypes.CDLL(None).prctl(PR_SET_MM, *arguments)
 
@@ -72,7 +77,10 @@ def catches_our_signal(pid: int) -> bool:
 
 
 def syslog_part(text: str, worker: str) -> str:
-    """Return what follows `Keepalived` in the identifier of a line. `worker` has sent it, "": none."""
+    """Return the suffix of `Keepalived` in the syslog tag of a line, as keepalived would log it.
+
+    `worker` is the title of the worker process that has sent the line, or "" for the main process.
+    """
     if worker == "VRRP" or text.startswith(VRRP_LINES):
         return "_vrrp"
     return "" if text.startswith(PARENT_LINES) else "_healthcheckers"

@@ -1,5 +1,7 @@
-"""Ends the long readings of threads when the process stops. A thread cannot be cancelled, and the process
-waits for it."""
+"""Abort long reads of the kernel's connections, which run in threads, when the process stops.
+
+A thread cannot be cancelled, and the process waits for it before it exits.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +16,11 @@ __all__ = ["PROCESS_END", "Interruption"]
 
 
 class Interruption:
-    """A reading calls `check` now and then. It fails then, so that nobody takes a part for the whole."""
+    """A flag for cooperative cancellation. A long read calls `check` now and then.
+
+    While the flag is `active`, `check` raises. The read fails instead of returning early, so that its caller
+    cannot mistake a partial result for a complete one.
+    """
 
     def __init__(self) -> None:
         self._is_active = threading.Event()
@@ -28,7 +34,7 @@ class Interruption:
             self._is_active.clear()
 
     def check(self) -> None:
-        """Raises KernelError."""
+        """Raise KernelError if the read has to stop."""
         if self._is_active.is_set():
             raise KernelError("reading the connections", errno.ECANCELED)
 

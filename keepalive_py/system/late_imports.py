@@ -1,4 +1,6 @@
-"""Imports after the start. The files may have been replaced by then, and a process never runs two versions.
+"""Import modules after the start, without ever mixing two versions of this program in one process.
+
+A package upgrade may have replaced the files since the start.
 
 `guard` makes every import of this package compare the installed files with those of the start. It installs a
 finder in `sys.meta_path` that only checks and finds nothing, so no import can bypass the comparison.
@@ -95,7 +97,10 @@ def guard() -> None:
 
 
 def obstacle() -> str:
-    """Return why a process that is started now would not have this version, or ""."""
+    """Return an error text if the installed files are no longer those of this process, else "".
+
+    A late import would then fail, and a new worker process would run another version.
+    """
     is_replaced = any(finder.is_replaced() for finder in sys.meta_path if isinstance(finder, VersionGuard))
     return str(ProgramReplaced()) if is_replaced else ""
 
@@ -107,7 +112,8 @@ async def load(module: str) -> None:
     loop for 50 ms.
     """
     present = sys.modules.get(module)
-    # While another thread imports it, `import` here would hold the event loop until the end.
+    # A module that another thread is still importing does not count as loaded: the caller's own `import`
+    # would block the event loop until that import ends.
     if present is not None and not getattr(present.__spec__, "_initializing", False):
         return
     await entropy.wait_available()

@@ -5,7 +5,7 @@ from typing import Final
 
 __all__ = ["IS_LINUX", "needs_linux"]
 
-IS_LINUX: Final = hasattr(select, "epoll")  # of all that only Linux has, the daemon needs this first
+IS_LINUX: Final = hasattr(select, "epoll")  # epoll is the first feature of Linux that the daemon needs
 
 
 def needs_linux(what: str) -> str:

@@ -13,7 +13,10 @@ CREDENTIALS: Final = struct.Struct("3i")  # struct ucred: pid, uid, gid
 
 
 def find_listener(name: str) -> int | None:
-    """Return the pid of the trusted process that listens on a Unix socket; 0 if it is not visible here."""
+    """Return the pid of the process that listens on a Unix socket, or None without a trusted listener.
+
+    The pid is 0 if the process is not visible in our PID namespace.
+    """
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as client:
         client.settimeout(1.0)
         try:

@@ -3,8 +3,13 @@
 A line about a `service`, `server`, `instance`, `address`, `interface` or `peer` carries it as a field.
 `about` gives fields to the lines that a callback writes.
 
-Each warning and error is an `event`, which is over when it is logged, or the beginning of a `condition`,
-which is a problem in the status while it lasts. `conditions.Condition` holds the problem and writes the line.
+Each warning or error is of one of two kinds:
+
+- An *event* is over when it is logged.
+- A *condition* lasts, and the status shows it as a problem until it ends. `conditions.Condition` keeps the
+  problem and writes the line.
+
+Programming errors are caught with `guard`, or with `attempt` if they leave wrong state behind.
 """
 
 from __future__ import annotations
@@ -29,6 +34,7 @@ from keepalive_py.problem import Problem
 from keepalive_py.problem import Severity as Urgency
 from keepalive_py.system import registry
 
+# The codes of two diagnostics of the configuration that `log_diagnostics` treats specially.
 SECURITY_CODE = "script-security"
 OWN_CODE = "own-keyword"
 
@@ -54,8 +60,10 @@ about = structlog.contextvars.bound_contextvars
 
 
 def silent_context() -> Context:
-    """Return a context whose tasks and callbacks log nothing. The library runs in it, because the log belongs
-    to the program that calls it."""
+    """Return a context whose tasks and callbacks log nothing.
+
+    It is for the use of this package as a library, where the log belongs to the calling program.
+    """
     nowhere = structlog.BoundLogger(structlog.ReturnLogger(), [lambda *_: ""], {})
     context = copy_context()
     context.run(_destination.set, nowhere)
@@ -65,7 +73,7 @@ def silent_context() -> Context:
 class LogOnce:
     """Remembers the last text that was logged for each subject, for `interval` seconds.
 
-    More than MAX_SUBJECTS are forgotten together, which bounds the memory.
+    With more than MAX_SUBJECTS subjects, all are forgotten at once, which bounds the memory.
     """
 
     def __init__(self, interval: float = math.inf, clock: Callable[[], float] = time.monotonic) -> None:
@@ -100,7 +108,7 @@ def info(text: str, **fields: object) -> None:
 
 
 def warning(text: str, **fields: object) -> None:
-    """Write the line of an event or a condition. Other modules call those functions."""
+    """Write a warning. Other modules should not call this, but `event` or `condition`."""
     logger.warning(text, **fields)
 
 
@@ -139,6 +147,7 @@ def log_diagnostics(diagnostics: Iterable[Diagnostic]) -> None:
             own.append(diagnostic)
         elif diagnostic.code != SECURITY_CODE:  # logged by notify.script_check, with more details
             line = diagnostic_line(diagnostic)
+            # An error is logged as one only if a setting is ignored because of it (`is_loss`).
             severity = min(diagnostic.severity, Severity.ERROR if diagnostic.is_loss else Severity.WARNING)
             getattr(logger, LEVELS[severity])(line, kind="diagnostic", code=diagnostic.code)
     if own:
@@ -195,7 +204,10 @@ class guard(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `context
 
 
 def hold_failure(where: str, error: BaseException, owner: object = None) -> None:
-    """Log a programming error whose damage lasts. It is critical until `end_failure`."""
+    """Log a programming error that has left wrong state behind.
+
+    The status shows it as a critical problem until `end_failure` is called with the same `where` and `owner`.
+    """
     traceback_of(where, error)
     what = "it has failed, and has not succeeded since"
     remedy = "see the log; if it stays, restart the daemon"
@@ -233,7 +245,9 @@ class attempt(contextlib.AbstractContextManager[None]):  # noqa: N801 (as `guard
 def on_loop_exception(_loop: asyncio.AbstractEventLoop, context: dict[str, object]) -> None:
     """Log an error that asyncio found in a callback or in a task that no other task waits for."""
     error = context.get("exception")
-    if isinstance(error, OSError) and error.errno in NO_RESOURCES:  # a listener accepts again after a second
+    # Running out of resources is no bug. asyncio reports it for a listening socket, and accepts again after a
+    # second.
+    if isinstance(error, OSError) and error.errno in NO_RESOURCES:
         frequent_event(f"{context.get('message')}: {error.strerror}")
         return
     if isinstance(error, Exception):

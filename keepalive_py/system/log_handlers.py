@@ -54,7 +54,12 @@ class LogHandler(Protocol):
 
 
 class NonBlockingWriter:
-    """Writes to a descriptor that may be slow or closed."""
+    """The base class of writers to a descriptor that may be slow or closed.
+
+    `waiting` is the backlog, `lost` counts the dropped lines until a notice about them is written, and
+    `watched` is the descriptor that the event loop watches for us, or -1. A subclass implements `send`,
+    `fileno` and `lost_lines_notice`.
+    """
 
     def __init__(self) -> None:
         self.waiting: collections.deque[bytes] = collections.deque()
@@ -131,9 +136,11 @@ class NonBlockingWriter:
 
 
 class FileWriter:
-    """Appends lines to a regular file. Lines that are lost are a problem until the file takes lines again.
+    """Appends lines to a regular file, in a thread of `disk`.
 
-    `open_file` is called while there is no `descriptor`, and sets it."""
+    While writes fail, lines are lost, and the status shows that as a problem. `open_file` is called before a
+    write if `descriptor` is -1, and has to set it.
+    """
 
     def __init__(self, path: str, descriptor: int = -1, open_file: Callable[[], None] = lambda: None) -> None:
         self._open_file = open_file
@@ -144,7 +151,7 @@ class FileWriter:
         self._is_line_open = False  # the file ends with a part of a line
         self._is_closed = False
         self._retry: threading.Timer | None = None
-        self._wait_left = 0.0  # seconds of LOOP_WAIT
+        self._wait_left = 0.0  # what is left of LOOP_WAIT in the present second
         self._wait_renewed_at = -math.inf
         self._lock = threading.RLock()
         self._condition = Condition()
@@ -187,7 +194,9 @@ class FileWriter:
         try:
             if self.descriptor < 0 and not self._is_closed:
                 self._open_file()
-            if lost and self._condition.problems:  # they came before these lines
+            # The notice goes where the gap is. Lines lost to a failed write came before these lines, and
+            # lines lost to a full backlog came after them.
+            if lost and self._condition.problems:
                 self._append([lost_lines_notice(lost)])
                 lost = 0
             self._append(lines)
@@ -203,7 +212,7 @@ class FileWriter:
             self._condition.clear()
 
     def _retry_later(self) -> None:
-        """Try the notice again, so that the problem also ends on a node that logs nothing."""
+        """Retry the notice about lost lines, so that the problem ends even if nothing more is logged."""
         if self._retry is None and not self._is_closed:
             self._retry = threading.Timer(RETRY_INTERVAL, self._on_retry)
             self._retry.daemon = True
@@ -264,8 +273,11 @@ class Stream(NonBlockingWriter):
 
 
 def reopen_nonblocking(descriptor: int, mode: int) -> int:
-    """Open a pipe or terminal again: O_NONBLOCK on the given descriptor would affect all processes that share
-    it, such as the shell."""
+    """Return a non-blocking descriptor for the same pipe or terminal, or `descriptor` if that fails.
+
+    It is opened anew, because O_NONBLOCK on the given descriptor would affect all processes that share it,
+    such as the shell.
+    """
     if stat.S_ISREG(mode):
         return descriptor
     try:
@@ -407,6 +419,8 @@ class Syslog:
     def _tag_of_keepalived(self, line: LogLine) -> str:
         """Return the identifier and the pid of the process of keepalived that would write the line."""
         worker = ""
+        # Only the lines of the VRRP process have a sender. Its pid is remembered for the lines about VRRP
+        # that the main process writes.
         if line.sender is not None:
             worker, self._vrrp_pid = line.sender
         part = identity.syslog_part(line.text, worker)

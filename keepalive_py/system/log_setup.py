@@ -27,7 +27,7 @@ from keepalive_py.system.options import Options
 
 
 class LogRouter:
-    """The logger behind structlog. It passes each line to every handler."""
+    """The logger behind structlog. It passes each line to every handler, and remembers the last error."""
 
     def __init__(self) -> None:
         self.handlers: list[LogHandler] = []
@@ -97,18 +97,22 @@ def add_server_address(_logger: object, _level: str, fields: EventDict) -> Event
 
 
 def add_socket_option(control: str | None, _logger: object, _level: str, fields: EventDict) -> EventDict:
-    """Add `--control` to the commands in a hint of `--checks-only`, or they would address the real daemon."""
+    """Add `--control` to each keepalive-ctl command that a log line suggests.
+
+    This is for a daemon with `--checks-only`. Without the option, the command would address the real daemon.
+    """
     command = f"`keepalive-ctl --control {shlex.quote(str(control))} "
     fields["event"] = re.sub("`keepalive-ctl (?!--)", lambda _: command, str(fields["event"]))
     return fields
 
 
 def add_former_names(_logger: object, _level: str, fields: EventDict) -> EventDict:
+    """Add the names that fields had in earlier releases."""
     return aliases.log_fields(fields)
 
 
 def add_time_and_level(_logger: object, level: str, fields: EventDict) -> EventDict:
-    """Put them in front, with the message."""
+    """Add the time and the level, and make them and the message the first fields."""
     now = datetime.now(UTC).isoformat(timespec="microseconds")
     return {"time": now, "level": level, "message": fields.pop("message"), **fields}
 
@@ -122,6 +126,7 @@ def as_line(render: Processor) -> Processor:
         body = str(render(logger, level, fields))
         if not body.isprintable():
             body = printable(body.replace("\n", " | ").replace("\t", " "), limit=None)
+        # structlog passes this pair to the logger as its positional and keyword arguments.
         return (LogLine(time.time(), level, str(fields["message"]), body, sender),), {}
 
     return finish

@@ -16,12 +16,15 @@ DEFAULT_CONFIG = "/etc/keepalived/keepalived.conf"
 @with_former_fields(OPTIONS_FIELDS)
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """keepalived(8)'s options and our own. Times are in seconds."""
+    """The options of keepalived(8), and those that only this program has, which are marked "ours".
+
+    Times are in seconds.
+    """
 
     # configuration
     config_file: str = DEFAULT_CONFIG
     extra_file: str | None = None  # ours: a side file with our own keywords
-    template: str | None = None  # ours: made from this, with `values`, in place of config_file
+    template: str | None = None  # ours: render this template with `values` instead of reading config_file
     values: str | None = None
     checkout: str | None = None  # ours: the directory that stands for /etc/keepalived
     config_id: str | None = None  # None: the node name
@@ -30,7 +33,7 @@ class Options:
     strict: bool = False  # ours: any error in the configuration refuses it
     max_removals: float | None = None  # ours: percent; a reload that removes more must be confirmed
     rollback: bool = False  # ours: undo a reload if the kernel refuses a step
-    last_good: bool = False  # ours: start with the last good configuration if this one is not
+    last_good: bool = False  # ours: start with the last good configuration if the present one is refused
     config_history: int = 10  # ours: number of saved configurations
     # mode
     role: str = "balancer"  # ours: balancer or realserver
@@ -38,11 +41,11 @@ class Options:
     config_test_log: str | None = None  # None: stderr
     dry_run: bool = False  # ours: print the plan, change nothing
     checks_only: bool = False  # ours: run the health checks, change nothing
-    serve_checkers: bool = True  # -P: only VRRP
-    run_vrrp: bool = True  # -C: only the health checkers
-    keep_vips: bool = False  # when the daemon stops
+    serve_checkers: bool = True  # False with -P: only VRRP
+    run_vrrp: bool = True  # False with -C: only the health checkers
+    keep_vips: bool = False  # leave the virtual addresses on the host when the daemon stops
     vrrp_pid_file: str | None = None
-    speak_bfd: bool = True  # -B: no BFD
+    speak_bfd: bool = True  # False with -B: no BFD
     # the process
     foreground: bool = False
     pid_file: str | None = None
@@ -61,7 +64,7 @@ class Options:
     snmp_socket: str | None = None
     # IPVS table
     dataplane: str = AUTO  # ours: a `DataplaneName`
-    keep_table: bool = False  # -I
+    keep_table: bool = False  # -I: leave the table in the kernel when the daemon stops
     reconcile_interval: float = 60.0  # ours: seconds between readings of the table; 0: never
     # logging
     log_console: bool = False

@@ -10,11 +10,13 @@ from typing import Final
 __all__ = ["reap_orphans"]
 
 INTERVAL: Final = 0.5  # s
-OWNER_ROUNDS: Final = 10  # for which a child that we may have started is left to the code that waits for it
+# A child that we may have started ourselves is left alone for this many rounds, so that the code that waits
+# for it gets its exit status.
+OWNER_ROUNDS: Final = 10
 
 
 async def reap_orphans() -> None:
-    """Run until cancelled. In any other process than the first, return at once."""
+    """Reap orphans until cancelled. If this is not process 1, return at once."""
     rounds: dict[int, int] = {}
     while os.getpid() == 1:
         await asyncio.sleep(INTERVAL)
@@ -28,13 +30,14 @@ def _reap(rounds: dict[int, int]) -> dict[int, int]:
     """
     with contextlib.suppress(OSError):
         while True:
-            ended = os.waitid(
-                os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT
-            )  # only looks, without reaping
+            # WNOWAIT only looks at the child, without reaping it.
+            ended = os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
             if ended is None:
                 break
             pid = ended.si_pid
             if _may_be_ours(pid) and rounds.get(pid, 0) < OWNER_ROUNDS:
+                # This child hides the others from waitid, so count the round for all of them. Otherwise their
+                # waits would come one after the other.
                 return {child: rounds.get(child, 0) + 1 for child in (pid, *_ended_children())}
             os.waitpid(pid, os.WNOHANG)
     return {}

@@ -27,9 +27,10 @@ class Budget:
         self._uses: dict[Pace, tuple[float, float]] = {}  # the share of each job, and until when it counts
 
     def share_for(self, job: Pace) -> float:
-        """Return the share that the other jobs leave unused, and at least an equal part of the budget.
+        """Return the share of a processor that `job` may use.
 
-        If the jobs exceed the budget by that, the others slow down at their next run.
+        That is what the other jobs leave unused, but at least an equal part of the budget. The minimum can
+        make the total exceed the budget for a while, until the other jobs slow down at their next run.
         """
         now = time.monotonic()
         self._uses = {
@@ -50,8 +51,12 @@ FOLLOW_UP: Final = Budget(0.15)  # for work after a change, such as saving healt
 
 
 class Pace:
-    """The pauses of one job. It runs every `interval` seconds, as far as its own `share` of a processor and
-    the `budget` allow, and at least once in `max_pause` seconds."""
+    """The pauses of one periodic job.
+
+    The pause is `interval` seconds, or longer if the job would otherwise exceed its own `share` of a
+    processor or what the `budget` has left. It is never longer than `max_pause`. For example, with a share of
+    0.01, a run that costs 0.05 s is followed by a pause of at least 5 s.
+    """
 
     def __init__(self, budget: Budget, *, share: float, interval: float, max_pause: float = math.inf) -> None:
         self.pause = interval  # after the last run
@@ -83,13 +88,15 @@ class Pace:
 class BusyPeriod:
     """A busy period: clients are waiting for the daemon to act, so routine jobs skip their runs.
 
-    A small share is not enough then: while a thread computes, the event loop has to wait for the interpreter
-    after each system call, and one reading of a large node's counters takes seconds."""
+    Limiting those jobs to a small share would not be enough. While a thread computes, the event loop has to
+    wait for the interpreter lock (GIL) after each system call, and reading the counters of a large node takes
+    seconds.
+    """
 
     def __init__(self) -> None:
-        self._ends = -math.inf
-        self._period_ends = -math.inf
-        self._used = 0.0  # s of this period
+        self._ends = -math.inf  # the end of the busy period
+        self._period_ends = -math.inf  # the end of the present BUSY_WINDOW
+        self._used = 0.0  # the busy seconds in that window
 
     @property
     def is_on(self) -> bool:

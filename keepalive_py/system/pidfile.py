@@ -1,9 +1,11 @@
-"""Pid files, and the locks that show whether a daemon is running. A stale file is not an obstacle.
+"""Pid files, and the locks that show whether a daemon is running. A stale file does not prevent a start.
 
-The lock is on `PIDFILE.lock`, which only its owner can open. Every user can read the pid file itself, and a
-reader could lock it against us (fcntl(2): a read lock excludes write locks). We lock it as well, as
-keepalived and older versions do, so that they notice us. But only their write lock stops us, which needs the
-permission to write.
+There are two locks:
+
+- The real lock is on `PIDFILE.lock`, which only its owner can open. The pid file itself is unsuitable: every
+  user can read it, and could keep us from starting with a read lock, which excludes write locks (fcntl(2)).
+- The pid file is locked too if possible, because keepalived and our older versions look there. A lock of
+  another process on it stops us only if it is a write lock, which needs the permission to write.
 
 Both locks belong to open file descriptions, so they survive the fork into the background.
 """
@@ -60,7 +62,11 @@ class PidFile:
         os.ftruncate(self.descriptor, len(text))
 
     def remove(self) -> None:
-        """Remove both files, then unlock. keepalived 2.2.7 writes to a pid file in spite of its lock."""
+        """Remove both files, and release their locks.
+
+        The pid file stays if it names another living process: keepalived 2.2.7 overwrites it in spite of our
+        lock.
+        """
         if names_another(self.path, self.pid):
             os.close(self.descriptor)
         else:

@@ -66,10 +66,12 @@ def raise_descriptor_limit(warn: Warn) -> None:
 
 
 class OwnProcess:
-    """What `global_defs` says about this process. A setting that it lacks is as the process has inherited it.
+    """Applies the settings of `global_defs` to this process, at the start and at each reload.
 
-    checker_rlimit_rttime is not applied: the kernel would kill a busy load balancer. Its realtime throttling
-    already protects the host.
+    A setting that the configuration does not have returns to the value that the process has inherited.
+
+    `checker_rlimit_rttime` is not applied, because the kernel would then kill a busy load balancer. The
+    kernel's real-time throttling already protects the host.
     """
 
     def __init__(self, options: Options, warn: Warn) -> None:
@@ -100,6 +102,7 @@ class OwnProcess:
                     set_scheduler(*self._inherited_policy)
                 else:
                     go_realtime(realtime)
+        # `or None`: an unset value must equal the None of "never applied", so that a start changes nothing.
         if self._is_new("cpus", settings.checker_cpu_affinity or None):
             with self._setting("checker_cpu_affinity", "set the CPU affinity"):
                 set_affinity(settings.checker_cpu_affinity or self.inherited_cpus)
@@ -130,9 +133,10 @@ def refused_setting(keyword: str, error: Exception) -> Problem:
 
 
 def threads() -> list[int]:
-    """Return the ids of all threads, since Linux has a priority and CPUs for each.
+    """Return the ids of all threads, since Linux keeps the priority and the CPU affinity for each thread.
 
-    The caller is given as 0: after a fork, Python has a wrong id for it.
+    The calling thread is given as 0, which system calls accept for it. After a fork, Python still has the
+    parent's id for that thread.
     """
     others = (thread for thread in threading.enumerate() if thread is not threading.current_thread())
     return [0, *(thread.native_id for thread in others if thread.native_id is not None)]
@@ -164,7 +168,10 @@ def scheduler() -> tuple[int, int]:
 
 
 def set_scheduler(policy: int, priority: int) -> None:
-    """Set them for this thread. Raises OSError. In musl, os.sched_setscheduler always fails with ENOSYS."""
+    """Set the policy and the real-time priority of this thread. Raises OSError.
+
+    This uses the pthread function, because with musl `os.sched_setscheduler` always fails with ENOSYS.
+    """
     number = ctypes.CDLL(None).pthread_setschedparam(_this_thread(), policy, SchedParam(priority))
     if number:
         raise OSError(number, os.strerror(number))

@@ -28,6 +28,7 @@ def lack_of_instance(instance: VrrpInstance, defs: GlobalDefs) -> str:
 
 
 def lack_of_node(config: Config) -> str:
+    """Return why this Python cannot run the parts of the configuration other than VRRP instances, or ""."""
     if config.static_routes or config.static_rules:
         return _lack_of_netlink("static routes and rules")
     return _lack_of_netlink("virtual servers and BGP") if config.virtual_servers or config.extensions else ""
@@ -36,7 +37,7 @@ def lack_of_node(config: Config) -> str:
 @cache
 def _has_hmac_md5() -> bool:
     try:
-        import_module("hmac").digest(b"", b"", "md5")  # not at the top: OpenSSL takes 3 MB
+        import_module("hmac").digest(b"", b"", "md5")  # imported late, because it loads 3 MB of OpenSSL
     except ValueError:
         return False
     return True
@@ -44,6 +45,10 @@ def _has_hmac_md5() -> bool:
 
 @cache
 def _lack_of_netlink(users: str) -> str:
-    """pyroute2 imports sqlite3. To import it here would double the time of `-t`."""
+    """Return a text if pyroute2, which `users` need, cannot be imported, else "".
+
+    pyroute2 also imports sqlite3. Both are only looked up, because importing them would double the time of a
+    configuration test.
+    """
     missing = [name for name in ("pyroute2", "_sqlite3") if find_spec(name) is None]
     return f"{users} need the module {missing[0]}, which this Python lacks" if missing else ""

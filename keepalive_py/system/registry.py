@@ -1,8 +1,8 @@
 """The registry of a daemon's present problems, which the status shows. Report them through `conditions`.
 
-It also carries two states that several components share: the busy period and the overload. Like the log, the
-registry is not passed around: a process has one, which `current` returns. Only the test kit runs several
-daemons in a process, each within `use`.
+It also carries two states that several components share: the busy period (see `pacing`) and the `Overload`.
+Like the log, the registry is not passed around: a process has one registry, which `current` returns. Only the
+test kit runs several daemons in a process, each within `use` of its own registry.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from keepalive_py.system.pacing import BusyPeriod
 
 __all__ = ["ProblemRegistry", "current"]
 
-ERROR_TIME: Final = 120.0  # s for which an exception is a problem; one that recurs is logged more often
+ERROR_TIME: Final = 120.0  # s for which an exception shows as a problem; one that recurs is logged sooner
 
 
 class Overload(NamedTuple):
@@ -35,14 +35,18 @@ class Overload(NamedTuple):
 
 
 class ProblemRegistry:
-    """The problems of all owners. Any thread may call it. `on_change` lets a worker pass its problems on."""
+    """The problems of all owners. Any thread may call it.
+
+    An *owner* is any hashable object, usually a `Condition`. It *holds* its problems until it replaces them.
+    `on_change` is a callback, with which a worker process passes its problems on to the main process.
+    """
 
     def __init__(self) -> None:
         self.on_change: Callable[[], object] = lambda: None
         self.busy_period = BusyPeriod()
         self.overload = Overload()
         self._held: dict[object, tuple[Problem, ...]] = {}
-        self._errors: dict[str, tuple[str, float]] = {}
+        self._errors: dict[str, tuple[str, float]] = {}  # recent exceptions by location: evidence and expiry
 
     def hold(self, owner: object, problems: Iterable[Problem]) -> None:
         """Replace the problems of `owner`."""
@@ -56,7 +60,10 @@ class ProblemRegistry:
         self.on_change()
 
     def note_error(self, where: str, evidence: str) -> None:
-        """Remember an exception that has cost one request or event. `log.attempt` is for lasting damage."""
+        """Show an exception as a problem for ERROR_TIME.
+
+        This is for an exception that has cost only one request or event. `log.attempt` is for lasting damage.
+        """
         self._errors[where] = evidence, time.monotonic() + ERROR_TIME
 
     def owners(self) -> list[object]:
@@ -66,7 +73,7 @@ class ProblemRegistry:
         return [problem for problems in list(self._held.values()) for problem in problems]
 
     def problems(self) -> list[Problem]:
-        """Return those that are held, and the recent exceptions."""
+        """Return the problems of all owners, and one for each recent exception."""
         now = time.monotonic()
         what = "a part of the daemon has failed in the last two minutes"
         return self.held() + [

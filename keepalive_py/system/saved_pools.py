@@ -31,11 +31,12 @@ Entries = Iterable[tuple[str, Json]]  # servers with their pools
 class PoolsFormat(Format):
     """The format of the JSON file, which stores its version in an unusual way.
 
-    Each field of the file is a pool, and earlier releases fail on any other field. So the version is stored
-    as the name of an empty pool, `format_version N`, which no real pool can have.
+    Each field of the file is a pool, and earlier releases fail on a field that is not a list. So the version
+    is stored as the name of an empty pool, `format_version N`, which no real pool can have.
     """
 
     def pop_version(self, value: Json) -> int:
+        # An ordinary numeric version field is accepted too.
         if not isinstance(value.get(self.marker, []), list):
             return super().pop_version(value)
         # Without such a pool the version is 1.
@@ -60,9 +61,15 @@ def read_registered(state: StateDirectory) -> Pools:
 
 
 def read_pools(state: StateDirectory) -> PoolTexts:
-    """Return the texts of all pools. If the JSON file is damaged, intact text files are preferred to it."""
+    """Return the texts of all pools.
+
+    They are normally made from the JSON file, and a text file whose pool is not in it becomes empty. If the
+    JSON file is damaged or missing, each intact text file takes precedence over what could be read of it.
+    """
     saved = state.load(FILE, lambda value: _by_pool(_parse(value)))
-    is_whole = isinstance(saved, Pools)  # of a damaged file we get the list of its valid entries
+    # For an intact file `load` returns the `Pools`. For a damaged file it returns the plain list of the valid
+    # entries, or None.
+    is_whole = isinstance(saved, Pools)
     registered = saved if isinstance(saved, Pools) else _by_pool(cast(Entries, saved or ()))
     files = {pool: format_pool(servers) for pool, servers in registered.items()}
     for name in fnmatch.filter(state.names(INCLUDED), "*.conf"):
@@ -88,7 +95,7 @@ def format_pool(servers: Iterable[Json]) -> bytes:
 
 
 class WithSavedPools:
-    """A `Source` that has the files of the pools as `read_pools` makes them."""
+    """A `Source` that serves the text files of the pools from `read_pools`, and not from the disk."""
 
     def __init__(self, source: Source, state_directory: str) -> None:
         self._source = source
@@ -119,8 +126,9 @@ def write_texts(state: StateDirectory, pools: PoolTexts) -> None:
 
 
 def write_pools(state: StateDirectory, pools: PoolTexts) -> None:
-    """The state directory repeats a write that fails."""
+    """Write the text files and the JSON file. The state directory retries a write that fails."""
     write_texts(state, pools)
+    # `pools.values` are JSON texts already, so the object is assembled by hand.
     marked = {f"{FILE.marker} {FILE.version}": "[]", **pools.values}
     parts = [f"{json.dumps(pool)}: {text}" for pool, text in marked.items()]
     state.update(FILE.name, f"{{{', '.join(parts)}}}\n".encode())

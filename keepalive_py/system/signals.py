@@ -1,7 +1,8 @@
 """The real-time signals of the daemon.
 
-RTMIN is 34 with glibc and 35 with musl, and a sender may have another C library than the daemon, as the host
-of a container has. So each signal has the number that glibc gives it, and that of this library.
+RTMIN is 34 with glibc and 35 with musl. The sender may use another C library than the daemon, for example
+when it runs on the host of a container. So the daemon accepts each signal under two numbers: that of glibc,
+and that of its own C library.
 """
 
 import signal

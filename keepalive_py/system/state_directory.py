@@ -8,9 +8,13 @@ Files are replaced as a whole, so a reader finds the old or the new content, als
 are logged once and not raised: `stored_files` has the rules for damaged files, and `retry` repeats failed
 writes.
 
-All methods block, but only for a limited time (see `disk`). Prefer to call them in a thread. A write or
-removal that is not done by then returns False, and follows when the disk returns, unless a newer one of the
-same file has replaced it. A read finds nothing then; within `disk.run` it raises DiskStalled instead.
+All methods block, but only for a limited time (see `disk`). Prefer to call them in a thread. If the disk
+stalls for longer:
+
+- A write returns False. It is carried out when the disk answers again, unless a newer write or removal of the
+  same file has replaced it. A removal is deferred in the same way.
+- A read returns None, as for a missing file. If it is called within a job of `disk.run`, that job raises
+  DiskStalled.
 """
 
 from __future__ import annotations
@@ -45,8 +49,9 @@ def state_directory(
 class StateDirectory:
     """The files of the state directory.
 
-    `path` "" saves nothing. Names of files are relative; their directories are created when needed. With
-    `read_only`, `load` changes nothing for a damaged file.
+    With `path` "" nothing is saved, and the object is false. Names of files are relative; their directories
+    are created when needed. With `read_only`, `load` reports a damaged file but does not keep it under a
+    second name. `warn` replaces the usual logging.
     """
 
     def __init__(
@@ -57,7 +62,7 @@ class StateDirectory:
         self.warn = warn
         self._logged = LogOnce()
         self.unsaved: dict[str, bytes] = {}  # the content of the files whose last write has failed
-        self.error = ""  # why
+        self.error = ""  # why the last write has failed
         self.on_failure: Callable[[], object] = lambda: None  # called in the thread of the write
 
     def __bool__(self) -> bool:

@@ -35,10 +35,11 @@ class Unreadable(Exception):
 class Format:
     """The versioned format of one file or etcd key.
 
-    `name` is that of the file or key. `migrations[N]` turns version N into N + 1, where they differ.
+    `name` is the name of the file or key, and `marker` that of the field with the version. `migrations[N]`
+    converts version N to N + 1; a step that changes nothing has no entry.
 
-    Data without the field `marker` is read as version 1. Versions 1 and 2 of the state directory were both
-    written without it, so `migrations[1]` has to leave data of version 2 as it is.
+    Data without the marker is read as version 1. But files of version 2 were also written without it at
+    first, so `migrations[1]` may get data of version 2, and has to leave that as it is.
     """
 
     name: str
@@ -84,8 +85,11 @@ def typed(value: object, kind: type[T]) -> T:
 
 
 def parse_each(entries: Iterable[Any], parse: Callable[[Any], T | None]) -> list[T]:
-    """Parse independent entries. If `parse` fails or returns None for some, raise Unreadable with the list of
-    the others as its `rest`: so this has to be the last step of a parser."""
+    """Parse entries that are independent of each other, so that one bad entry does not lose the others.
+
+    If `parse` fails or returns None for some entries, raise Unreadable with the list of the valid ones as its
+    `rest`. Callers use `rest` in place of the parser's result, so this call has to be the parser's last step.
+    """
     valid: list[T] = []
     invalid = 0
     for entry in entries:
@@ -103,7 +107,10 @@ def parse_each(entries: Iterable[Any], parse: Callable[[Any], T | None]) -> list
 
 
 def renamed(value: Any, **new_names: str) -> Any:
-    """Return an object with new names for fields, as in `since="created_at"`. Other values stay."""
+    """Return a JSON object with renamed fields: `since="created_at"` renames `since` to `created_at`.
+
+    A value that is not an object is returned as it is.
+    """
     if not isinstance(value, dict):
         return value
     return {new_names.get(name, name): content for name, content in value.items()}

@@ -1,8 +1,10 @@
-"""Files of stored data. One that cannot be read is logged, kept and listed for the status.
+"""Load and save the files of stored data, and preserve those that cannot be read.
 
-It gets a second name, such as `overrides.json.damaged-20260102-030405.678`, which the next write does not
-replace. That name also tells other processes and later starts, until an operator removes it. All functions
-but `start_save` block, so a daemon calls them through `disk`.
+An unreadable file is logged, and gets a second name (a hard link) such as
+`overrides.json.damaged-20260102-030405.678`. Its content thus survives the next write. The second name also
+shows the damage to other processes and later starts, whose status lists it until an operator removes it.
+
+All functions except `start_save` block, so a daemon calls them through `disk`.
 """
 
 from __future__ import annotations
@@ -74,7 +76,9 @@ def load(
     if read_only:
         warn(f"{path} is {failure}")
     else:
-        with contextlib.suppress(OSError):  # it has that name already, or `set_aside` will rename it
+        # If this fails, either the link exists already, or `set_aside` renames the file before the next
+        # write.
+        with contextlib.suppress(OSError):
             os.link(path, entry.kept, follow_symlinks=False)
         if entry != known:
             used = "with the valid entries" if failure.rest else "without it"
@@ -83,7 +87,7 @@ def load(
 
 
 def save(directory: str, file: Format, value: Mapping[str, Any]) -> None:
-    """Replace a file without waiting for the disk, unless `directory` is "". Raises OSError."""
+    """Replace a file atomically, but without fsync. Do nothing if `directory` is "". Raises OSError."""
     if directory:
         path = os.path.abspath(f"{directory}/{file.name}")
         make_directory(os.path.dirname(path))
@@ -122,13 +126,16 @@ def unreadable_files(directories: Iterable[str]) -> list[UnreadableFile]:
 
 
 def _kept_path(path: str, kind: str) -> str:
-    """Name the file after its last change, so that each start finds the same name."""
+    """Return the second name of an unreadable file. It has the file's mtime, so it is reproducible."""
     seconds, milliseconds = divmod(os.lstat(path).st_mtime_ns // 1_000_000, 1000)
     return f"{path}.{kind}-{time.strftime('%Y%m%d-%H%M%S', time.gmtime(seconds))}.{milliseconds:03}"
 
 
 def make_directory(path: str) -> None:
-    """Create a directory and its parents. With the umask of the daemon they could not be entered."""
+    """Create a directory and its parents.
+
+    The mode is set explicitly, because the daemon's umask would remove the permission to enter them.
+    """
     if os.path.isdir(path):
         return
     parent = os.path.dirname(path)

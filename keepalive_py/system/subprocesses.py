@@ -23,7 +23,8 @@ __all__ = [
     "start_python", "tool_environment",
 ]  # fmt: skip
 
-PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"  # also without an installation
+# The directory that contains this package. A child Python needs it if the package is not installed.
+PACKAGE_PARENT: Final = os.path.realpath(__file__).rsplit("/", 3)[0] or "/"
 MAX_OUTPUT: Final = 1 << 24  # bytes of each stream
 KILL_TIMEOUT: Final = 1.0  # seconds; a process in an uninterruptible system call does not end
 
@@ -37,7 +38,7 @@ WITHHELD_FROM_SCRIPTS: Final = frozenset({
 })  # fmt: skip
 PASSED_TO_TOOLS: Final = ("HOME", "LOGNAME", "SHELL", "TMPDIR", "TZ", "USER")
 SYSTEM_PATH: Final = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-TOOL_UMASK: Final = 0o022  # the daemon's own would leave directories that cannot be entered
+TOOL_UMASK: Final = 0o022  # with the daemon's umask, a tool would create directories that cannot be entered
 # Python ignores these for itself and restores them in each child (`restore_signals`).
 IGNORED_BY_PYTHON: Final = frozenset({signal.SIGPIPE, signal.SIGXFSZ})
 
@@ -80,8 +81,9 @@ def start(
 ) -> Process:
     """Start a script without output. It keeps the daemon's working directory and umask, as with keepalived.
 
-    Without `user` this is vfork(2) and takes 0.2 ms; with it Python copies the page tables first.
-    Raises OSError when it cannot be executed."""
+    Without `user`, Python uses vfork(2), which takes 0.2 ms. With `user` it has to fork, which copies the
+    page tables. Raises OSError if the script cannot be executed.
+    """
     return subprocess.Popen(
         argv, env=environment, stdout=DEVNULL, stderr=DEVNULL, user=user, group=group,
         extra_groups=extra_groups, **CLEAN,
@@ -89,8 +91,11 @@ def start(
 
 
 def start_python(module: str, descriptor: int, *others: int, words: Sequence[str] = ()) -> Process:
-    """Start a module of this program as a process that inherits `descriptor` and gets its number as last
-    argument, after `words`. It inherits `others`, too. Raises OSError."""
+    """Start a module of this program as a process. Raises OSError.
+
+    The process inherits `descriptor` and `others`. Its arguments are `words`, and then the number of
+    `descriptor`.
+    """
     environment = {**tool_environment(), "PYTHONPATH": PACKAGE_PARENT}
     return subprocess.Popen(
         [sys.executable, "-P", "-m", module, *words, str(descriptor)],

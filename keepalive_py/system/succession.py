@@ -1,9 +1,14 @@
-"""The handover from a child process (VRRP, BFD) that keeps running during an upgrade to the new program.
+"""Hand over the state of a child process (VRRP, BFD) that keeps running during an upgrade.
 
-When the old program executes the new one, it leaves a socket to each such child open. To the new program the
-child is a `Predecessor`. It can ask for the child's state at any time with LOOK. When it is ready it asks
-with TAKE, and the child then ends without undoing anything. If the socket closes before that, no program
-continues, and the child cleans up. No file is needed.
+When the old program executes the new one, it leaves a socket to each such child open (`Predecessor.leave`).
+The new program gets the child with `find`, and sends requests with `ask`:
+
+- LOOK returns the child's state, at any time.
+- TAKE returns the state too, and the child then ends without undoing anything. The new program sends it when
+  it is ready to continue the work.
+
+The child uses `next_request` and `answer`. If the socket closes before a TAKE, no program continues, and the
+child cleans up. No file is needed.
 
 The two ends run different versions, so the state is treated as stored data: JSON with the version of its
 format.
@@ -65,7 +70,9 @@ class Predecessor(NamedTuple):
 
 def obstacle() -> str:
     """Return why the program on the disk could not continue the work of a child, or ""."""
-    if os.path.exists(__file__):  # a version without this module has no handover
+    # The upgrade has replaced the installed files. If this module's file is gone, the installed version is
+    # one that has no handover.
+    if os.path.exists(__file__):
         return ""
     return "the installed version cannot continue VRRP and BFD without a gap: restart the daemon instead"
 
@@ -79,7 +86,7 @@ def find(name: str) -> Predecessor | None:
     """Return what the previous program has left under this name. The second call returns None."""
     try:
         parent, pid, descriptor = map(int, os.environ.pop(VARIABLE.format(name), "").split())
-        if parent != os.getpid():
+        if parent != os.getpid():  # the variable was inherited, and was meant for another process
             return None
         os.set_inheritable(descriptor, False)
         return Predecessor(pid, socket.socket(fileno=descriptor))
@@ -136,6 +143,7 @@ def answer(end: socket.socket, state: Json, sockets: Sequence[socket.socket] = (
         end.settimeout(TIMEOUT)
         end.sendall(HEADER.pack(len(content), len(sockets)) + content)
         for start in range(0, len(sockets), MAX_SOCKETS):
+            # Descriptors can only be sent together with data, hence the one byte.
             socket.send_fds(end, [b"."], [sent.fileno() for sent in sockets[start : start + MAX_SOCKETS]])
     except OSError:
         return False

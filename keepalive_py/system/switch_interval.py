@@ -1,8 +1,10 @@
-"""Long work that does not delay the event loop: in a thread, or in slices between other tasks.
+"""Keep long work from delaying the event loop, whether it runs in a thread or in a task.
 
-A thread gets the interpreter after `sys.getswitchinterval()` seconds, usually 5 ms, unless another one is in
-a long call of C code. So a thread that parses a configuration or imports a module delays the event loop by 5
-ms again and again.
+A thread that wants the interpreter lock (GIL) gets it only after `sys.getswitchinterval()` seconds, usually 5
+ms, and even later if another thread is in a long call of C code. So a thread that parses a configuration or
+imports a module delays the event loop by 5 ms again and again. `short_switch_interval` reduces that delay.
+
+A task uses a `TimeSlice` to let other tasks run at regular times.
 """
 
 from __future__ import annotations
@@ -43,7 +45,10 @@ class TimeSlice:
         self._steps = 0
 
     async def after_small_step(self) -> bool:
-        """Like `checkpoint`, for steps of microseconds. On some kernels the clock costs more than those."""
+        """Like `checkpoint`, for steps that take microseconds.
+
+        It reads the clock only every SMALL_STEPS calls, because on some kernels that costs more than a step.
+        """
         self._steps += 1
         return self._steps % SMALL_STEPS == 0 and await self.checkpoint()
 

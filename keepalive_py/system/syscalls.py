@@ -15,6 +15,7 @@ from typing import Final
 __all__ = ["NUMBERS", "UnknownProcessor", "processor", "syscall"]
 
 NAMES: Final = ("bpf", "finit_module", "delete_module")
+# The numbers of the calls in NAMES, in that order: those of asm-generic, and then by processor.
 GENERIC: Final = (280, 273, 106)
 NUMBERS: Final = {
     "x86_64": (321, 313, 176),

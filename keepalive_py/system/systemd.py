@@ -15,8 +15,11 @@ OWN_VARIABLES = ("NOTIFY_SOCKET", "WATCHDOG_USEC", "WATCHDOG_PID")
 
 
 class ServiceNotifier:
-    """Reports the state of the daemon to systemd, if systemd started it. The socket stays open: without a
-    free descriptor for a new one, the watchdog would end the daemon."""
+    """Reports the state of the daemon to systemd, if systemd started it.
+
+    The socket is opened once and kept. Otherwise a daemon that has run out of descriptors could not send its
+    watchdog messages, and systemd would kill it.
+    """
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         self.address = environment.get("NOTIFY_SOCKET", "")
@@ -37,13 +40,17 @@ class ServiceNotifier:
         return notifier
 
     def give_back(self) -> None:
-        """Restore the variables for the program that replaces this one. The watchdog waits until it is ready:
-        on a slow or busy machine its start takes longer than the usual timeout."""
+        """Restore the variables for the program that replaces this one in an upgrade.
+
+        The watchdog's timeout is extended until that program calls `ready`, because on a slow or busy machine
+        its start takes longer than the usual timeout.
+        """
         os.environ.update(self.inherited)
         if self.watchdog_interval:
             self.send(f"WATCHDOG_USEC={UPGRADE_TIMEOUT * 1_000_000}", "WATCHDOG=1")
 
     def ready(self, status: str = "") -> None:
+        # The timeout is sent again because `give_back` of the previous program may have extended it.
         timeout = [f"WATCHDOG_USEC={self.inherited['WATCHDOG_USEC']}"] if self.watchdog_interval else []
         self.send("READY=1", f"MAINPID={os.getpid()}", *timeout, *status_line(status))
 
@@ -67,6 +74,7 @@ class ServiceNotifier:
         """Send one datagram without waiting."""
         if self.channel is None or not lines:
             return
+        # A leading @ stands for the abstract namespace (unix(7)).
         target = "\0" + self.address[1:] if self.address.startswith("@") else self.address
         with contextlib.suppress(OSError):
             self.channel.sendto(as_utf8("\n".join(lines)), target)

@@ -1,4 +1,4 @@
-"""Additions to asyncio: tasks whose failure is seen, reliable cancelling, and lookups that delay nothing."""
+"""Additions to asyncio: tasks that report failures, reliable cancellation, and DNS lookups in threads."""
 
 from __future__ import annotations
 
@@ -18,9 +18,11 @@ RESTART_PAUSE: Final = 1.0  # s
 
 
 def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]:
-    """Start a task that no other task awaits. If it raises, that is a problem until it is started again.
+    """Start a task that no other task awaits.
 
-    asyncio itself does not report the exception for as long as a reference to the task exists.
+    If it raises, the status shows a problem until a task of this name is started again; this function is the
+    owner of that problem. asyncio itself would not report the exception for as long as a reference to the
+    task exists.
     """
 
     def on_done(task: asyncio.Task[None]) -> None:
@@ -37,8 +39,11 @@ def start_task(work: Coroutine[Any, Any, None], name: str) -> asyncio.Task[None]
 
 
 def start_loop(work: Callable[[], Coroutine[Any, Any, None]], name: str) -> asyncio.Task[None]:
-    """Start work that has to go on until it returns or is cancelled. If it raises, such as MemoryError, that
-    is a problem, and it begins anew after a pause."""
+    """Start a task that runs `work` until that returns or is cancelled.
+
+    If it raises, even MemoryError, the error is reported as a problem, and `work` is called again after
+    RESTART_PAUSE.
+    """
 
     async def repeat() -> None:
         while True:
@@ -80,7 +85,7 @@ class LookupLoop(asyncio.SelectorEventLoop):
     """
 
     async def shutdown_default_executor(self, *timeout: Any) -> None:
-        """Nobody waits for the results of the threads any more, so their readings need not be finished."""
+        """Wait for the pool's threads, and abort their long reads, whose results are no longer needed."""
         with PROCESS_END.active():
             await super().shutdown_default_executor(*timeout)
 

@@ -20,8 +20,10 @@ def create_context(
     is_server: bool = False,
     trusts_intermediates: bool = False,
 ) -> ssl.SSLContext:
-    """Return a context that trusts the roots in the file `authority`, or with "" those of the host. If it
-    `trusts_intermediates`, a chain may end at any certificate there.
+    """Return a TLS context.
+
+    `authority` selects the trusted roots: the path of a file, "" for those of the host, or None for no roots.
+    With `trusts_intermediates`, a chain may end at any trusted certificate, and not only at a root.
 
     `ssl.create_default_context` is not used: since Python 3.13 it refuses the CA of a plain `openssl req`.
     Blocks. Raises OSError, such as ssl.SSLError, whose `filename` names the files."""
@@ -31,7 +33,7 @@ def create_context(
         context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN
     if ciphers:  # first, because their security level also applies to our own key
         context.set_ciphers(ciphers)
-    files = authority
+    files = authority  # the files that are being loaded, for the error
     try:
         if authority:
             context.load_verify_locations(authority)

@@ -23,7 +23,10 @@ async def connect_unix(
 
 
 def _connect(path: str) -> socket.socket:
-    """Only the lookup of the path can block: a listener with a full backlog causes EAGAIN (connect(2))."""
+    """Connect without blocking, except for the lookup of the path on the disk.
+
+    A listener with a full backlog causes EAGAIN instead of a wait (connect(2)).
+    """
     channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         channel.setblocking(False)

@@ -1,8 +1,11 @@
 """Upgrade in place: the process executes the program that is on the disk now.
 
-The kernel's table stays, and health survives if there is a state directory. The process keeps its pid, so
-systemd sees a reload. The new program first rehearses its start (`cli/start_check.py`): one that would fail,
-or is installed only in part, replaces nothing.
+The kernel's table stays, and the health of the servers survives if there is a state directory. The process
+keeps its pid, so systemd sees a reload.
+
+The daemon first calls `obstacle`, which runs the new program as a child to rehearse its start
+(`cli/start_check.py`). Only if that succeeds does `become` execute it. So a new program that would fail, or
+is installed only in part, never replaces the running one.
 """
 
 from __future__ import annotations
@@ -32,9 +35,10 @@ __all__ = [
 ]
 
 SIGNAL: Final = OUR_SIGNAL
-EXIT_UPGRADE: Final = -1  # the process does not end, but executes another program
+EXIT_UPGRADE: Final = -1  # not a real exit status: the process executes the new program instead of exiting
 CONFIG_TEST_TIMEOUT: Final = 120.0  # s, for the new program to read a large configuration
-# The first two releases answer as `-t` does. With these statuses they start, unless --strict is set.
+# In the rehearsal, the first two releases exit as `-t` does. These statuses mean errors in the configuration
+# with which they would still start, unless --strict is set.
 TOLERATED_STATUSES: Final = frozenset({4, 5, 6})
 # The version of what the new program inherits: PID_VARIABLE, the command line and descriptors. The new
 # program's configuration test gets it in this variable; see `check_handover`.
@@ -54,14 +58,16 @@ def _working_directory() -> str:
 DIRECTORY: Final = _working_directory()  # a daemon in the background changes to `/` later
 # Whether this program has replaced that of a running daemon. It then repeats no step of a first start.
 IS_SUCCESSOR: Final = os.environ.pop(PID_VARIABLE, "") == str(os.getpid())
-# The first three releases run the shutdown script before an upgrade, so the startup script has to follow.
+# The first three releases run the shutdown script before an upgrade, so the startup script has to run again
+# after it. Later releases do not, and say so by setting STARTED_VARIABLE.
 NEEDS_STARTUP_SCRIPT: Final = os.environ.pop(STARTED_VARIABLE, None) is None or not IS_SUCCESSOR
 
 
 def command() -> list[str]:
     """Return the command that started this process, with the full path of the interpreter.
 
-    The program of packaging/keepalived.c has the interpreter inside. Its file may be the real keepalived now.
+    The launcher of packaging/keepalived.c embeds the interpreter, and is then the command itself. But its
+    file may since have been replaced by the real keepalived, so the content of the file is checked first.
     """
     with contextlib.suppress(OSError):
         program = os.readlink("/proc/self/exe").removesuffix(" (deleted)")

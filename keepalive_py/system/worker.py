@@ -5,8 +5,8 @@ function that gets the `Channel` to the main process. Both sides exchange messag
 other plain values. A worker that ends without being stopped is started again; `on_start` then sends it what
 it needs. When the main process ends, the channel closes, and the worker has to end by itself.
 
-Log lines of a worker go through the main process, so the log has one order and one destination. So do the
-problems of its conditions, which end with it.
+A worker sends its log lines through the main process, so that the log has one order and one destination. It
+sends its problems (see `conditions`) there too; they are removed from the status when the worker ends.
 """
 
 from __future__ import annotations
@@ -45,6 +45,7 @@ LENGTH: Final = struct.Struct("!I")
 MAX_MESSAGE: Final = 1 << 28  # bytes
 STOP_TIMEOUT: Final = 5.0  # s for an ordered end after the channel was closed
 STABLE_TIME: Final = 10.0  # s after which a worker counts as started well
+# What `_Unpickler` accepts besides dataclasses and enumerations.
 VALUE_MODULES: Final = frozenset({"ipaddress"})
 BUILTIN_VALUES: Final = frozenset({"set", "frozenset", "complex", "bytearray", "range", "slice", "getattr"})
 
@@ -68,8 +69,11 @@ class HeldProblems:
 
 
 class _Unpickler(pickle.Unpickler):
-    """Accepts values only: a worker that reads packets of other hosts must not be able to make the main
-    process call a function."""
+    """An unpickler that accepts only plain values.
+
+    A worker may parse packets from other hosts. Even if it is compromised, it must not be able to make the
+    main process call an arbitrary function.
+    """
 
     def find_class(self, module: str, name: str) -> Any:
         loaded = super().find_class(module, name)
@@ -101,8 +105,11 @@ def encode(message: object, dumps: Callable[[object], bytes] = _dumps) -> bytes:
 
 
 class Channel(asyncio.Protocol):
-    """One end of the connection between the main process and a worker. `dumps` and `loads` are the format of
-    what it sends and of what it receives."""
+    """One end of the connection between the main process and a worker.
+
+    Each message is preceded by its length. The owner may replace `dumps` and `loads`, which serialise the
+    messages; the default is pickle.
+    """
 
     def __init__(self, on_message: OnMessage, on_close: Callable[[], None]) -> None:
         self.dumps: Callable[[object], bytes] = _dumps
@@ -128,7 +135,7 @@ class Channel(asyncio.Protocol):
             self._transport.close()
 
     async def detach(self) -> socket.socket | None:
-        """Close, but keep the connection and return it; None if it has ended."""
+        """Close the channel, but keep its socket open and return it. Return None if it is closed already."""
         if self._transport is None or self._transport.is_closing():
             return None
         connection: socket.socket = self._transport.get_extra_info("socket").dup()
@@ -165,7 +172,11 @@ class Channel(asyncio.Protocol):
 
 
 class WorkerProcess:
-    """A worker, as the main process sees it. `title` names it in the log."""
+    """A worker, as the main process sees it. `title` names it in the log.
+
+    The owner calls `start`, and in the end `stop` or `detach`. In between, a worker that ends is restarted
+    with a back-off, and `on_start` is called for each new process.
+    """
 
     def __init__(self, title: str, module: str, on_message: OnMessage, on_start: Callable[[], None]) -> None:
         self.title = title
@@ -180,7 +191,7 @@ class WorkerProcess:
         self._channel: Channel | None = None
         self._process: Process | forked.Forked | None = None
         self._started_at = 0.0
-        self._delay = 0.0
+        self._delay = 0.0  # s before the next restart
         self._registry = registry.current()
         self._condition = Condition()
         self._restart: asyncio.Task[None] | None = None
@@ -199,9 +210,10 @@ class WorkerProcess:
             )
             if self._channel is None:
                 self._restart = start_task(self._start_later(), self.title)
-            else:  # it runs without its settings; its end starts another one
+            else:  # `on_start` has failed, so the process has no settings; killing it causes a restart
                 self.kill()
         else:
+            # The problem of earlier failures ends only when this process has lasted for STABLE_TIME.
             for problem in self._condition.problems:
                 self._condition.report(problem, lasts=STABLE_TIME)
 
@@ -277,6 +289,7 @@ class WorkerProcess:
 
     def _receive(self, message: object) -> None:
         if isinstance(message, LogRecord):
+            # `words` is set only while we imitate keepalived, whose syslog tags name the sending process.
             fields = {**message.fields, SENDER: (self.title, self.pid)} if self.words else message.fields
             getattr(log.logger, message.level, log.logger.info)(message.text, **fields)
             if fields.get("problem") == "internal_error":
@@ -324,9 +337,14 @@ def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoo
     """Run the worker's side: the last argument of the command line is the descriptor of the channel.
 
     `serve` gets the channel and the queue of received messages; None is the last, when the main process
-    closes the channel or has ended. Signals are ignored: a terminal and systemd send SIGINT and SIGTERM to
-    all processes, but the main process decides about the order in which they end. The others are requests to
-    the main process; a script can send them to the wrong one.
+    closes the channel or has ended.
+
+    Signals are ignored. A terminal and systemd send SIGINT and SIGTERM to all processes, but the main process
+    decides the order in which they end. The other signals are requests to the main process, which a script
+    may send to a worker by mistake.
+
+    Further arguments are the command line to show while we imitate keepalived. The signals for dumps are then
+    forwarded to the main process.
     """
     for number in (*IGNORED_SIGNALS, *range(signal.SIGRTMIN, signal.SIGRTMAX + 1)):
         signal.signal(number, signal.SIG_IGN)
@@ -339,7 +357,7 @@ def run_worker(serve: Serve, loop_factory: Callable[[], asyncio.AbstractEventLoo
             if os.getppid() == parent:
                 os.kill(parent, number)
 
-        for number in DUMP_SIGNALS:  # keepalived's child processes answer them
+        for number in DUMP_SIGNALS:  # tools may send these to a child, since keepalived's children react
             signal.signal(number, forward_to_parent)
     connection = socket.socket(fileno=int(sys.argv[-1]))
     connection.set_inheritable(False)
