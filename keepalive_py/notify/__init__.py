@@ -5,8 +5,10 @@
 | `notifier` | the component: events become FIFO lines, scripts and mails |
 | `scripts`, `launcher` | the queue of notify scripts, and how they are started |
 | `boundary_scripts` | startup_script and shutdown_script |
+| `script_failures` | failed scripts as problems in the status |
 | `security`, `script_check` | which scripts may run, and as which user |
-| `fifo` | an open FIFO |
+| `script_needs`, `script_text` | scripts that work under keepalived, but may not work here |
+| `fifo`, `kept_fifo` | an open FIFO; keeping it open and its script running |
 | `mail` | the SMTP dialogue and its queue |
 
 The texts are those of `health.messages.event_messages`. Notifications are sent after the table has changed,

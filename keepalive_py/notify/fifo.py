@@ -51,21 +51,23 @@ class Fifo:
             raise FifoError(f"notify fifo {self.path}: {error.strerror}") from None
 
     def has_unread(self) -> bool:
+        """Return whether the FIFO has lines that no reader has taken yet."""
         readable = select.poll()
         readable.register(self.descriptor, select.POLLIN)
         return bool(readable.poll(0))
 
     def has_other_reader(self) -> bool:
-        """Return whether another process has the FIFO open for reading, or that cannot be known.
+        """Return whether another process has the FIFO open for reading. If that is unknown, return True.
 
-        Opening it for writing fails with ENXIO without a reader (fifo(7)), so this process gives up its own
-        reading end for a moment. /proc would not show the descriptors of other users to a restricted daemon.
+        Opening a FIFO for writing fails with ENXIO if it has no reader (fifo(7)). But our own descriptor is a
+        reader too. So it is replaced by a write-only one for the test, and restored afterwards. Searching
+        /proc instead would not work: a restricted daemon cannot see the descriptors of other users there.
         """
         try:
             writer = open_fifo(self.path, os.O_WRONLY, self._owners)
         except OSError:
             return True
-        self._use(writer)  # it keeps the unread lines
+        self._use(writer)  # one descriptor has to stay open, or the kernel would discard the unread lines
         try:
             os.close(open_fifo(self.path, os.O_WRONLY, self._owners))
         except OSError as error:
@@ -76,7 +78,10 @@ class Fifo:
         return True
 
     def _use(self, descriptor: int) -> None:
-        """Replace the open file under the same number, to which the event loop may write meanwhile."""
+        """Make `self.descriptor` refer to this open file.
+
+        Its number stays valid throughout, because the event loop may write to it while this runs in a thread.
+        """
         os.dup2(descriptor, self.descriptor, inheritable=False)
         os.close(descriptor)
 

@@ -29,10 +29,10 @@ STABLE_TIME: Final = 5.0  # s after which a script that was started again counts
 
 
 def _is_forked(script: Script, path: str) -> bool:
-    """Return whether a subshell of the script is running.
+    """Return whether a subshell of the script is running, which has the script's own command line.
 
-    Looking for a reader is not enough: a subshell that opens the FIFO for each line has it closed while it
-    works.
+    Looking for a process that has the FIFO open is not enough: a subshell that opens the FIFO for each line
+    has it closed while it works on that line.
     """
     words = os.fsencode("\0".join((*script.argv, path, "")))
     for pid in filter(str.isdigit, os.listdir("/proc")):
@@ -63,8 +63,8 @@ class KeptFifo:
         self._open_fifo = open_fifo
         self._launch = launch
         self._refusal_reason = refusal_reason
-        self._opening: disk.Job[Fifo] | None = None
-        self._reader: Running | None = None
+        self._opening: disk.Job[Fifo] | None = None  # an attempt to open it that a stalled disk has delayed
+        self._reader: Running | None = None  # the script, while it runs
         self._ended: Running | None = None  # the last run, which may have left a child that reads
         self._timer: asyncio.TimerHandle | None = None
         self._condition = Condition()
@@ -87,8 +87,9 @@ class KeptFifo:
         self._timer = asyncio.get_running_loop().call_later(READ_TIME, self.repair)
 
     def repair(self, *, is_vetted: bool = False) -> None:
-        """Open the FIFO and start its script if needed. `is_vetted`: the script has just passed script
-        security.
+        """Open the FIFO and start its script, as far as that is needed.
+
+        `is_vetted` means that the script has just passed script security, and need not be checked again.
 
         A FIFO that was removed is created again, since no reader could open it.
         """
@@ -126,8 +127,13 @@ class KeptFifo:
         self._condition.retry(self.repair)
 
     def _replace_reader(self, script: Script, fifo: Fifo, *, is_read: bool, is_vetted: bool) -> None:
-        """Start the script unless its last run has left a reader. Two readers would apply the lines in any
-        order.
+        """Start the script if the FIFO needs a reader. `is_read` means that no lines are waiting in it.
+
+        After an earlier run of the script has ended:
+
+        - If it has left a reader behind, nothing is started: two readers would handle the lines in any order.
+        - If it has succeeded, it is started again only when lines are waiting.
+        - If it has failed, it is started again.
         """
         if self._ended is not None:
             if disk.call(self._path, fifo.has_other_reader) or _is_forked(script, self._path):
@@ -158,6 +164,7 @@ class KeptFifo:
                 log.frequent_event(text)
                 self._repair_later()
 
+        # `on_exit` reads this variable, which gets its value only when `_launch` has returned.
         reader = None
         try:
             if not is_vetted:
@@ -169,6 +176,7 @@ class KeptFifo:
         except LaunchFailed as failure:
             self._report_reader(f"Call of script {script.command} failed: {failure}")
         else:
+            # An earlier failure stays a problem until the new process has lasted for STABLE_TIME.
             for problem in self._condition.problems:
                 if problem.kind == "fifo_script_ended":
                     self._condition.report(problem, lasts=STABLE_TIME)
@@ -197,5 +205,6 @@ class KeptFifo:
         self._condition.forget()
         self._close_fifo()
         job = self._opening
+        # An attempt to open the FIFO cannot be cancelled once it has begun, so close its result afterwards.
         if job is not None and not job.withdraw():
             disk.start(self._path, lambda: job.result().close())

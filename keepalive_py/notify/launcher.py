@@ -1,4 +1,4 @@
-"""Starts notify scripts with the launcher of the probing engine, the only one of the daemon."""
+"""Start notify scripts as the right user, with the same `Launcher` class that starts check scripts."""
 
 from __future__ import annotations
 
@@ -46,7 +46,11 @@ class ScriptCredentials:
 
 
 class NotifyLauncher:
-    """A launcher of its own on the engine, so that notify scripts and checks are counted separately."""
+    """The launcher of notify scripts. It is separate from the engine's, so that checks are counted apart.
+
+    The constructor also changes the engine's launcher: both get `security.follow_link`, so that script
+    security applies when the symbolic link of a script gets a new target.
+    """
 
     def __init__(self, engine: Engine, resolve: ScriptCredentials) -> None:
         self.launcher = Launcher(engine.reactor, resolve)
@@ -61,8 +65,12 @@ class NotifyLauncher:
 
 
 class ScriptRun:
-    """Runs the commands of a script one after the other, also after a failure, as a shell does. Failures
-    are logged. Raises what `Launcher.launch` raises for the first one."""
+    """One run of a notify script, which implements `scripts.Running`.
+
+    A script may be a list of commands (`a; b`). They run one after the other, even after a failure, as in a
+    shell. Failures are logged, and `failure` is the result of the last command. If the first command cannot
+    be launched, the constructor raises what `Launcher.launch` raises.
+    """
 
     def __init__(self, launcher: Launcher, script: Script, ended: Callable[[], None]) -> None:
         self._launcher = launcher
@@ -100,7 +108,7 @@ class ScriptRun:
 
 
 def log_failure(script: Script, outcome: Outcome) -> str:
-    """Return how the script has failed, or ""."""
+    """Log a failure, and return how the script has failed. Return "" for a success."""
     if not isinstance(outcome, Exit):
         how = str(outcome)
     elif outcome.signal is not None:

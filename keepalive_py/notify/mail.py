@@ -1,8 +1,9 @@
 """Mail alerts: one SMTP dialogue per mail, from a bounded queue.
 
-A task sends one mail at a time, with the headers of keepalived. It repeats a failed mail for some minutes,
-then drops it for the next. The newest is repeated until the server answers, which ends the problem. Mails
-that exceed the queue are dropped. The rest of the daemon never waits for mail.
+A task sends one mail at a time, with the headers of keepalived. A failed mail is retried for RETRY_TIME, and
+then dropped if another mail is waiting. The last mail in the queue is retried until the server accepts it,
+because only a success can end the problem in the status. Mails that exceed the queue are dropped. The rest of
+the daemon never waits for mail.
 
 Standards: RFC 5321 (HELO, no extensions, no TLS, as in keepalived), RFC 5322.
 """
@@ -94,10 +95,11 @@ class Mailer:
         self.dropped = 0
 
     async def _deliver(self, message: MailMessage) -> None:
-        recipients: Sequence[str] | None = None  # all, as they are configured at each attempt
+        """Send one mail, with retries. A retry goes only to the recipients that may still accept it."""
+        recipients: Sequence[str] | None = None  # None: all that are configured at the time of the attempt
         loop = asyncio.get_running_loop()
         deadline = loop.time() + self.retry_time
-        has_lost = False
+        has_lost = False  # a recipient was refused for good, so the problem stays even after a success
         while self.configured:
             try:
                 refused = await self.transmit(self.settings, message, recipients)
@@ -144,7 +146,7 @@ class Mailer:
 
 
 def server_address(settings: MailSettings) -> tuple[str, int] | None:
-    """Return host and port of the server. A thread of the loop looks up the name for each mail."""
+    """Return the host and port of the server, or None. A host name is resolved anew for each mail."""
     if settings.server is not None:
         return str(settings.server.address), settings.server.port
     return (settings.server_name, settings.server_port) if settings.server_name else None
@@ -187,6 +189,7 @@ async def _converse(
             except SmtpFailed as refusal:
                 refused[recipient] = refusal
         if refused and refused.keys() == set(recipients):
+            # All recipients are refused. Prefer a temporary refusal, so that the mail is retried.
             raise min(refused.values(), key=lambda refusal: refusal.permanent)
         await step(b"DATA\r\n", 354)
         await step(content(settings, message), 250)
@@ -204,7 +207,7 @@ async def read_reply(reader: asyncio.StreamReader, expected: int) -> None:
         line = await reader.readline()
         if not line:
             raise EOFError("the smtp server closed the connection")
-        if line[3:4] != b"-":
+        if line[3:4] != b"-":  # a hyphen after the code means that more lines follow
             break
     code = int(line[:3]) if line[:3].isdigit() else 0
     if code // 10 != expected // 10:  # 250 and 251 are both success

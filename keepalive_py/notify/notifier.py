@@ -37,9 +37,13 @@ def _script_account(defs: GlobalDefs) -> object:
 class Notifier(Component):
     """The component that owns the notify scripts, FIFOs and mails.
 
-    `launch` starts a process, `account` finds the owner of a FIFO (or raises LookupError), and `wall_time` is
-    the time in mails. `refusal_reason` returns why a script may no longer run, or "". `unmet_needs` is the
-    function of `script_needs`.
+    Its dependencies are passed in as functions:
+
+    - `launch` starts a process.
+    - `account` looks up the owner of a FIFO, or raises LookupError.
+    - `wall_time` returns the time for the header of a mail.
+    - `refusal_reason` returns why a script may no longer run, or "".
+    - `unmet_needs` returns the problems of scripts that cannot work under this daemon; see `script_needs`.
     """
 
     name = "notifications"
@@ -63,13 +67,14 @@ class Notifier(Component):
         self.wall_time = wall_time
         self.settings = GlobalDefs()
         self.scripts = NotifyScripts(launch)
-        # Scripts such as quorum_down often move an address, so they never wait behind those of servers.
+        # The scripts of virtual servers have a queue of their own. Scripts such as quorum_down often move an
+        # address, so they must not wait behind those of many real servers.
         self.service_scripts = NotifyScripts(launch, self.scripts.failures)
         self.mailer = Mailer(self.settings.mail, transmit=transmit)
         self.fifos: dict[NotifyFifo, KeptFifo] = {}
 
     async def prepare(self, config: Config) -> None:
-        """Use the settings of `config`, for the events of the reload as well.
+        """Use the settings of `config`. This comes early, so that they apply to the events of the reload too.
 
         A FIFO with the same settings stays open and keeps its reader, unless it was removed or replaced:
         then no new reader could open it."""
@@ -93,6 +98,7 @@ class Notifier(Component):
             await self._review_scripts(change.config)
 
     async def _review_scripts(self, config: Config) -> None:
+        """Forget the failures of scripts that are no longer configured, and look for unmet needs again."""
         self.scripts.failures.retain(scripts_of(config, None))
         with contextlib.suppress(disk.DiskStalled):  # the earlier findings stay
             self._needs.set(await disk.run_reader(lambda: list(self._unmet_needs(config))))
@@ -132,11 +138,12 @@ class Notifier(Component):
         line = event_messages.fifo_line(event)
         if line is not None:
             for settings, fifo in self.fifos.items():
+                # Events of the load balancer go to every FIFO except the one that is only for VRRP.
                 if settings != self.settings.vrrp_notify_fifo:
                     fifo.write(f"{line}\n")
 
     def write_vrrp_line(self, line: str) -> None:
-        """Write an event of VRRP to the FIFOs that get them."""
+        """Write an event of VRRP to every FIFO except the one that is only for the load balancer."""
         for settings, fifo in self.fifos.items():
             if settings != self.settings.lvs_notify_fifo:
                 fifo.write(f"{line}\n")

@@ -47,12 +47,17 @@ K = TypeVar("K", bound=StateKeywords)
 class ScriptChecker:
     """The walk over one configuration, and its results.
 
-    - `remarks`: log lines without repetitions. `disabled` has those about removed checks.
-    - `known`: the decision about each script.
-    - `wrong`: the host lacks an account (except that of a notify script) or a track script, which is an error
-      for keepalived.
-    - `unproven`: the number of servers that stay down, because their alpha check was removed.
-    - `retried`: the scripts that could not run before. They get the stricter `vet_unattended`.
+    The methods that are named after a part of the configuration return a checked copy of that part, or the
+    same object if nothing has changed.
+
+    - `remarks`: the log lines, as an ordered set. `disabled` has only those about removed checks.
+    - `known`: the cached decision about each script.
+    - `wrong`: keepalived would count this configuration as an error, because the host lacks a track script or
+      an account. The missing account of a notify script does not count.
+    - `unproven`: the number of servers that stay down. With `alpha` they need a successful check to come up,
+      but the check was removed.
+    - `retried`: the scripts that could not run before, and are now checked again without a reload. They get
+      the stricter `vet_unattended`.
     """
 
     policy: ScriptPolicy
@@ -63,17 +68,20 @@ class ScriptChecker:
     unproven: int = 0
     retried: frozenset[Script] = frozenset()
     of_checks: set[str] = field(default_factory=set)  # the programs of removed checks
-    required: set[Script] = field(default_factory=set)  # those that do more than notify
+    required: set[Script] = field(default_factory=set)  # the scripts that are more than notifications
 
     def may_arrive_later(self, script: Script) -> bool:
-        """Return whether it is a missing notify script, which a tool may install after the file."""
+        """Return whether this is a missing notify script.
+
+        A deployment tool may install such a script after the configuration file.
+        """
         return script not in self.required and self.known[script].status is ScriptStatus.NOT_FOUND
 
     def refused(self) -> frozenset[Script]:
         return frozenset(script for script, decision in self.known.items() if decision.script is None)
 
     def problems(self) -> Iterator[Problem]:
-        """Yield one for each program that does not run."""
+        """Yield a problem for each program that may not run."""
         reasons = {
             script.argv[0]: decision.reason
             for script, decision in self.known.items()
@@ -91,8 +99,10 @@ class ScriptChecker:
         self.remarks[text] = None
 
     def run(self, config: Config, known: KnownBlocks | None = None) -> Config:
-        """Return `config` with every script resolved, and without those that may not run. The `known` virtual
-        servers have no scripts."""
+        """Return `config` with the path of every script resolved, and without the scripts that may not run.
+
+        The virtual servers in `known`, the parser's cache, never have scripts, and are skipped.
+        """
         settings = self.settings(config.global_defs)
         without_scripts = known.ids if known is not None else frozenset()
         servers = tuple(
@@ -200,12 +210,15 @@ class ScriptChecker:
         return None if vetted.script is None else replace_fields(check, script=vetted.script)
 
     def never_passes(self, check: CheckConfig) -> bool:
-        """Return whether a check starts in state down and its script cannot run. keepalived ignores a check
-        without an account, so its server is up."""
+        """Return whether a check starts in state down (`alpha`), and its script cannot run.
+
+        A missing account does not count: keepalived ignores such a check, so its server is up.
+        """
         script = getattr(check, "script", None)
         return check.alpha and isinstance(script, Script) and self.evaluate(script).status in CANNOT_RUN
 
     def script(self, script: Script | None, use: str = "notify") -> Script | None:
+        """Return the checked script, or None. With any `use` but "notify" it counts as `required`."""
         if script is None:
             return None
         vetted = self.evaluate(script) if use == "notify" else self.require(script)
@@ -214,7 +227,10 @@ class ScriptChecker:
         return vetted.script
 
     def status_of(self, script: Script) -> ScriptStatus:
-        """Return the status of a script without logging. keepalived may run the script beside us."""
+        """Return the status of a script, without recording a decision or log lines.
+
+        This is also for scripts that we do not run ourselves, but that keepalived may run beside us.
+        """
         return (self.known.get(script) or vet(script, self.policy)).status
 
     def require(self, script: Script) -> ScriptDecision:
@@ -253,7 +269,7 @@ def map_values(values: tuple[T, ...], change: Callable[[T], T | None]) -> tuple[
 
 
 def replace_fields(value: T, **fields: object) -> T:
-    """`value` with other fields; the same object when they all are as they were."""
+    """Return a copy of `value` with these fields, or `value` itself if none of them is a new object."""
     if all(getattr(value, name) is new for name, new in fields.items()):
         return value
     return dataclasses.replace(value, **fields)  # type: ignore[type-var]

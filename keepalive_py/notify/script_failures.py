@@ -22,14 +22,19 @@ Version = tuple[int, int] | None  # of a file; None: it cannot be executed
 
 
 class ScriptFailures:
-    """The failed programs. A problem ends when the command succeeds, or its file changes or is not used."""
+    """The programs that have failed, each as a problem in the status.
+
+    A problem ends when the same command succeeds, when the program's file changes and can be executed, or
+    when the configuration no longer uses the program. If the file could be executed at the time of the
+    failure, the problem also expires after REPORT_TIME.
+    """
 
     def __init__(self) -> None:
         self._condition = Condition()
         self._failed: dict[str, tuple[Script, Version]] = {}
 
     def note(self, script: Script, failure: str) -> None:
-        """Take the result of a run: how it has failed, or ""."""
+        """Record the result of a run. `failure` says how it has failed, and is "" for a success."""
         program = script.argv[0]
         if failure:
             version = version_of(program)
@@ -56,7 +61,7 @@ class ScriptFailures:
 
 
 def version_of(program: str) -> Version:
-    """Return what changes with the file of a program, or None if it cannot be executed."""
+    """Return the inode and ctime of a program, to detect changes. Return None if it cannot be executed."""
     try:
         status = disk.call(program, partial(os.stat, program))
     except OSError:

@@ -30,7 +30,8 @@ __all__ = ["is_restricted", "restricted_failure", "unmet_needs", "with_rights_re
 
 CAP_SYS_ADMIN: Final = 21  # linux/capability.h
 SECCOMP_FILTER: Final = "2"  # proc(5)
-# systemd sets the first since version 232, and our unit sets the second.
+# Either variable shows that systemd has started us. systemd sets the first since version 232, and our unit
+# sets the second.
 UNIT_VARIABLES: Final = {"INVOCATION_ID", "KEEPALIVE_PY_STATE_DIRECTORY"}
 INIT_SCRIPT: Final = "/etc/init.d/keepalived"
 RIGHTS_REMEDY: Final = (
@@ -56,13 +57,15 @@ def _status_in_unit() -> Mapping[str, str]:
 
 
 def is_restricted() -> bool:
-    """Return whether the hardening of our unit applies to the scripts, in either of its two parts."""
+    """Return whether our systemd unit restricts scripts: by taking privileges away, or by its sandbox."""
     return _lacks_privileges() or _is_sandboxed()
 
 
 def _lacks_privileges() -> bool:
-    """Return whether scripts are denied both sudo and CAP_SYS_ADMIN. An operator who has allowed one of them
-    has chosen what the scripts need."""
+    """Return whether scripts are denied both sudo (NoNewPrivileges) and CAP_SYS_ADMIN.
+
+    If the operator has allowed either, we assume that this is what the scripts need, and do not warn.
+    """
     status = _status_in_unit()
     if status.get("NoNewPrivs") != "1":
         return False
@@ -81,12 +84,15 @@ def _needs_rights(line: str) -> bool:
 
 
 def with_rights_remedy(remedy: str) -> str:
-    """Return the remedy for a script that has failed."""
+    """Extend the remedy for a failed script by how to lift the unit's restrictions, if those apply."""
     return f"{remedy}; if the script works in a shell, {RIGHTS_REMEDY}" if is_restricted() else remedy
 
 
 def restricted_failure(where: str, status: int | None) -> Problem:
-    """Return the problem of a check script. Its exit status does not tell whose fault the failure is."""
+    """Return the problem of a check script that fails under the unit's restrictions.
+
+    Its exit status does not tell whether the restrictions are the cause, or what it checks has really failed.
+    """
     what = "the script fails, and runs with the restrictions of the systemd unit"
     remedy = with_rights_remedy("fix what it checks")
     return Problem("script_restricted", what, where, f"exit status {status}", remedy)

@@ -32,10 +32,12 @@ MAX_BYTES: Final = 1 << 18
 MAX_LINE: Final = 1000  # characters
 MAX_FILES: Final = 20  # for one program
 MAX_VARIANTS: Final = 20  # of the arguments of one program: ten thousand servers may each have their own
+# Programs and libraries of the system, which are not searched when a script names them.
 OF_THE_SYSTEM: Final = ("/bin/", "/sbin/", "/lib/", "/usr/bin/", "/usr/sbin/", "/usr/lib/", "/etc/init.d/")
-NO_FILES: Final = ("/proc/", "/sys/", "/dev/")
+NO_FILES: Final = ("/proc/", "/sys/", "/dev/")  # never read, since they are not ordinary files
 
-# The patterns are compiled at their first use, which most nodes never have.
+# The patterns are plain strings, so that they are compiled only when used. Most nodes never use them.
+
 # The name `keepalived`, also as `[k]eepalived` or `keepalived.service`.
 NAME: Final = r"(?:\[k\]|k)eepalive(?:d|\[d\])?(?:\.service)?(?![\w/.-])"
 # Programs that find a process or unit by its name.
@@ -57,7 +59,7 @@ PATH: Final = r"(?<![\w$})./:-])/[\w./+@-]+"
 
 
 def all_scripts(config: Config) -> Iterator[Script]:
-    """Yield each command, also those of lists and of all FIFOs."""
+    """Yield every command of the configuration, including each of a list (`a; b`) and those of all FIFOs."""
     fifos = (config.global_defs.notify_fifo, config.global_defs.vrrp_notify_fifo)
     for script in (*scripts_of(config), *(fifo.script for fifo in fifos if fifo and fifo.script)):
         yield from (command for command in (script, *script.then) if command.argv)
@@ -65,19 +67,25 @@ def all_scripts(config: Config) -> Iterator[Script]:
 
 def addresses_keepalived(line: str) -> bool:
     """Return whether the line uses keepalived's process or unit name."""
+    # Matches, for example: `pidof keepalived`, `/etc/init.d/keepalived stop`, `awk '/keepalived/'`.
     by_name = rf"\b(?:{FINDERS})\b[^;&|>]*?(?<![\w/.-]){NAME}|(?:init\.d|bin)/{NAME}|\bawk .{{1,9}}keepalived"
     return "eepalive" in line and bool(re.search(by_name, line) or uses_its_program(line))
 
 
 def uses_its_program(line: str) -> bool:
-    """Return whether the line needs more than the name: keepalived's file, or its number of processes."""
+    """Return whether the line needs keepalived's executable or its number of processes, not just its name."""
+    # Matches, for example: `keepalived -t`, `killall /usr/sbin/keepalived`.
     by_file = rf"{COMMAND}(?<!init\.d/)keepalived(?:\s+-|\s*(?:$|[;&]))|(?:killall|--exec)\b.*bin/{NAME}"
+    # Matches, for example: `pgrep keepalived | wc -l`, `grep -c keepalived`.
     counted = rf"\b(?:ps|pgrep|pidof)\b.*{NAME}.*\bwc\b|grep +-\w*c.*{NAME}"
     return "eepalive" in line and bool(re.search(f"{by_file}|{counted}", line))
 
 
 def is_privileged(line: str) -> bool:
-    """Return whether the line needs more than the capabilities of our unit. So does a chmod after chown."""
+    """Return whether the line needs more than the capabilities of our unit.
+
+    `chown` counts too: it works, but a chmod of the file afterwards would not.
+    """
     return bool(re.search(rf"{COMMAND}(?:{PRIVILEGED})(?![\w=./-])|/proc/1/", line))
 
 
@@ -87,7 +95,9 @@ def writes_to_read_only(line: str) -> bool:
     writers = r"cp|mv|ln|rm|tee|touch|mkdir|chmod|chown|install|rsync|sed +-i\S*"
     for words in re.findall(rf"{COMMAND}(?:{writers})\s+((?:'[^']*'|\"[^\"]*\"|[^;&|<>)'\"])+)", line):
         written += re.findall(rf"({PATH})\S*[\s\d]*$", words)  # the last argument is the target
-    written += re.findall(r"(/(?:usr/local|opt|home|srv)/[\w./-]+)/sbin/\w", line)  # a server's own prefix
+    # A server that is started from its own prefix, such as /usr/local/nginx/sbin/nginx, counts as writing
+    # there.
+    written += re.findall(r"(/(?:usr/local|opt|home|srv)/[\w./-]+)/sbin/\w", line)
     return any(map(is_read_only, written))
 
 
@@ -124,9 +134,8 @@ def _lines(script: Script) -> Iterator[tuple[str, str]]:
     """Yield location and text of the command, and of each line of the files that it names."""
     command = " ".join((script.link or script.argv[0], *script.argv[1:]))[:MAX_LINE]
     yield (f"{script.where.file}:{script.where.line}" if script.where else "its command"), command
-    values = {
-        str(number): word for number, word in enumerate(script.argv)
-    }  # shell variables; first $0, $1...
+    # The known shell variables. At first these are the arguments: $0, $1 and so on.
+    values = {str(number): word for number, word in enumerate(script.argv)}
     # The files that were found, each with whether it counts as a script even without `#!`.
     files = dict.fromkeys((script.argv[0], *re.findall(PATH, " ".join(script.argv[1:]))), True)
     waiting = list(files)
@@ -141,6 +150,7 @@ def _lines(script: Script) -> Iterator[tuple[str, str]]:
                 continue
             line = _expand((begun + written)[:MAX_LINE], values, os.path.dirname(file))
             begun = ""
+            # Learn variables from `NAME=value`, also after a word like `export`, and from `for NAME in ...`.
             if assigned := re.fullmatch(r"(?:\w+ )?(\w+) *= *[\"']?([^\"'`(;]*)[\"']?", line):
                 values[assigned[1]] = assigned[2]
             elif loop := re.match(r"for (\w+) in ([^;]*)", line):
@@ -153,7 +163,7 @@ def _lines(script: Script) -> Iterator[tuple[str, str]]:
 
 
 def _expand(line: str, values: dict[str, str], directory: str) -> str:
-    """Return the line without its comment and messages, and with the known variables."""
+    """Return the line without its comment and the text that it only prints, with known variables expanded."""
     line = re.sub(r"(^|\s)#.*", "", line).strip()
     # Remove the text of commands that only print, but keep command substitutions in it.
     line = re.sub(r"""\b(echo|logger|printf?|log)\b(?:"(?:[^"`$]|\$(?!\())*"|[^;&|>"`(])*""", r"\1 ", line)

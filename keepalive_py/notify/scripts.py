@@ -33,16 +33,18 @@ class LaunchFailed(Exception):
 
 
 class Running(Protocol):
-    """A started process. `failure` says how it has failed, once it has ended; "": it has not.
+    """A script that has been started.
 
-    `was_held_up`: the failure is that it could not start, because its disk does not answer."""
+    After its end, `failure` says how it has failed, or is "" for a success. `was_held_up` means that the
+    failure is a stalled disk, which kept the script from starting. Such a script is retried.
+    """
 
     failure: str
     was_held_up: bool
 
     @property
     def is_starting(self) -> bool:
-        """Whether its process does not exist yet. That ends within `disk.STALL_TIME` for each file."""
+        """Whether its process does not exist yet. That lasts at most `disk.STALL_TIME` for each file."""
 
     def kill(self, number: signal.Signals) -> None: ...
 
@@ -59,12 +61,12 @@ class NotifyScripts:
         self.failures = failures or ScriptFailures()
         self._backlog = Condition()
         self.waiting: collections.deque[Script] = collections.deque()
-        self.running: dict[int, Running] = {}
+        self.running: dict[int, Running] = {}  # by the value of `started` at their start
         self.started = 0
-        self.lost = 0
+        self.lost = 0  # scripts dropped because the queue was full
         self._progress_timer: asyncio.TimerHandle | None = None
-        self._pause_timer: asyncio.TimerHandle | None = None  # no queued script starts before it
-        self._latest: Running | None = None  # of the queued scripts
+        self._pause_timer: asyncio.TimerHandle | None = None  # while it is set, no queued script starts
+        self._latest: Running | None = None  # the script that was last started from the queue
         self._idle = asyncio.Event()
         self._idle.set()
 
@@ -82,6 +84,7 @@ class NotifyScripts:
 
     def _start_queued(self) -> None:
         while self.waiting and len(self.running) < MAX_RUNNING and self._pause_timer is None:
+            # To keep the order, the next script waits until the process of the previous one exists.
             if self._latest is not None and self._latest.is_starting:
                 self._pause(START_POLL_INTERVAL)
             else:
@@ -121,7 +124,10 @@ class NotifyScripts:
         return running
 
     def _check_progress(self, started: int) -> None:
-        """Log a warning if no script ended in STUCK_TIMEOUT: the queued ones would wait for ever."""
+        """Report a problem if no script has started for STUCK_TIMEOUT although some are waiting.
+
+        `started` is the count from when the timer was set. If it is unchanged, the running scripts hang.
+        """
         self._progress_timer = None
         if self.waiting and self.started == started:
             self._report_backlog(
@@ -144,6 +150,7 @@ class NotifyScripts:
             running = self.running.get(number)
             if running is not None:
                 self.failures.note(script, running.failure)
+                # A stalled disk has kept it from starting. It returns to the front, to keep the order.
                 if running.failure and running.was_held_up:
                     self.waiting.appendleft(script)
                     self._pause(HELD_UP_RETRY)
@@ -170,7 +177,10 @@ class NotifyScripts:
             await self._terminate()
 
     async def _terminate(self) -> None:
-        """A script that ignores the signal finishes its work without the daemon, as with keepalived."""
+        """Send SIGTERM to the running scripts, and wait briefly.
+
+        A script that ignores the signal finishes its work without the daemon, as with keepalived.
+        """
         for running in list(self.running.values()):
             running.kill(signal.SIGTERM)
         with contextlib.suppress(TimeoutError):

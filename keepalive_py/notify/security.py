@@ -1,11 +1,12 @@
 """Which scripts may run, and as which user: the rules of keepalived, checked once per configuration.
 
-If a script would run as root, only root may be able to change its path. Otherwise it is disabled with
-`enable_script_security`, and reported without. keepalived refuses a path that leads through a symbolic link
-to a directory (all of /bin on merged-/usr systems); here the link and its target are checked.
+If a script would run as root, no other user may be able to change the file or any directory on its path. A
+script that breaks this rule is disabled if `enable_script_security` is set, and otherwise only reported.
+keepalived refuses a path that leads through a symbolic link to a directory (all of /bin on merged-/usr
+systems); here the link and its target are checked.
 
-The files in the arguments are checked like the script: sh, python3, env, sudo or timeout run what an argument
-says, and a list of such programs would never be complete.
+Files that the arguments name are checked like the script itself. Programs such as sh, python3, env, sudo or
+timeout execute their argument, and a list of such programs would never be complete.
 """
 
 from __future__ import annotations
@@ -63,9 +64,15 @@ class ScriptDecision:
 
 @dataclass(frozen=True, slots=True)
 class ScriptPolicy:
-    """The settings for scripts. `default` is the account of scripts without a user (None: they are disabled),
-    `unknown_user` says that the configuration has an account that does not exist. The permissions of the
-    `accepted_directories` are not checked."""
+    """The settings of script security.
+
+    - `default`: the account of scripts that name no user. If it is None, such scripts are disabled.
+    - `enforce`: `enable_script_security` is set.
+    - `symlink_paths`: run a script by its configured path, and not by the target of its links.
+    - `supplementary`: scripts get the supplementary groups of their user.
+    - `unknown_user`: `script_user` names an account that does not exist.
+    - `accepted_directories`: directories whose permissions are not checked; see `follow_link`.
+    """
 
     default: Account | None
     enforce: bool = False
@@ -120,7 +127,7 @@ def daemon_account() -> Account:
 
 
 def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
-    """Find the script and check whether it may run. A list runs only if each of its commands may."""
+    """Find the script, and check whether it may run. A list (`a; b`) runs only if each command may."""
     if not script.then:
         return vet_command(script, policy)
     decisions = [vet_command(command, policy) for command in (script, *script.then)]
@@ -135,9 +142,12 @@ def vet(script: Script, policy: ScriptPolicy) -> ScriptDecision:
 
 
 def vet_unattended(script: Script, policy: ScriptPolicy) -> ScriptDecision:
-    """Check a script that the daemon takes up without a reload. No operator has asked for that, so nothing
-    runs as root that another user may have put there, even without `enable_script_security`. The workers of
-    Python checks apply the same `is_safe` to each import."""
+    """Check a script that the daemon is about to use on its own, without a start or reload.
+
+    No operator has asked for that. So script security is always enforced, even without
+    `enable_script_security`: nothing runs as root that another user may have put there. The workers of Python
+    checks apply the same rule (`is_safe`) to each import.
+    """
     return vet(script, dataclasses.replace(policy, enforce=True))
 
 
@@ -148,7 +158,7 @@ def vet_command(script: Script, policy: ScriptPolicy) -> ScriptDecision:
         return ScriptDecision(ScriptStatus.NO_USER, None, (missing_account(script.user or "", script.group),))
     if runs_as is None:
         return ScriptDecision(ScriptStatus.NO_USER, None)
-    if script.command.startswith("<"):  # a shell checks whether the file can be opened
+    if script.command.startswith("<"):  # only a redirection, with which a shell tests that a file opens
         return ScriptDecision(
             ScriptStatus.OPENS, dataclasses.replace(script, argv=(SHELL, "-c", script.command))
         )
@@ -202,10 +212,13 @@ def decide(
 
 
 def follow_link(script: Script, policy: ScriptPolicy) -> Script | None:
-    """Check the present target of a script's link like a new script. Return None if it must not run.
+    """Check the present target of a script's symbolic link like a new script. Return None if it must not run.
 
-    Without `enable_script_security`, the directories above the former target are accepted, such as the volume
-    of a ConfigMap with its mode 777. Whoever can write there could as well put the former target back."""
+    `script.link` is the configured path, and `script.argv[0]` the former target. The check is that of
+    `vet_unattended`, with one exception. Without `enable_script_security`, the directories above the former
+    target are accepted, such as the volume of a Kubernetes ConfigMap with its mode 777. That adds no risk:
+    whoever can write there could as well replace the former target.
+    """
     if not policy.enforce:
         above = tuple(prefixes(os.path.dirname(script.argv[0])))
         policy = dataclasses.replace(policy, accepted_directories=above)
@@ -310,6 +323,7 @@ def only_root_writes(status: os.stat_result) -> bool:
     if stat.S_ISLNK(status.st_mode):
         return True  # a link has no mode of its own, and its directory is checked too
     if stat.S_ISDIR(status.st_mode) and status.st_mode & stat.S_ISVTX:
+        # In a sticky directory, such as /tmp, other users cannot replace root's entries.
         return True
     group_writes = bool(status.st_mode & stat.S_IWGRP) and status.st_gid != 0
     return not group_writes and not status.st_mode & stat.S_IWOTH
