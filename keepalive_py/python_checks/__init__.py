@@ -1,13 +1,15 @@
-"""Checks that are Python functions. A user's function needs `Target` and `Result`; the rest is not stable.
+"""Health checks that are Python functions, which run in worker processes.
+
+A user's function needs only `Target` and `Result`. The rest of this package is not a stable API.
 
     async def is_primary(target: Target) -> bool | Result: ...
 
 | where | files | job |
 |---|---|---|
 | daemon | `vetting` | accounts, script security, option files and libraries, when a configuration is read |
-| daemon | `component`, `workers`, `sharing` | which workers there are |
-| daemon | `supervisor` | one of them and its runs |
-| both | `messages`, `libraries` | what they tell each other; where imports look |
+| daemon | `component`, `workers`, `sharing` | decide which workers there are |
+| daemon | `supervisor` | controls one worker and its runs |
+| both | `messages`, `libraries` | the protocol between daemon and worker; the search path of imports |
 | worker | `worker`, `importing`, `calling`, `loop` | the process; imports; one run; the event loop |
 | worker | `concurrent_runs`, `forked_runs` | all runs in that loop; or a process for each |
 | worker | `clients/` | the functions of MYSQL_CHECK, PGSQL_CHECK, LDAP_CHECK and GRPC_CHECK |
@@ -40,7 +42,10 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """More than True or False. `weight` replaces the configured weight of a server that has passed."""
+    """The result of a check that has more to say than True or False.
+
+    `weight` replaces the configured weight of a server that has passed.
+    """
 
     passed: bool
     reason: str = ""

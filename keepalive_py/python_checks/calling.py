@@ -25,18 +25,17 @@ from keepalive_py.python_checks.messages import Run
 
 __all__ = ["CLEAN_UP_TIME", "call", "count_threads", "describe", "end_calls", "secrets_of", "timed_out"]
 
-CLEAN_UP_TIME: Final = 1.0  # s
-NOT_ONLY_OF_SOCKETS: Final = (
-    errno.EACCES,
-    errno.EINVAL,
-)  # in a user's code these need not be from the server
+CLEAN_UP_TIME: Final = 1.0  # s that a cancelled function gets to close its connections
+# A socket can fail with these errors, but so can other calls, such as opening a file. So in a user's function
+# they are not blamed on the server.
+NOT_ONLY_OF_SOCKETS: Final = (errno.EACCES, errno.EINVAL)
 
 _tasks: set[asyncio.Task[Verdict]] = set()  # the loop keeps only weak references
-_threads: set[int] = set()  # of plain functions
+_threads: set[int] = set()  # the threads in which plain (not async) functions are running
 
 
 async def call(function: CheckFunction, run: Run) -> Verdict:
-    """Return at the timeout at the latest, even if the function ignores its cancellation."""
+    """Run the function, and return its verdict by the timeout, even if it ignores its cancellation."""
     task = asyncio.create_task(_evaluate(function, run))
     _tasks.add(task)
     task.add_done_callback(_tasks.discard)
@@ -54,7 +53,10 @@ async def end_calls() -> None:
 
 
 def count_threads() -> int:
-    """Return a lower limit: `threading` knows only some of the threads of plain functions."""
+    """Return a lower bound of the number of threads in this process.
+
+    `threading` does not know most threads of plain functions, because they are started with `_thread`.
+    """
     return max(threading.active_count(), 1 + len(_threads))
 
 
@@ -81,7 +83,10 @@ async def _evaluate(function: CheckFunction, run: Run) -> Verdict:
 
 
 async def _call_in_thread(function: CheckFunction, target: Target) -> object:
-    """Use no pool: a thread cannot be cancelled, and one that hangs must not keep other runs waiting."""
+    """Call a plain function in a new thread.
+
+    There is no pool, because a thread cannot be cancelled, and threads that hang would use a pool up.
+    """
     outcome: Future[tuple[object, BaseException | None]] = Future()
     outcome.set_running_or_notify_cancel()
 
@@ -89,7 +94,7 @@ async def _call_in_thread(function: CheckFunction, target: Target) -> object:
         _threads.add(threading.get_ident())
         try:
             outcome.set_result((function(target), None))
-        except BaseException as error:  # a future of asyncio refuses or converts some exceptions
+        except BaseException as error:  # passed as a result: asyncio refuses or converts some exceptions
             outcome.set_result((None, error))
         _threads.discard(threading.get_ident())
 

@@ -1,4 +1,7 @@
-"""The daemon's part in Python checks. It loads the rest with the first configuration that has one."""
+"""The daemon's component for Python checks.
+
+It delegates to `workers.Workers`, and imports that only when a configuration first has such a check.
+"""
 
 from __future__ import annotations
 

@@ -30,11 +30,12 @@ MAX_THREADS: Final = MAX_RUNNING + 100
 # The loop may be blocked for TOLERATED_PART of the time, and for MAX_BLOCKED seconds beyond that.
 MAX_BLOCKED: Final = 0.5
 TOLERATED_PART: Final = 0.1
-# A failure may be the worker's fault if the run has lost this part of its time, and at least these seconds.
+# A failure may be the worker's fault if the worker has delayed the run by MIN_LOST_PART of its duration, and
+# by at least MIN_BLOCKED seconds.
 MIN_LOST_PART: Final = 0.25
 MIN_BLOCKED: Final = 0.1
-THREAD_TIME: Final = 0.005  # s of a processor that an ordinary run takes in a thread
-CERTAIN: Final = (Reason.REFUSED, Reason.UNREACHABLE)  # no delay causes them
+THREAD_TIME: Final = 0.005  # s of processor time that an ordinary run takes in a thread
+CERTAIN: Final = (Reason.REFUSED, Reason.UNREACHABLE)  # failures that a delay in the worker cannot cause
 HELD_UP: Final = Unknown(Reason.LOCAL_ERROR, "the worker was blocked or overloaded during the check")
 BLOCKS: Final = "blocks the event loop"
 
@@ -98,19 +99,31 @@ class ConcurrentRuns:
         return Totals(time.monotonic(), stalled, self._blocked, thread_time, self._runs, len(sys.modules))
 
     def _confirm(self, failure: Failed, running: Running, growth: Totals) -> Verdict:
-        """Return the failure if the run has had its time, and HELD_UP if the worker has delayed it."""
+        """Return the failure if the run had a fair chance, and HELD_UP if the worker has delayed it.
+
+        `growth` is the change of the worker's counters during the run. The run was delayed in these cases:
+
+        - Callbacks of other runs have blocked the loop. The daemon is told to replace the worker.
+        - A user's function has timed out while threads kept a processor busy. The daemon is told too, unless
+          modules were imported meanwhile, which happens only once.
+        - The loop has stalled for any other reason than this run's own callbacks, such as a busy host.
+        """
         limit = max(MIN_BLOCKED, MIN_LOST_PART * growth.seconds)
         is_spinning = growth.thread_time - THREAD_TIME * growth.runs >= limit
         if growth.blocked - running.blocked >= limit:
             self._send(["stalled", BLOCKS])
         elif is_spinning and failure.reason is Reason.TIMEOUT and not running.run.function.is_ours:
-            if not growth.modules:  # an import does not recur
+            if not growth.modules:
                 self._send(["stalled", "keeps a processor busy in threads"])
         elif growth.stalled - running.blocked < max(limit, MIN_STALL):
             return failure
         return HELD_UP
 
     def _on_blocked(self, seconds: float) -> None:
+        """Account for a callback that has blocked the loop, and tell the daemon if that happens too much.
+
+        `_excess` is a leaky bucket: blocked time fills it, and it drains at TOLERATED_PART of real time.
+        """
         now = time.monotonic()
         self._excess = max(0.0, self._excess - TOLERATED_PART * (now - self._blocked_at)) + seconds
         self._blocked = self._blocked + seconds
@@ -132,6 +145,7 @@ def _peak_kilobytes() -> int:
 
 
 def _first_free_descriptor() -> int:
+    """Return the lowest free descriptor, as a cheap estimate of how many are open."""
     try:
         descriptor = os.dup(0)
         os.close(descriptor)

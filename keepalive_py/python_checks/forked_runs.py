@@ -1,7 +1,10 @@
 """The fallback mode of a worker, after a function has stalled or killed it: a forked process for each run.
 
-The child finds the libraries imported, but executes the user's file anew: the connections, threads and tasks
-of an import do not survive a fork. It writes an empty line when the run begins, and then the verdict.
+The child inherits the imported libraries, but executes the user's file anew, because the connections, threads
+and tasks that the file creates at its import do not survive a fork.
+
+The child reports to the worker through a pipe: an empty line when the import is done and the run begins, and
+then a line with the verdict.
 """
 
 from __future__ import annotations
@@ -37,9 +40,10 @@ __all__ = ["ForkedRuns", "end_with_parent"]
 
 PR_SET_PDEATHSIG: Final = 1  # linux/prctl.h
 MAX_PROCESSES: Final = 128  # for each function
-# Runs that compete for the processors would time out together. So only MAX_COMPUTING may compute at a time.
-# A run that has computed for COMPUTING_PART of its timeout may never end: it gets a lower priority, and no
-# longer counts.
+# Runs that compete for the processors would time out together. So a new run starts only while fewer than
+# MAX_COMPUTING runs of its function are computing; runs that wait for their server do not count. A run that
+# has computed for COMPUTING_PART of its timeout may be in an endless loop. It gets a lower priority and no
+# longer counts, so that it cannot keep the others from starting.
 MAX_COMPUTING: Final = 2
 COMPUTING_PART: Final = 0.15
 POLL_INTERVAL: Final = 0.01  # s
@@ -111,7 +115,11 @@ class ForkedRuns:
 
 
 class Child:
-    """The process of one run, with a group of its own. Raises OSError."""
+    """The process of one run, in a process group of its own. The constructor forks, and raises OSError.
+
+    `on_verdict` is called exactly once, and `on_end` when the process has ended. One timer limits each phase
+    in turn: the import, the run, and the clean-up after the verdict.
+    """
 
     def __init__(
         self, run: Run, load: Load, on_verdict: Callable[[Verdict], None], on_end: Callable[[Child], None]
@@ -123,6 +131,7 @@ class Child:
         self._began_at: float | None = None
         self._received = b""
         self._reader, writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
+        # `always` runs in any case. `undo` runs only if a step fails, since `pop_all` discards it.
         with contextlib.ExitStack() as always, contextlib.ExitStack() as undo:
             always.callback(os.close, writer)
             undo.callback(os.close, self._reader)
@@ -130,15 +139,16 @@ class Child:
             if not self._pid:
                 _run_child(run, load, writer)
             undo.callback(self._reap)
-            self._end = open_end(self._pid)
+            self._end = open_end(self._pid)  # a descriptor that becomes readable when the child ends
             undo.pop_all()
         self._loop.add_reader(self._reader, self._read)
         self._loop.add_reader(self._end, self._on_exit)
         self._timer = self._loop.call_later(IMPORT_TIMEOUT, self._on_timeout)
 
     def compete(self) -> bool:
-        """Return whether the child counts towards MAX_COMPUTING. Lower its priority if it has computed too
-        long.
+        """Return whether the child counts towards MAX_COMPUTING, because one of its threads is runnable.
+
+        A child that has computed for too long does not count, and this call lowers its priority.
         """
         with contextlib.suppress(OSError):
             files = Path(f"/proc/{self._pid}/task").glob("*/stat")
@@ -179,6 +189,7 @@ class Child:
             on_verdict(verdict)
 
     def _fail(self, failure: Failed) -> None:
+        """Report a failure, or an unknown result if the run has not begun. An earlier verdict stays."""
         self._report(failure if self._began_at else Unknown(Reason.LOCAL_ERROR, "the import did not finish"))
 
     def _on_timeout(self) -> None:

@@ -26,8 +26,9 @@ STANDARD_LIBRARY: Final = sysconfig.get_path("stdlib")
 class Importer:
     """The loader of check functions. It executes each file once.
 
-    `sources` has the bytes of the files by path, decoded as Latin-1. A file that is already there is not read
-    from the disk.
+    `sources` has the content of the files by path. It is decoded as Latin-1, which preserves every byte and
+    can be sent as JSON. A file that is already in `sources` is not read from the disk, so a restarted worker
+    runs the same code as the one before.
     """
 
     def __init__(self, sources: Mapping[str, str] | None = None) -> None:
@@ -35,7 +36,10 @@ class Importer:
         self._modules: dict[str, ModuleType] = {}
 
     def load(self, function: Function) -> CheckFunction:
-        """Raises whatever the module raises."""
+        """Import a function, and check that it can be called with one argument.
+
+        Raises ImportError, TypeError, and whatever the module raises.
+        """
         origin, _, name = function.name.rpartition(":")
         module = importlib.import_module(origin) if function.file is None else self._execute(origin)
         loaded: CheckFunction | None = getattr(module, name, None)
@@ -67,7 +71,8 @@ class Importer:
             if path not in self.sources:
                 with open(path, "rb") as stream:
                     self.sources[path] = stream.read().decode("latin-1")
-            # The directory is last and the name is new, so that a file `redis.py` hides no library.
+            # The directory goes to the end of `sys.path`, and the module gets an artificial name, so that a
+            # user's file such as `redis.py` does not hide the library of that name.
             if os.path.dirname(path) not in sys.path:
                 sys.path.append(os.path.dirname(path))
             module = ModuleType(f"keepalive_check_{len(self._modules)}")
@@ -106,7 +111,11 @@ def _is_the_users(file: str) -> bool:
 
 
 class SafeFilesOnly:
-    """Script security for imports. It is first in `sys.meta_path`, and finds nothing itself."""
+    """Script security for imports: a finder in front of `sys.meta_path` that only checks and finds nothing.
+
+    With `is_strict`, it refuses files that a user other than root can change. `accepted` has the ctime of the
+    files that the last reload has imported, by path.
+    """
 
     def __init__(self, accepted: Mapping[str, int], *, is_strict: bool) -> None:
         self.seen: set[str] = set()  # the files of all imports, and the directories that were searched
@@ -131,6 +140,7 @@ class SafeFilesOnly:
         self.seen.add(file)
         if not self._is_strict or self._accepted.get(file) == changed_at(file):
             return
+        # For a file that does not exist, such as bytecode, check who could create it.
         while not os.path.lexists(file):
             file = os.path.dirname(file)
         if not is_safe(file):

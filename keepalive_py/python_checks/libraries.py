@@ -1,4 +1,4 @@
-"""Where the imports of a worker look, and how a missing client library gets there."""
+"""The search path for the imports of a worker, and the command that installs a missing client library."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Final
 
 __all__ = ["EXTRAS", "find_missing", "find_module", "named_directories", "search_path"]
 
-# The modules of each extra, and what installs them, as in setup.cfg.
+# For each optional extra of the package: its modules, each with the pip requirement, as in setup.cfg.
 EXTRAS: Final = {
     "mysql": {"aiomysql": "aiomysql[rsa]>=0.3"},
     "pgsql": {"asyncpg": "asyncpg>=0.32"},
@@ -33,7 +33,8 @@ def search_path() -> list[str]:
     named = named_directories()
     if sys.prefix != PACKAGE_PREFIX:
         return named
-    has_own_python = sys.base_prefix == PACKAGE_PREFIX  # Debian's libraries are for another version
+    # A package that bundles its own Python cannot use Debian's libraries, which are for another version.
+    has_own_python = sys.base_prefix == PACKAGE_PREFIX
     return [*named, LOCAL_LIBRARIES] if has_own_python else [*named, LOCAL_LIBRARIES, DEBIAN_LIBRARIES]
 
 
@@ -48,7 +49,7 @@ def find_missing(extra: str) -> str:
 
 
 def find_module(module: str, directories: list[str]) -> str | None:
-    """Return the file of a module, "" for a package without one, or None. Import nothing."""
+    """Return the file of a module, "" for a namespace package, or None if it is missing. Import nothing."""
     *packages, name = module.split(".")
     spec = PathFinder.find_spec(name, [os.path.join(directory, *packages) for directory in directories])
     return None if spec is None else spec.origin or ""

@@ -1,8 +1,11 @@
 """The event loop of a worker, which knows the run that each callback belongs to, and measures delays.
 
-The tasks, timers and threads of a run inherit the context variable CURRENT. By that, the connections of any
-library get the source of their check (`bindto`, `bind_if`, `fwmark`, its path). Those of our own clients also
-get its address and `sni_name`.
+The tasks, timers and threads of a run inherit the context variable CURRENT. That lets the worker adjust
+connections that any library makes for the run:
+
+- An audit hook binds each socket to the server as the check configures it (`bindto`, `bind_if`, `fwmark`, its
+  path).
+- For our own clients with TLS, `WorkerLoop` also sets the server's address and the `sni_name`.
 """
 
 from __future__ import annotations
@@ -31,14 +34,18 @@ __all__ = ["MIN_STALL", "Running", "WorkerLoop", "perform"]
 
 MIN_STALL: Final = 0.25  # s without polling the sockets, from which the loop counts as stalled
 MIN_SLEEP: Final = 0.005  # s from which a callback that sleeps counts as blocking
-MIN_WORK: Final = 0.04  # the same for one that computes, or may have waited for the interpreter's lock
+MIN_WORK: Final = 0.04  # the same for a callback that computes, or may have waited for the GIL
 
 Ts = TypeVarTuple("Ts")
 
 
 @dataclass(slots=True)
 class Running:
-    """A run. `blocked`: the seconds for which its own callbacks have blocked the loop."""
+    """A run in progress.
+
+    `blocked` are the seconds for which its own callbacks have blocked the loop. `local_error` is set if one
+    of its sockets could not be bound; the verdict is then unknown.
+    """
 
     run: Run
     blocked: float = 0.0
@@ -61,6 +68,7 @@ async def perform(function: CheckFunction, running: Running) -> Verdict:
         return Unknown(Reason.LOCAL_ERROR, f"the run could not be evaluated: {type(error).__name__}")
     if running.local_error is not None:
         return Unknown(running.local_error.reason, running.local_error.detail)
+    # A function that blocks the loop also keeps its timeout from firing, so check the time afterwards.
     is_late = running.blocked > run.timeout or time.monotonic() - began > run.timeout + MIN_STALL
     return timed_out(run) if is_late else verdict
 
@@ -79,6 +87,7 @@ def _set_source(event: str, arguments: tuple[Any, ...]) -> None:
         return
     sock, address = arguments
     run = running.run
+    # The slice compares the host, and is simply unequal for the path of a Unix socket.
     if address[:1] != (run.address,) or run.source == ANYWHERE:
         return
     local_port = sock.getsockname()[1]
@@ -86,12 +95,12 @@ def _set_source(event: str, arguments: tuple[Any, ...]) -> None:
         try:
             set_source(sock, run.source)
         except LocalProbeError as error:
-            running.local_error = error  # the function may catch it
+            running.local_error = error  # recorded, because the function may catch the exception
             raise
 
 
 class StallClock(selectors.EpollSelector):
-    """A selector that adds up the long times in which the loop did not poll, whatever the cause."""
+    """A selector that adds up the *stalls*: times of MIN_STALL or more without a poll, whatever the cause."""
 
     _total = 0.0
     _woken_at = 0.0
@@ -101,17 +110,24 @@ class StallClock(selectors.EpollSelector):
         self._usage = resource.getrusage(resource.RUSAGE_THREAD)
 
     def stalled(self) -> float:
+        """Return the total seconds of all stalls so far, including one that is in progress."""
         busy = time.monotonic() - self._woken_at if self._woken_at else 0.0
         return self._total + (busy if busy >= MIN_STALL else 0.0)
 
     def blocking_part(self, seconds: float) -> float:
-        """Return how many of the `seconds` of the last callback are its own fault, and not that of a busy
-        host.
+        """Return how many of the `seconds` of the last callback are its own fault, and not a busy host's.
+
+        - If the thread has never slept, only its processor time counts.
+        - If it has slept and is the only thread, the callback has made a blocking call, and all the time
+          counts.
+        - If there are other threads, it may just have waited for the GIL.
+
+        In the first and the last case, less than MIN_WORK counts as nothing.
         """
         before = self._usage
         now = resource.getrusage(resource.RUSAGE_THREAD)
         self._usage = now
-        if now.ru_nvcsw == before.ru_nvcsw:  # it has never slept
+        if now.ru_nvcsw == before.ru_nvcsw:  # no voluntary context switch, so it has never slept
             seconds = min(seconds, now.ru_utime + now.ru_stime - before.ru_utime - before.ru_stime)
         elif count_threads() == 1:
             return seconds
@@ -121,7 +137,8 @@ class StallClock(selectors.EpollSelector):
         self._total = self.stalled()
         began = time.monotonic()
         ready = super().select(timeout)
-        # A process that was stopped wakes late.
+        # Use the time at which the poll should have ended, so that a late wakeup counts as a stall, as when
+        # the process was stopped.
         self._woken_at = time.monotonic() if timeout is None else min(time.monotonic(), began + timeout)
         self._usage = resource.getrusage(resource.RUSAGE_THREAD)
         return ready
@@ -162,14 +179,16 @@ class WorkerLoop(asyncio.SelectorEventLoop):
         if ended - began >= MIN_SLEEP:
             seconds = self.clock.blocking_part(ended - began)
             running = CURRENT.get()
-            if seconds and running and len(sys.modules) == modules:  # an import does not recur
+            # A callback that has imported a module is not blamed, because that happens only once.
+            if seconds and running and len(sys.modules) == modules:
                 running.blocked += seconds
                 self.on_blocked(seconds)
         if ended >= self._progress_due:
             self._progress_due = ended + HEARTBEAT
             self.on_progress()
 
-    # The client libraries have one argument for the address and for the name in the certificate.
+    # The client libraries have a single argument for both the address to connect to and the name in the
+    # certificate. These two methods set them separately for our own checks with TLS.
 
     async def create_connection(
         self, protocol_factory: Any, host: Any = None, port: Any = None, **options: Any

@@ -7,7 +7,7 @@ answers in JSON, with a list that begins with one of these words:
 |---|---|---|
 | `importing` | index in `Setup.functions` | before each import |
 | `unusable` | index, text | after an import that failed |
-| `ready` | the text of each file that a `call` names, by its path | after all imports |
+| `ready` | `Importer.sources`; the ctime of each path that the imports depend on | after all imports |
 | `verdict` | number of the request, `encode_verdict` | after each run |
 | `alive` | | at each HEARTBEAT while it has runs |
 | `stalled`, `exhausted` | what the function does | at a limit; the daemon then ends the worker |
@@ -48,8 +48,14 @@ MAX_RUNNING: Final = 1000  # runs at a time in one worker
 
 @dataclass(frozen=True, slots=True)
 class Setup:
-    """The first message. `sources` replace the files of their paths. `forks`: a process for each run.
-    `accepted` has the ctime of the files that the last reload has run, which script security lets pass."""
+    """The first message, which tells a worker what to import and as which user.
+
+    - `sources`: the content to execute in place of the files at these paths.
+    - `shows_output`: what the functions print goes to standard error.
+    - `forks`: each run gets a process of its own.
+    - `accepted`: the ctime of the files that the last reload has imported, by path. Script security does not
+      refuse them while they are unchanged. It is None for the first worker after a reload.
+    """
 
     runs_as: RunsAs
     functions: tuple[Function | None, ...]  # None: it is known to be unusable

@@ -3,6 +3,9 @@
 The source is parsed, never executed. Each global name counts as state, except plain functions, literal
 constants and libraries. So in an unclear case the functions stay together, which costs isolation but not
 correctness.
+
+For example, if `a` and `b` both use a global `cache = {}`, and `c` uses only `TIMEOUT = 5`, the groups are
+{a, b} and {c}.
 """
 
 from __future__ import annotations
@@ -19,6 +22,7 @@ from keepalive_py.python_checks.libraries import find_module, named_directories,
 __all__ = ["find_groups", "group_names", "names_in"]
 
 OWN_MODULES: Final = "<modules>"  # stands for the state in the user's other modules
+# With any of these names, code can reach globals that it does not name, so all functions stay together.
 INDIRECT_ACCESS: Final = frozenset(
     {"*", "globals", "vars", "eval", "exec", "setattr", "__import__", "importlib"}
 )
@@ -27,7 +31,10 @@ CONSTANT_PARTS: Final = (ast.Constant, ast.Tuple, ast.BinOp, ast.UnaryOp, ast.op
 
 
 def find_groups(origin: str, names: set[str]) -> list[set[str]]:
-    """Group functions of the file or module `origin`. If it cannot be read, its import will tell why."""
+    """Group the functions `names` of the file or module `origin`.
+
+    If it cannot be read or parsed, they form one group; the worker's import then reports the error.
+    """
     file = origin if origin.startswith("/") else find_module(origin, [*sys.path, *search_path()])
     if len(names) == 1 or not file or not os.path.isfile(file):
         return [names]
@@ -45,7 +52,7 @@ def find_groups(origin: str, names: set[str]) -> list[set[str]]:
 
 
 def names_in(file: str) -> set[str] | None:
-    """Return the global names of a file. None: it cannot be read, or can get names in other ways."""
+    """Return the global names of a file, or None if it cannot be read or may create names dynamically."""
     try:
         with open(file, "rb") as stream:
             tree = ast.parse(stream.read())
@@ -69,10 +76,13 @@ def group_names(tree: ast.Module, names: set[str], is_own: Callable[[str], bool]
         bound = set(_bound(statement))
         used = _used(statement, is_own)
         if isinstance(statement, ast.Import | ast.ImportFrom):
+            # An import is state only if it is of the user's own modules, or supplies a check function.
             used = {OWN_MODULES} if bound & names else used & {OWN_MODULES}
         elif not _is_stateless(statement):
             state |= bound
-            bound |= _reach(used, uses) & state  # a call or a decorator can link any of them
+            # The statement may store one piece of state in another, as a call or a decorator can. So all
+            # state that it reaches is treated as if the statement had bound it too.
+            bound |= _reach(used, uses) & state
         for name in bound:
             uses[name] |= used
     groups: list[set[str]] = []
@@ -104,7 +114,7 @@ def _used(tree: ast.AST, is_own: Callable[[str], bool]) -> set[str]:
             case ast.Name(id=name) | ast.alias(name="*" as name):
                 names.add(name)
             case ast.Attribute(attr="modules" | "__globals__" | "__dict__"):
-                names.add("globals")
+                names.add("globals")  # these attributes give indirect access, like `globals()`
             case ast.Import() if any(is_own(alias.name.partition(".")[0]) for alias in node.names):
                 names.add(OWN_MODULES)
             case ast.ImportFrom() if node.level or is_own((node.module or "").partition(".")[0]):

@@ -1,7 +1,8 @@
 """One worker of Python checks, as the daemon sees it: its imports, its runs, and its end.
 
-A worker that stalls, or crashes or leaks for the second time, is replaced by one that forks for each run. The
-runs that it has interrupted have no verdict yet, so the next worker gets them.
+A worker is replaced by one that forks for each run (see `forked_runs`) at its first stall, and at its second
+crash or leak within RELAPSE_TIME. The runs that were interrupted have no verdict yet, so the next worker
+repeats them.
 """
 
 from __future__ import annotations
@@ -43,7 +44,8 @@ __all__ = ["Supervisor", "Ticket"]
 
 MODULE: Final = "keepalive_py.python_checks.worker"
 MAX_SILENCE: Final = 1.5  # s until a worker with runs counts as blocked
-# Seconds in which a second crash or leak counts. A single one can be an operator's kill or a very slow leak.
+# Seconds within which a second crash or leak isolates the function. A single one is tolerated, because it can
+# be an operator's kill or a very slow leak.
 RELAPSE_TIME: Final = 600.0
 CTIME_STEP: Final = 10**9  # ns; the coarsest times of file systems
 MAX_WAIT: Final = 60.0  # s of a run in the queue
@@ -56,7 +58,10 @@ END_REMEDY: Final = "correct the function, and reload; keepalive-ctl checks try 
 
 
 class Ticket:
-    """One requested run, until its verdict. A cancelled run that has begun goes on, to leave cleanly."""
+    """One requested run, until its verdict.
+
+    Cancelling only discards the verdict. A run that has begun goes on, so that it closes its session cleanly.
+    """
 
     __slots__ = ("_engine", "_on_result", "_timer", "is_cancelled", "run")
 
@@ -83,6 +88,9 @@ class Ticket:
 class Supervisor(WorkerProcess):
     """One worker process, and the queue of its runs.
 
+    The constructor starts the process. The owner waits for `imported`, calls `submit` for each run, and in
+    the end `retire`.
+
     `errors` has the functions that cannot be used, with the reason. The texts of the files that the worker
     has read are added to `setup`, so that a restart continues with the code that the last reload has
     accepted. `on_error` is called if an import fails at a restart.
@@ -97,18 +105,21 @@ class Supervisor(WorkerProcess):
         self.errors: dict[Function, str] = {}
         self.imported = asyncio.Event()  # set once the first worker is ready or has failed
         self.is_ready = False
-        self.waiting: dict[Ticket, None] = {}
-        self._isolation = Condition()
+        self.waiting: dict[Ticket, None] = {}  # the runs that are not sent yet, as an ordered set
+        self._isolation = Condition()  # has a problem once each run gets its own process
         self._loop = asyncio.get_running_loop()
+        # The runs that the worker has got, by the number of their request.
         self._numbers = itertools.count(1)
         self._running: dict[int, Ticket] = {}
         self._idle = asyncio.Event()
+        # The import in progress, and its timeout.
         self._importing: Function | None = None
         self._import_timer: asyncio.TimerHandle | None = None
+        # The watchdog, and the seconds that it has counted since the worker's last message.
         self._watchdog: asyncio.TimerHandle | None = None
         self._silence = 0.0
-        self._started_at = 0  # ns of Unix time
-        self._files: set[str] = set()  # on which its imports depend
+        self._started_at = 0  # ns of Unix time, to compare with the ctime of files
+        self._files: set[str] = set()  # the paths on which its imports depend
         self._lost_at: float | None = None  # when the worker was last replaced
         self._starting = start_task(self.start(), self.title)
 
@@ -153,7 +164,10 @@ class Supervisor(WorkerProcess):
     # Failures of the worker.
 
     def _watch(self) -> None:
-        """Replace a worker that is silent. Calls are counted, so that a pause of the daemon is no silence."""
+        """Replace a worker that is silent although it has runs.
+
+        The silence is counted in calls instead of by the clock, so that a pause of the daemon does not count.
+        """
         self._silence += HEARTBEAT
         max_silence = IMPORT_TIMEOUT if self.setup.forks else MAX_SILENCE
         if self._running and self._silence > max_silence:
@@ -177,6 +191,7 @@ class Supervisor(WorkerProcess):
         elif cause != CRASHES:
             log.event(f"{self.title} {cause}: replacing it", kind="worker")
         self._lost_at = self._loop.time()
+        # Restart at once, without the back-off of `WorkerProcess`.
         self._delay = 0.0
         interrupted = self._running
         self._running = {}
@@ -193,6 +208,7 @@ class Supervisor(WorkerProcess):
     def _on_start(self) -> None:
         functions = tuple(None if function in self.errors else function for function in self.setup.functions)
         runs_as = self.setup.runs_as
+        # No operator has asked for a restart or a retry, so a user's code then gets strict script security.
         is_again = self._started_at or self.setup.accepted is not None
         if is_again and not all(function is None or function.is_ours for function in functions):
             runs_as = unattended(runs_as)
@@ -227,8 +243,10 @@ class Supervisor(WorkerProcess):
     # Imports.
 
     def would_fail_again(self) -> bool:
-        """Return whether only modules are missing, and no file has changed since. Another import would just
-        repeat the effects of the code in front of them."""
+        """Return whether retrying the imports is useless: only modules are missing, and no file has changed.
+
+        A retry would only repeat the side effects of the user's code before the failing import.
+        """
         return (
             bool(self._files)
             and all("No module named" in error for error in self.errors.values())
@@ -236,7 +254,10 @@ class Supervisor(WorkerProcess):
         )
 
     def note_attempt(self, other: Supervisor) -> None:
-        """Take over why the same imports have failed in another worker."""
+        """Record the result of a retry in the worker `other`, which has failed too.
+
+        Its errors, files and start time let `would_fail_again` judge by the latest attempt.
+        """
         self.errors.update(
             {function: text for function, text in other.errors.items() if function in self.errors}
         )

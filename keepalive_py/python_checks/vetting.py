@@ -45,9 +45,11 @@ class CannotRunAnywhere(CannotRun):
 
 
 def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
-    """Return the configuration with account, options from files and obstacle in each Python check.
+    """Return the configuration with `runs_as` and `from_files` set in each Python check, or else `obstacle`.
 
-    `running` makes it a retry without a reload: script security then applies to the checks that return."""
+    `obstacle` says why the check cannot run. For a retry without a reload, pass the `running` configuration:
+    script security is then enforced for each check that is not running yet.
+    """
     config = loaded.config
     assert config is not None
     vetting = _Vetting(config, running)
@@ -65,7 +67,10 @@ def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
 
 
 def unattended(runs_as: RunsAs) -> RunsAs:
-    """Return the account of a worker that starts without a reload; see `security.vet_unattended`."""
+    """Return the account for a worker that starts without a reload: as root, it enforces script security.
+
+    `security.vet_unattended` has the reason.
+    """
     return replace(runs_as, is_strict=0 in (runs_as.uid, runs_as.gid))
 
 
@@ -141,8 +146,10 @@ class _Vetting:
         return Option(option.name, file.secret)
 
     def _look_up_account(self, written: tuple[str, str | None] | None, is_ours: bool) -> RunsAs:
-        """Return the account of a check. Our own functions parse what servers send, so they are root on
-        request only.
+        """Return the account of a check. Raises CannotRun.
+
+        Our own clients parse what servers send, so they run as root only if the check explicitly says so.
+        Where the default account would be root, they run as UNPRIVILEGED_USER.
         """
         user, group = written or (None, None)
         try:
@@ -165,6 +172,7 @@ class _Vetting:
         if file is None:
             return
         if mistake := self._find_mistake(file):
+            # A readable file with an error is broken on every host; an unreadable one only on this host.
             raise CannotRunAnywhere(mistake) if os.access(file, os.R_OK) else CannotRun(mistake)
         if 0 in (runs_as.uid, runs_as.gid) and not self._is_safe(file):
             summary = f"{file} would run as root, and another user can change it"

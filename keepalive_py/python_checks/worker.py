@@ -1,7 +1,7 @@
 """The process that runs one function, or the functions that share their globals.
 
-It starts as the daemon's user, loads our own functions and their keys, and becomes the user of the checks.
-Only then does it import their code.
+It starts as the daemon's user, and loads our own client functions and their TLS keys. Then it becomes the
+user of the checks, and only after that does it import the user's code.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ from keepalive_py.python_checks.messages import HEARTBEAT, Request, Setup, dumps
 from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.worker import IGNORED_SIGNALS, Channel, run_worker
 
-MAX_DATA_BYTES: Final = 3 << 30  # ends an allocation without end; smaller leaks are noticed after a run
+MAX_DATA_BYTES: Final = 3 << 30  # stops a runaway allocation; smaller leaks are noticed after a run
 THREAD_STACK_BYTES: Final = 1 << 20
 
 
@@ -75,7 +75,8 @@ class Worker:
         else:
             sys.meta_path.insert(0, self._gate)
             self._import(is_ours=False)
-        # A change of the user clears this setting. A function that blocks would outlive a killed daemon.
+        # Without this, a blocked worker would outlive a killed daemon. It has to come after `_become`,
+        # because a change of the user clears the setting.
         end_with_parent()
         if setup.forks:
             for task in asyncio.all_tasks() - {asyncio.current_task()}:  # those of the imports
@@ -110,6 +111,7 @@ class Worker:
         return partial(loaded, context=context, server_name=tls.server_name)
 
     def _load_again(self, function: Function) -> CheckFunction:
+        """Return a function in the forked process of a run. A user's file is executed anew there."""
         return self._functions[function] if function.is_ours else self._importer.load(function)
 
     def begin(self, request: Request) -> None:
@@ -119,7 +121,11 @@ class Worker:
             self._stay_awake()
 
     def _stay_awake(self) -> None:
-        """Give the loop a callback for `on_progress` while all runs wait for their servers."""
+        """Keep a timer running while there are runs.
+
+        The loop calls `on_progress` only after a callback. Without this timer the worker would send no
+        heartbeat while all runs wait for their servers.
+        """
         self._heartbeat = self._loop.call_later(HEARTBEAT, self._stay_awake) if self.runs.is_busy else None
 
     def _on_progress(self) -> None:
@@ -138,21 +144,26 @@ def _prepare_process(setup: Setup) -> None:
     os.environ.pop("PYTHONPATH", None)
     os.environ.update(setup.environment)
     if any(function and function.is_ours for function in setup.functions):
-        for name in [name for name in os.environ if name.startswith("PG")]:  # asyncpg follows libpq's
+        # asyncpg would take settings from libpq's variables, such as PGHOST.
+        for name in [name for name in os.environ if name.startswith("PG")]:
             del os.environ[name]
     sys.path += setup.search_path
-    sys.dont_write_bytecode = True  # it would hide a change of equal size within one second
-    codecs.lookup("idna")  # sockets import it late, when the user may be unable to read our Python
+    # Cached bytecode would hide an edit that keeps the size of a file, if made within the same second.
+    sys.dont_write_bytecode = True
+    # Sockets import this codec at its first use. By then we may be a user who cannot read our Python.
+    codecs.lookup("idna")
     structlog.reset_defaults()
+    # An empty handler instead of SIG_IGN, which the children of a function would inherit.
     for number in IGNORED_SIGNALS:
         signal.signal(number, lambda *_: None)
     if setup.shows_output:
         sys.stdout = sys.stderr
         faulthandler.enable()
     else:
-        os.dup2(1, 2)
+        os.dup2(1, 2)  # standard output is /dev/null already
     threading.stack_size(THREAD_STACK_BYTES)
-    with contextlib.suppress(OSError):  # the daemon's unit protects it from the OOM killer
+    # The worker has inherited the daemon's protection from the OOM killer, but should be killed first.
+    with contextlib.suppress(OSError):
         write_setting("/proc/self/oom_score_adj", "1000")
     with contextlib.suppress(ValueError):  # the limit is lower already
         resource.setrlimit(resource.RLIMIT_DATA, (MAX_DATA_BYTES, MAX_DATA_BYTES))
@@ -164,7 +175,7 @@ def _become(user: RunsAs) -> None:
         os.setgroups(user.groups)
         os.setgid(user.gid)
         os.setuid(user.uid)
-        with contextlib.suppress(KeyError):  # libraries look for their files there
+        with contextlib.suppress(KeyError):  # libraries look for their files in HOME
             entry = pwd.getpwuid(user.uid)
             os.environ.update(HOME=entry.pw_dir, USER=entry.pw_name, LOGNAME=entry.pw_name)
 

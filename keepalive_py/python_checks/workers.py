@@ -2,8 +2,12 @@
 
 Each function has its own worker for each user. Only functions that share their globals also share a worker.
 
-A reload replaces all workers. It first starts the new ones as a `Trial`, to see whether their imports work,
-while the old ones still run the checks.
+A reload replaces all workers, in three steps:
+
+1. `try_out` starts the new workers as a `Trial`, to see whether their imports work. The old workers still run
+   the checks.
+2. `prepare` makes the new workers the current ones.
+3. `configure` ends the old workers, once the checks of the old configuration are gone.
 """
 
 from __future__ import annotations
@@ -30,7 +34,7 @@ from keepalive_py.system.subprocesses import script_environment
 
 __all__ = ["Workers"]
 
-TRIAL_TIME: Final = 60.0  # s for which the workers of a reload wait for it; something else may refuse it
+TRIAL_TIME: Final = 60.0  # s until the workers of a trial end unused, as when the reload is refused elsewhere
 CLOSE_TIMEOUT: Final = 1.0  # s for the last runs at a stop
 CANNOT_LOAD: Final = Problem(
     "check_cannot_run",
@@ -72,13 +76,16 @@ class Trial:
 
 
 class Workers:
-    """Performs the engine's calls. With `shows_output`, what the functions print goes to standard error."""
+    """The workers of all Python checks. With `shows_output`, what the functions print goes to standard error.
+
+    The constructor sets `engine.start_call`, so that the probing engine passes each run of such a check here.
+    """
 
     def __init__(self, engine: Engine, *, shows_output: bool = False) -> None:
         self._engine = engine
         self._shows_output = shows_output
         self._workers: Assignment = {}
-        self._former: list[Assignment] = []  # they serve the checks that a reload removes
+        self._former: list[Assignment] = []  # until `configure` they serve the checks that a reload removes
         self._imports = Condition()
         self._trial: Trial | None = None
         self._trial_timer: asyncio.TimerHandle | None = None
@@ -88,7 +95,10 @@ class Workers:
     # Configurations.
 
     async def try_out(self, config: Config) -> list[str]:
-        """Import the functions in new workers. Return why some cannot be used, unless that is so already."""
+        """Import the functions in new workers, and return a text for each function that cannot be used.
+
+        An error that the running worker has too is left out, so that it does not refuse the reload.
+        """
         self._end_trial()
         needs = needs_of(config)
         self._trial = Trial(config, self._assign(needs, config, {}))
@@ -107,9 +117,13 @@ class Workers:
         return failures
 
     async def prepare(self, config: Config) -> None:
-        """Use the workers of the trial. Without one, as for a change of a pool, keep those that suffice."""
+        """Switch to the workers of the trial for this configuration.
+
+        Without a trial, as after a change of a pool, the present workers stay, and missing ones are started.
+        """
         await self._imports.pause()
         kept = self._workers
+        # The trial has seen the configuration before its pools were filled with servers.
         if self._trial is not None and self._trial.config is (config.filled_from or config):
             kept = self._trial.workers
             self._trial = None
@@ -147,7 +161,11 @@ class Workers:
             await asyncio.gather(*late, return_exceptions=True)
 
     def _assign(self, needs: Needs, config: Config, kept: Assignment) -> Assignment:
-        """Start workers for the files that have a function without one in `kept`."""
+        """Return the worker of each function.
+
+        The workers in `kept` are reused for a file if they cover all its functions. Otherwise all functions
+        of that file get new workers.
+        """
         workers: Assignment = {}
         path = tuple(search_path())
         environment = script_environment()
@@ -170,7 +188,7 @@ class Workers:
     async def _import_again(self) -> list[Problem]:
         """Replace each worker with import errors if a new one has fewer. Return the errors that remain."""
         await self.wait_imported()
-        if self._imports.problems:  # the first errors are only reported
+        if self._imports.problems:  # the first call only reports errors; later calls retry
             for worker in {worker for worker in self._workers.values() if worker.errors}:
                 if not worker.would_fail_again():
                     await self._try_replacement(worker)
@@ -182,6 +200,7 @@ class Workers:
 
     async def _try_replacement(self, worker: Supervisor) -> None:
         """Start a second worker for the same functions, and keep the one with fewer import errors."""
+        # Read the files anew. `accepted` is not None, which tells `Supervisor` that this is not a reload.
         setup = replace(worker.setup, sources={}, forks=False, accepted=worker.setup.accepted or {})
         candidate = Supervisor(worker.name, setup, self._imports.wake)
         unneeded = candidate
@@ -207,7 +226,7 @@ class Workers:
                 self._retire(worker)
 
     def _retire(self, worker: Supervisor) -> None:
-        """End a worker, and pass on the runs that it has not begun."""
+        """End a worker, and pass the runs that it has not begun on to its replacement."""
         waiting = worker.waiting
         worker.waiting = {}
         for ticket in waiting:

@@ -1,6 +1,7 @@
 """The functions of the checks with a client library. Their options are the keywords of their blocks.
 
-With TLS they also get the `context`, and the `server_name` that the worker's loop puts into each handshake.
+Each module has a function `check`. With TLS it also gets the SSL `context`, and the `server_name` for the
+handshake. Some ignore the latter, because the worker's event loop puts it into each handshake (see `loop`).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ DEFAULT_QUERY = "SELECT 1"
 def evaluate_value(texts: Sequence[str], expected: str | None) -> Result:
     """Compare the first value of a query's first row with the expected one.
 
-    `texts` are the ways to write that value; there are none without a row.
+    `texts` are the accepted spellings of that value, such as `t` and `true`. It is empty if there was no row.
     """
     if expected is None or expected in texts:
         return Result(True)

@@ -24,6 +24,8 @@ async def check(
     request = HealthCheckRequest(service=target.options.get("service", ""))
     scheme, credentials = _login(target.options)
     metadata = {"authorization": f"{scheme} {credentials}"} if credentials else {}
+    # grpclib takes one name for both the connection and TLS. The worker's loop connects to the address of the
+    # server whatever that name is.
     async with Channel(server_name or target.address, target.port, ssl=context) as channel:
         try:
             reply = await HealthStub(channel).Check(request, metadata=metadata)

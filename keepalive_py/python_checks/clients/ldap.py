@@ -1,7 +1,8 @@
 """LDAP_CHECK, with ldap3.
 
-The library blocks, so it runs in a thread. The loop opens the socket, which gives it the source of the check,
-and shuts it down at a timeout, which ends the thread.
+The library blocks, so it runs in a thread. The socket is opened in the worker's event loop, which binds it to
+the source address of the check (see `loop`). At a timeout the task shuts the socket down, so that the blocked
+call in the thread fails and the thread ends.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ def _create_connection(channel: socket.socket, target: Target) -> Any:
         auto_referrals=False,
         check_names=False,
     )
-    connection.strategy.no_real_dsa = True  # it neither opens nor closes a socket
+    connection.strategy.no_real_dsa = True  # keeps ldap3 from opening or closing a socket of its own
     connection.open(read_server_info=False)
     channel.setblocking(True)
     connection.socket = channel

@@ -1,8 +1,11 @@
 """MYSQL_CHECK, with aiomysql.
 
-Each session ends with COM_QUIT. The server counts other ends as aborted, and blocks a host after
-`max_connect_errors` interrupted handshakes. MySQL does not notice a closed connection while its query waits,
-so a run that times out kills its session; limits in the session end it if this node cannot.
+Each session ends with COM_QUIT. The server counts any other end as aborted, and blocks a host after
+`max_connect_errors` interrupted handshakes.
+
+MySQL does not notice that a connection is closed while its query is waiting, so such sessions would pile up.
+A run that times out therefore kills its session over a second connection. In case that fails, the session
+also has time limits of its own (`_limit_session`).
 """
 
 from __future__ import annotations
@@ -30,7 +33,7 @@ class Connection(aiomysql.Connection):  # type: ignore[misc]
     requires_tls = False
 
     async def _request_authentication(self) -> None:
-        """Aiomysql would log in without TLS if the server does not offer it."""
+        """Refuse a server that does not offer TLS if TLS is required. aiomysql would log in without it."""
         if self.requires_tls and not self.server_capabilities & CLIENT.SSL:
             raise ssl.SSLError(ssl.SSL_ERROR_SSL, "the server does not offer TLS")
         await super()._request_authentication()
@@ -42,7 +45,8 @@ def _create_connection(target: Target, context: ssl.SSLContext | None) -> Connec
         host=target.address,
         port=target.port,
         user=options["username"],
-        password=encode_text(options.get("password", "")).decode("latin-1"),  # as it encodes
+        # aiomysql encodes the password as Latin-1, so this makes it send the original bytes.
+        password=encode_text(options.get("password", "")).decode("latin-1"),
         db=options.get("database"),
         ssl=context,
         autocommit=True,
@@ -63,7 +67,9 @@ async def check(
         session = connection.thread_id()
         result = await _evaluate(connection, target.options)
     except aiomysql.MySQLError as error:
-        if len(error.args) != 2 or CR.CR_ERROR_FIRST <= error.args[0] < 3000:  # not from the server
+        # Codes from 2000 to 2999 are errors of the client, such as a failed connection. They are raised, so
+        # that `calling` classifies their cause. Any other code is an answer of the server.
+        if len(error.args) != 2 or CR.CR_ERROR_FIRST <= error.args[0] < 3000:
             raise
         result = Result(False, f"error {error.args[0]}: {error.args[1]}")
     except BaseException as error:
@@ -107,7 +113,7 @@ async def _limit_session(connection: Connection, seconds: int) -> None:
 
 
 def _texts(value: str | bytes | None, field_type: int) -> tuple[str, ...]:
-    """Return a value as the program `mysql` prints it, and as Python does."""
+    """Return the accepted spellings of a value: as the program `mysql` prints it, and as Python does."""
     if value is None:
         return ("NULL",)
     text = value.decode("utf-8", "replace") if isinstance(value, bytes) else value

@@ -31,10 +31,15 @@ GROUP_LAG: Final = """
 
 
 async def evaluate_role(connection: Any, role: str, max_lag: str | None) -> Result:
+    """Check that the server has the role `galera`, `primary` or `replica`, and a replica's lag.
+
+    A primary must be writable, and a replica read-only. A member of Group Replication must also be ONLINE.
+    """
     if role == "galera":
         return await _evaluate_galera(connection)
     [variables] = await _fetch(connection, "SELECT @@global.read_only, @@global.innodb_read_only")
-    is_read_only = any(value not in ("0", "OFF") for value in variables.values())  # a word from MariaDB 12 on
+    # The values are 0 or 1, but words from MariaDB 12 on.
+    is_read_only = any(value not in ("0", "OFF") for value in variables.values())
     if is_read_only != (role == "replica"):
         return Result(
             False, f"the server is {'read-only' if is_read_only else 'writable'}, expected a {role}"
@@ -46,7 +51,9 @@ async def evaluate_role(connection: Any, role: str, max_lag: str | None) -> Resu
         return Result(True)
     sources = await _fetch_sources(connection)
     lags = [row.get("Seconds_Behind_Source", row.get("Seconds_Behind_Master")) for row in sources]
-    if state is not None:  # a secondary has the stopped channels that it would run as the primary
+    # A stopped channel has the lag None. A secondary of Group Replication has the channels that it would run
+    # as the primary, and they are stopped, so they are ignored. The lag of the group's applier counts.
+    if state is not None:
         [applier] = await _fetch(connection, GROUP_LAG)
         lags = [applier["age"] or 0, *filter(None, lags)]
     if not lags or None in lags:
@@ -89,7 +96,10 @@ async def _fetch_member_state(connection: Any) -> str | None:
 
 
 async def _fetch_state_without_privilege(connection: Any) -> str | None:
-    """Call a function that works only on a member that is ONLINE and with the majority (MySQL 8.0.16)."""
+    """Infer the member's state if the user may not read performance_schema.
+
+    The function that is called (MySQL 8.0.16) works only on a member that is ONLINE and with the majority.
+    """
     try:
         await _fetch(connection, "SELECT group_replication_get_communication_protocol()")
     except aiomysql.MySQLError as error:

@@ -17,17 +17,20 @@ from keepalive_py.python_checks.clients.pgsql_lag import SAMPLE, Replica, Sample
 
 ROLE: Final = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only') = 'on'"
 SAMPLE_INTERVAL: Final = 0.2  # s
+# The types whose Python value `_texts` can spell as the server does.
 PLAIN_TYPES: Final = frozenset({"text", "varchar", "bpchar", "name", "int2", "int4", "int8", "bool"})
 COMMENTS: Final = r"(?:\s|--.*|/\*.*?\*/)*+"
+# The statements that `COPY (...) TO` accepts.
 CAN_BE_COPIED: Final = re.compile(rf"(?i){COMMENTS}(\(|SELECT|WITH|VALUES|TABLE|INSERT|UPDATE|DELETE)")
 LAST_SEMICOLON: Final = re.compile(rf"(;{COMMENTS})+$")
-FIRST_FIELD: Final = re.compile(r'"((?:[^"]|"")*+)"')
+FIRST_FIELD: Final = re.compile(r'"((?:[^"]|"")*+)"')  # of CSV in which every value is quoted
 
 
 async def check(
     target: Target, context: ssl.SSLContext | None = None, server_name: str | None = None
 ) -> Result:
     options = target.options
+    # Sampling the lag may use only the first half of the timeout, so that the query still has time.
     halfway = time.monotonic() + float(options["connect_timeout"]) / 2
     try:
         connection = await asyncpg.connect(
@@ -78,10 +81,12 @@ async def _evaluate(connection: Any, target: Target, halfway: float) -> Result:
 
 @lru_cache(maxsize=10_000)
 def _replica_at(endpoint: str, limit: float) -> Replica:
+    """Return the lag estimate of a replica. The cache keeps its samples from one run to the next."""
     return Replica(limit)
 
 
 async def _evaluate_lag(connection: Any, target: Target, deadline: float) -> Result:
+    """Sample the replica until its lag is certainly above or below the limit, or until `deadline`."""
     limit = float(target.options["max_lag"])
     replica = _replica_at(target.endpoint, limit)
     while True:
@@ -92,19 +97,24 @@ async def _evaluate_lag(connection: Any, target: Target, deadline: float) -> Res
 
 
 async def _evaluate_as_printed(connection: Any, query: str, type_id: int, expected: str) -> Result:
-    """Compare the server's own text, which asyncpg only gets by COPY. That of Python matches too."""
+    """Compare `expected` with the first value as the server prints it, or else as Python prints it.
+
+    asyncpg decodes values to Python objects, and gets the server's own text only through COPY.
+    """
     output = bytearray()
 
     async def collect(data: bytes) -> None:
         output.extend(data)
 
     statement = LAST_SEMICOLON.sub("", query)
+    # The line feed ends a trailing `--` comment, which would hide the closing parenthesis of COPY.
     await connection.copy_from_query(f"{statement}\n", output=collect, format="csv", force_quote=True)
     field = FIRST_FIELD.match(output.decode("utf-8", "replace"))
     if field is None:  # NULL, which is not quoted, or no row
         return evaluate_value(_texts(None) if output else (), expected)
     texts = [field[1].replace('""', '"')]
     if texts != [expected]:
+        # Cast the text back to its type to get the Python value, without running the query again.
         name = await connection.fetchval("SELECT format_type($1, -1)", type_id)
         if not name.startswith("record"):  # it cannot be read from a text
             texts += _texts(await connection.fetchval(f"SELECT $1::text::{name}", texts[0]))

@@ -1,7 +1,9 @@
 """The lag of a PostgreSQL replica: for how long a commit has been invisible to its readers. Pure.
 
 A replica does not know when the records that it has yet to replay were written. The age of its last commit is
-only an upper limit, which is far too high after a quiet time. So the check compares samples of its positions.
+only an upper bound, which is far too high after a time without writes. So the check keeps samples of the
+replica's positions in the write-ahead log: if what it had received at some time is still not replayed, the
+lag is at least the time since then.
 """
 
 from __future__ import annotations
@@ -41,7 +43,8 @@ class Sample(NamedTuple):
     def has_replayed(self, position: int) -> bool:
         """Tell whether the log is replayed up to `position`, apart from an incomplete last record.
 
-        Between commits the primary sends whole pages, whose last record lacks its end.
+        Between commits the primary sends only whole pages, so the last record may be cut off, and cannot be
+        replayed yet. A small gap before a page boundary therefore does not count as lag.
         """
         is_cut = position % PAGE_BYTES == 0 and not self.is_paused
         return position - self.replayed <= (MAX_FRAGMENT_BYTES if is_cut else 0)
@@ -59,8 +62,8 @@ class Replica:
         self.is_certain = False
         self._limit = limit
         self._last: Sample | None = None
-        self._pending: deque[Sample] = deque(maxlen=MAX_SAMPLES)  # not replayed up to their position
-        self._complete_at: float | None = None  # all that had been received by then is replayed
+        self._pending: deque[Sample] = deque(maxlen=MAX_SAMPLES)  # whose `received` is not replayed yet
+        self._complete_at: float | None = None  # all that had been received by this time is replayed
 
     def add(self, sample: Sample) -> None:
         if self._last is not None and sample.replayed < self._last.replayed:  # restarted or rebuilt
@@ -79,8 +82,12 @@ class Replica:
             self.is_certain = False
 
     def _find_bounds(self, sample: Sample) -> tuple[float, float | None]:
-        """Record a sample, and return the lower and the upper bound of the lag; None for an unknown upper
-        one.
+        """Record a sample, and return the lower and the upper bound of the lag. The upper may be None.
+
+        - The lower bound is the age of the oldest sample whose received log is still not replayed. A newly
+          replayed commit raises it to the age that this commit had at the previous sample.
+        - The upper bound is the time since the replica was last known to be up to date: since `_complete_at`,
+          or since its last replayed commit.
         """
         pending = self._pending
         last = self._last
