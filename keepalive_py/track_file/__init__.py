@@ -1,7 +1,7 @@
 """Watch files whose first line is a number, for `track_file` and FILE_CHECK.
 
 - `inotify`: file events of the kernel (inotify(7)), through ctypes.
-- `path_entries`: the directory entries that a path depends on, including symbolic links.
+- `sources.path_entries`: the directory entries that a path depends on, including symbolic links.
 - `watch`: all files of a configuration on an asyncio loop.
 - `component`: the checks that depend on files.
 

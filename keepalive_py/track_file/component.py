@@ -18,8 +18,11 @@ OnVerdict = Callable[[CheckerState, Verdict], None]
 
 
 class FileChecks(Component):
-    """The checks by the name of their file. `checkers` returns the current checks that are driven by events;
-    `on_verdict` takes their results."""
+    """The component that gives each FILE_CHECK its verdicts.
+
+    `checkers` returns all present checks that are driven by events and not by a timer; this class picks the
+    FILE_CHECKs. `on_verdict` takes their results.
+    """
 
     name = "track_file"
 
@@ -31,7 +34,8 @@ class FileChecks(Component):
     ) -> None:
         self._checkers = checkers
         self._on_verdict = on_verdict
-        self._checks: dict[str, list[CheckerState]] = {}
+        self._checks: dict[str, list[CheckerState]] = {}  # by the name of their track_file
+        # An upgrade is not a new start, so its first configuration must not apply `init_file ... overwrite`.
         self._overwrites = not upgrade.IS_SUCCESSOR
         self._watch = Watch(self._on_value, _log_problem)
         self._watch.attach(loop)

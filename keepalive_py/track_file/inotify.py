@@ -1,6 +1,7 @@
 """inotify(7) through ctypes, since the standard library does not have it.
 
-watchdog would cost the VRRP process threads and memory, and delay a renamed file (bench/watchers.py).
+The library `watchdog` is not used: it would cost threads and memory, and reports a renamed file late
+(bench/watchers.py).
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ class Inotify:
         return self._fd
 
     def add(self, directory: str) -> int:
-        """Watch a directory or a file, and return the number of the watch. Each has only one."""
+        """Watch a directory or a file, and return the number of the watch.
+
+        Paths that lead to the same inode get the same number.
+        """
         return _checked(_libc.inotify_add_watch(self._fd, os.fsencode(directory), CHANGES))
 
     def remove(self, watch: int) -> None:

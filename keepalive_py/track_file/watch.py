@@ -1,6 +1,11 @@
 """Watch all track_files of a configuration on an asyncio loop.
 
-All that touches a file is a job of `disk`. While that does not answer, the last value counts.
+inotify watches every directory on the way to a file, so that a replaced file or symbolic link is noticed too.
+After each event the path is resolved again, and the file is read (`_look`). A file for which there are no
+events is polled.
+
+Everything that touches the disk runs as a job of `disk`. While the disk does not answer, the file keeps its
+last value.
 """
 
 from __future__ import annotations
@@ -59,8 +64,9 @@ class WatchedFile:
         self.creation = Creation.DONE
         self.value: int | None = None
         self.entries: frozenset[DirectoryEntry] = frozenset()
-        # A file that is a mount point needs a watch of its own: its directory gets no events for it.
-        self.mounted: frozenset[DirectoryEntry] | None = None  # None until the first reading
+        # If the file is a mount point, its directory gets no events for it. This set then has an entry for
+        # the file itself, so that it gets a watch of its own. It is None until the first reading.
+        self.mounted: frozenset[DirectoryEntry] | None = None
         self.job: disk.Job[Reading] | None = None  # a reading that the disk has delayed
         self.is_outdated = False  # something has changed since that job began
 
@@ -71,7 +77,7 @@ class Creation(enum.Enum):
     DONE = enum.auto()
     CREATE = enum.auto()
     OVERWRITE = enum.auto()
-    RETRY = enum.auto()  # its failure is logged already
+    RETRY = enum.auto()  # like CREATE, but it has failed before and is not logged again
 
 
 @dataclass(slots=True)
@@ -113,8 +119,9 @@ class Watch:
     def apply(self, files: Mapping[str, TrackFile], *, overwrites: bool = True) -> None:
         """Watch these files and no others. Create new ones if their configuration says so, and read them.
 
-        The content of a file that was tracked before, by whatever name, is live state and stays. Without
-        `overwrites` that of all files does."""
+        `init_file ... overwrite` is applied only to a path that was not tracked before, under any name: the
+        content of a tracked file is live state. If `overwrites` is false, no existing file is overwritten.
+        """
         tracked = {watched.file.path for watched in self._files.values()}
         for name in [name for name in self._files if name not in files]:
             del self._files[name]
@@ -134,7 +141,7 @@ class Watch:
         self._unwatch_directories()
 
     def value(self, name: str) -> int | None:
-        """Return the number in a file, or None if it is not watched."""
+        """Return the number in a file, or None if the file is not watched or has not been read yet."""
         known = self._files.get(name)
         return None if known is None else known.value
 
@@ -184,7 +191,8 @@ class Watch:
         watched.job = None
         reading = job.result()
         self._use(name, watched, creation, reading)
-        if watched.is_outdated or reading.watches:  # events of a new watch may have come before we knew it
+        # The job has added its watches in a thread. Their events were ignored until now, so read again.
+        if watched.is_outdated or reading.watches:
             watched.is_outdated = False
             self._update(name, watched)
 
@@ -230,6 +238,7 @@ class Watch:
         """Remove the watches of directories that no file needs."""
         needed = {directory for watched in self._files.values() for directory, _ in watched.entries}
         unused = [directory for directory in self._directories if directory not in needed]
+        # Two paths to the same directory share one watch, which has to stay if either is needed.
         kept = {watch for directory, watch in self._directories.items() if directory in needed}
         for directory in unused:
             watch = self._directories.pop(directory)
@@ -257,7 +266,7 @@ class Watch:
             self._unwatch_directories()
 
     def _affected(self, event: InotifyEvent) -> dict[str, WatchedFile]:
-        if event.mask & OVERFLOW:
+        if event.mask & OVERFLOW:  # events were lost, so any file may have changed
             return dict(self._files)
         directories = {path for path, watch in self._directories.items() if watch == event.watch}
         gone = bool(event.mask & GONE)
@@ -311,7 +320,10 @@ def _look(
     watcher: Inotify | OSError,
     watched_directories: Collection[str],
 ) -> Reading:
-    """Do all that touches the disk. The watches come before the reading, so that no change is missed."""
+    """Create the file if needed, watch its directories, and read it. This runs in a thread of `disk`.
+
+    The watches are added before the file is read, so that no change is missed.
+    """
     reading = Reading(frozenset())
     if creation is not Creation.DONE:
         reading.not_created = _create(file, overwrite=creation is Creation.OVERWRITE)
@@ -323,6 +335,7 @@ def _look(
             reading.without_events = f"{file.path} is on {kind}, which reports no changes"
     else:
         reading.mounted = mounted
+    # The path may change before its watches exist, so resolve it until two results agree.
     for _ in range(MAX_LOOKUPS):
         entries = path_entries(file.path) | reading.mounted
         if entries == reading.entries:
@@ -368,7 +381,11 @@ def _create(file: TrackFile, *, overwrite: bool) -> str:
 
 
 def _why_unread(file: TrackFile, error: OSError) -> str:
-    """Return "" for a file that may be absent: without `init_file`, many exist only during maintenance."""
+    """Return why a file cannot be read, or "" if it is missing and that is normal.
+
+    It is normal for a file without `init_file` in an existing directory: many such files exist only during
+    maintenance.
+    """
     may_be_absent = file.init_value is None and os.path.isdir(os.path.dirname(file.path) or ".")
     return "" if may_be_absent and error.errno == errno.ENOENT else f"cannot be read: {error.strerror}"
 
@@ -406,5 +423,5 @@ def _file_system(path: str, mounts: str) -> tuple[str, bool]:
     number = f"{os.major(device)}:{os.minor(device)}"
     # The third word is the device, the fifth the mount point, and the type follows the separator "-".
     kind = next((words[words.index("-") + 1] for words in lines if words[2] == number), "")
-    point = os.path.realpath(path).replace(" ", "\\040")
+    point = os.path.realpath(path).replace(" ", "\\040")  # as mountinfo escapes a space
     return kind, any(words[4] == point for words in lines)
