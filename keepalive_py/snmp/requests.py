@@ -1,7 +1,10 @@
-"""The answers to the master's requests: GET, GETNEXT, GETBULK, and the four steps of SET.
+"""Answer the requests of the AgentX master agent (snmpd): GET, GETNEXT, GETBULK and SET (RFC 2741).
 
-All requests share one time slice, which is checked after each row that is read. So neither a large request
-nor many small ones keep the checks waiting for longer than that slice.
+A SET has up to four steps: TEST_SET validates the changes, COMMIT_SET applies them, UNDO_SET reverts them if
+the request has failed, and CLEANUP_SET ends it.
+
+All requests share one `TimeSlice`, which is checked after each row that is read. So neither a large request
+nor many small ones keep the health checks waiting for longer than that slice.
 """
 
 from __future__ import annotations
@@ -23,8 +26,11 @@ MAX_BULK: Final = 1000  # variables in one answer
 
 
 class Subtree:
-    """The objects below `root`. The result of `read`, which raises KeepaliveError, serves for `max_age`
-    seconds."""
+    """The objects below the OID `root`.
+
+    `read` returns their columns, or raises KeepaliveError. Its result is cached for `max_age` seconds, or
+    until `expire` is called.
+    """
 
     def __init__(self, root: Oid, read: Callable[[], Awaitable[Iterable[Column]]], max_age: float) -> None:
         self.root = root
@@ -38,7 +44,9 @@ class Subtree:
 
     async def tree(self) -> Tree:
         if time.monotonic() >= self._expires_at:
-            self._expires_at = math.inf  # so that `expire` during the reading is noticed
+            # An `expire` during the await resets this to 0, which `min` below keeps. Otherwise the outdated
+            # result would be cached.
+            self._expires_at = math.inf
             try:
                 self._tree = Tree(await self._read())
             except BaseException:
@@ -71,6 +79,7 @@ class Requests:
         except KeepaliveError as error:
             log.event(f"SNMP: a request fails: {error}")
             if header.pdu == Pdu.COMMIT_SET:
+                # The last number is the position of the variable that has failed, counted from 1.
                 return agentx.response(header, (), Error.COMMIT_FAILED, len(self._undos) + 1)
             failure = Error.UNDO_FAILED if header.pdu == Pdu.UNDO_SET else Error.GENERAL
             return agentx.response(header, (), failure, 1)
@@ -95,6 +104,7 @@ class Requests:
                         return agentx.response(header, (), error, index)
             case Pdu.COMMIT_SET:
                 for setter, row, new, old in self._changes:
+                    # `write` may return its own undo function. By default, undoing writes the old value.
                     self._undos.append(await setter.write(row, new) or partial(setter.write, row, old))
             case Pdu.UNDO_SET:
                 while self._undos:
@@ -114,6 +124,7 @@ class Requests:
         """Return the first variable in a range, as GETNEXT does."""
         for subtree in self.subtrees:
             root = subtree.root
+            # The subtree is relevant if the range begins before it or within it, and does not end before it.
             is_in_range = search.start[: len(root)] <= root and (not search.end or root < search.end)
             if not is_in_range:
                 continue
@@ -125,6 +136,11 @@ class Requests:
         return Variable(search.start, Type.END_OF_VIEW)
 
     async def _bulk(self, ranges: list[Range], non_repeaters: int, repetitions: int) -> list[Variable]:
+        """Answer GETBULK: one variable for each of the first `non_repeaters` ranges, and several for the
+        rest.
+
+        Each repetition continues behind the variables of the one before.
+        """
         variables = [await self._first(search) for search in ranges[:non_repeaters]]
         ranges = ranges[non_repeaters:]
         for _ in range(repetitions):
@@ -138,6 +154,7 @@ class Requests:
         return variables
 
     async def _test(self, wanted: Variable) -> Error:
+        """Validate one variable of a SET, and record the change for COMMIT_SET. Error.NONE is false."""
         column, row = (await self._tree_of(wanted.oid)).find(wanted.oid)
         if column is None or column.setter is None:
             return Error.NOT_WRITABLE

@@ -26,11 +26,14 @@ REGISTER_INTERVAL: Final = 5.0  # s after a refusal
 CLOSE_TIMEOUT: Final = 1.0  # s for the last traps
 MAX_WAITING_TRAPS: Final = 1000  # while the session opens
 MAX_UNSENT: Final = 4 << 20  # bytes; beyond it traps are dropped
-TRAP_OID: Final = (1, 3, 6, 1, 6, 3, 1, 1, 4, 1, 0)
+TRAP_OID: Final = (1, 3, 6, 1, 6, 3, 1, 1, 4, 1, 0)  # snmpTrapOID.0, the variable that identifies a trap
 
 
 def parse_socket(text: str) -> str | tuple[str, int]:
-    """Return the path, or the host and port, of an address as snmpd writes it. Raises ValueError."""
+    """Return the path, or the host and port, of an address as snmpd writes it. Raises ValueError.
+
+    The forms are /PATH, unix:PATH, tcp:HOST:PORT, tcp:HOST and tcp:PORT, and the last three with tcp6.
+    """
     scheme, _, rest = ("unix", "", text) if text.startswith("/") else text.partition(":")
     if scheme.lower() == "unix" and rest:
         return rest
@@ -45,7 +48,11 @@ def parse_socket(text: str) -> str | tuple[str, int]:
 
 
 class Subagent:
-    """An AgentX subagent, which serves from its creation until `close`. Traps without a master are lost."""
+    """An AgentX subagent, which serves from its creation until `close`.
+
+    Its `Condition` runs `_serve`, and runs it again with a back-off when the session fails. Traps wait while
+    a session is being opened, but are dropped if there is no master agent.
+    """
 
     def __init__(self, socket: str, subtrees: Sequence[Subtree]) -> None:
         self.socket = socket
@@ -54,10 +61,10 @@ class Subagent:
         self._writer: asyncio.StreamWriter | None = None  # of an open session
         self._session = 0
         self._packets = itertools.count(1)
-        self._registering: dict[int, Oid] = {}  # by packet
-        self._refused: dict[Oid, int] = {}
-        self._waiting: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)
-        self._ended = asyncio.Event()  # the session, by `close`
+        self._registering: dict[int, Oid] = {}  # the unanswered registrations, by packet ID
+        self._refused: dict[Oid, int] = {}  # the error of each subtree that the master has refused
+        self._waiting: deque[bytes] = deque(maxlen=MAX_WAITING_TRAPS)  # traps, until the session is open
+        self._ended = asyncio.Event()  # the master has ended the session after `close`
         self._condition = Condition()
         remedy = "start snmpd with `master agentx`, or correct `snmp_socket`"
         self._condition.start(
@@ -85,7 +92,11 @@ class Subagent:
             self._condition.report(problem, f"SNMP: {what}", lasts=log.REPEAT_INTERVAL)
 
     async def close(self) -> None:
-        """The master sends the last traps only while the session exists, so wait until it ends that."""
+        """End the session.
+
+        The master forwards our last traps only while the session exists. So only our sending side is closed,
+        and then we wait for the master to close the connection.
+        """
         writer = self._writer
         if writer is not None:
             with contextlib.suppress(OSError):
@@ -96,12 +107,12 @@ class Subagent:
 
     async def _serve(self) -> None:
         """Serve one session. Raises KeepaliveError."""
-        if self._condition.problems:
+        if self._condition.problems:  # the last attempt has failed, so drop the traps since then
             self._waiting.clear()
         try:
             await self._connect_and_serve()
         except (OSError, EOFError, ValueError, WireError) as error:
-            if self._session and self._writer is None:  # see `close`
+            if self._session and self._writer is None:  # `close` has cleared the writer: this end is expected
                 self._ended.set()
                 return
             text = "the connection was closed" if isinstance(error, EOFError) else str(error)
@@ -144,7 +155,7 @@ class Subagent:
         self._writer = writer
         self._session = header.session
         self._condition.clear()
-        self.master_started_at = time.monotonic() - uptime / 100
+        self.master_started_at = time.monotonic() - uptime / 100  # sysUpTime is in hundredths of a second
         log.info(f"SNMP: connected to the master agent at {self.socket}")
         for subtree in self.requests.subtrees:
             self._register(subtree.root, writer)
@@ -154,14 +165,18 @@ class Subagent:
     async def _answer(self, header: Header, data: bytes) -> bytes:
         with log.guard("SNMP"):
             return await self.requests.answer(header, data)
+        # Reached only if `guard` has caught an exception.
         return agentx.response(header, (), Error.GENERAL, 1)
 
     def _register(self, root: Oid, writer: asyncio.StreamWriter) -> None:
-        if writer is self._writer:
+        if writer is self._writer:  # a delayed retry may belong to a session that has ended
             self._registering[self._send(Pdu.REGISTER, agentx.register_payload(root))] = root
 
     def _on_response(self, header: Header, data: bytes) -> None:
-        """Ask again after a refusal: the daemon that this one replaces may still have the objects."""
+        """Handle the response to a registration.
+
+        A refusal is retried, because the daemon that this one replaces may still have the subtree registered.
+        """
         root = self._registering.pop(header.packet, None)
         if root is None or self._writer is None:
             return

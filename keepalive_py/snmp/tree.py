@@ -22,8 +22,11 @@ Undo = Callable[[], Awaitable[object]]
 
 
 class Setter(NamedTuple):
-    """Changes an integer. `allowed` returns the values that a row takes. `write` raises KeepaliveError. It
-    returns how to undo the change, unless writing the former number does that."""
+    """The write access to a column of integers.
+
+    `allowed` returns the valid values for a row. `write` sets a value, or raises KeepaliveError. It returns a
+    function that undoes the change, or None if writing the former value is enough for that.
+    """
 
     allowed: Callable[[Any], Container[int]]
     write: Callable[[Any, int], Awaitable[Undo | None]]
@@ -53,7 +56,7 @@ def variable(oid: Oid, kind: Type, content: Content) -> Variable | None:
 def table(
     entry: Oid, rows: Mapping[Oid, R], columns: Columns[R], setters: Mapping[int, Setter] | None = None
 ) -> list[Column]:
-    """`rows` are by index. Scalars are a table with the index (0,)."""
+    """Return the columns of a table. `rows` are by index. Scalars are a table with the one index (0,)."""
     indexes = sorted(rows)
     return [
         Column((*entry, number), kind, read, rows, indexes, (setters or {}).get(number))
@@ -92,9 +95,13 @@ class Tree:
         return result or Variable(oid, Type.NO_SUCH_INSTANCE)
 
     def search(self, search: Range) -> Iterator[Variable | None]:
-        """Yield the first object in a range, if there is one. Before it, yield None for each row without a
-        value: there can be a million, and the caller must be able to pause."""
+        """Yield the first object in a range, if there is one.
+
+        Before that, yield None for each row that has no value. There can be a million such rows, and the
+        caller must be able to let other tasks run between them.
+        """
         start, includes_start, end = search
+        # Begin with the last column whose OID is not above `start`, since `start` may lie within it.
         for position in range(max(bisect_right(self._oids, start) - 1, 0), len(self._oids)):
             prefix, kind, read, rows, indexes, _ = self._columns[position]
             first = 0
