@@ -1,6 +1,7 @@
 """keepalived's two D-Bus interfaces: one for VRRP as a whole, and one for each instance.
 
-dbus-fast reads the signatures from the annotations.
+dbus-fast reads the D-Bus signatures from the annotations. Calling a method with `dbus_signal` emits that
+signal, with the method's result as its argument.
 """
 
 from collections.abc import Callable, Mapping
@@ -52,6 +53,8 @@ class Vrrp(ServiceInterface):
 
 
 class Instance(ServiceInterface):
+    """The interface of one VRRP instance. `instance` is its name, and `change` publishes a new state."""
+
     def __init__(self, instance: str, send_gratuitous: Callable[[str], None]) -> None:
         super().__init__("org.keepalived.Vrrp1.Instance")
         self.instance = instance

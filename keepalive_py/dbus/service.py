@@ -28,7 +28,10 @@ def instance_path(interface: str, router_id: int, ip_version: int) -> str:
 
 
 class BusService:
-    """Serves from its creation until `close`."""
+    """The daemon's service on the system bus, which runs from its creation until `close`.
+
+    Its `Condition` runs `_serve`, and runs it again with a back-off when the connection fails.
+    """
 
     def __init__(
         self, name: str, actions: Mapping[str, Callable[[], None]], send_gratuitous: Callable[[str], None]
@@ -38,13 +41,16 @@ class BusService:
         self._send_gratuitous = send_gratuitous
         self._by_path: dict[str, Instance] = {}
         self._by_name: dict[str, Instance] = {}
-        self._bus: MessageBus | None = None  # that has the objects
+        self._bus: MessageBus | None = None  # the connection on which the objects are exported
         self._condition = Condition()
         remedy = "start the bus with a policy that allows the name, or set another `dbus_service_name`"
         self._condition.start(self._serve, Problem("dbus_unavailable", "not on the bus", name, "", remedy))
 
     def use_instances(self, instances: Iterable[tuple[str, str, int, int]]) -> None:
-        """Each is a name and the arguments of `instance_path`. Of those with one path, the first gets it."""
+        """Export exactly these instances. Each is a name, followed by the arguments of `instance_path`.
+
+        If several instances have the same path, only the first is exported.
+        """
         names: dict[str, str] = {}
         for name, interface, router_id, ip_version in instances:
             names.setdefault(instance_path(interface, router_id, ip_version), name)
@@ -66,7 +72,8 @@ class BusService:
 
     async def close(self) -> None:
         if self._bus is not None:
-            with contextlib.suppress(Exception):  # the answer shows that the bus has all signals
+            # Wait for the answer to `release_name`: it shows that the bus has received all earlier signals.
+            with contextlib.suppress(Exception):
                 self.vrrp.stopped()
                 await asyncio.wait_for(self._bus.release_name(self.name), CLOSE_TIMEOUT)
         await self._condition.end()
@@ -81,12 +88,15 @@ class BusService:
         raise KeepaliveError(text)
 
     async def _connect_and_serve(self) -> None:
-        await disk.run(SYSTEM_SOCKET, lambda: disk.touch(SYSTEM_SOCKET))  # the library connects in the loop
+        # The library connects in the event loop, which a stalled disk would block. So look up the socket's
+        # path in a thread first.
+        await disk.run(SYSTEM_SOCKET, lambda: disk.touch(SYSTEM_SOCKET))
         bus = MessageBus(bus_type=BusType.SYSTEM)
         try:
             async with asyncio.timeout(TIMEOUT):
                 await bus.connect()
-                self._bus = bus  # the objects come before the name, for clients that wait for it
+                # Export the objects before requesting the name: clients that wait for it use them at once.
+                self._bus = bus
                 for path, interface in ((f"{ROOT}/Vrrp", self.vrrp), *self._by_path.items()):
                     bus.export(path, interface)
                 reply = await bus.request_name(self.name, NameFlag.DO_NOT_QUEUE)
