@@ -1,7 +1,12 @@
-"""Read the kernel's tables of connections.
+"""Read the kernel's tables of connections: conntrack, and the table of IPVS in /proc/net.
+
+`read` yields the sessions of all services, and chooses the cheapest table that has them. The other functions
+read one table, a sample of it, or its settings. A *copy* is a conntrack entry that session replication has
+created for another node's connection. Copies are left out unless a function says otherwise.
 
 100,000 entries take about a second, so call these functions from a thread where the event loop must not wait.
-They read the tables of the thread's network namespace. When the process ends, they raise KernelError.
+They read the tables of the thread's network namespace. If the process shuts down during a read, they raise
+KernelError.
 """
 
 from __future__ import annotations
@@ -30,7 +35,7 @@ from keepalive_py.sessions.port_usage import AVAILABLE_PORTS
 from keepalive_py.sessions.proc import Services, parse, parse_services, parse_with_origin
 from keepalive_py.system.interruption import PROCESS_END
 
-# Below `namespaces.thread_net`.
+# These three files are relative to `namespaces.thread_net()`, the /proc/net of the calling thread.
 CONNECTIONS = Path("ip_vs_conn")
 SERVICES = Path("ip_vs")
 ORIGINS = Path("ip_vs_conn_sync")  # the connections again, each with LOCAL or SYNC before its last word
@@ -44,17 +49,24 @@ QUICK_WALK_BUCKETS = 1 << 19
 NO_FAMILY = 255  # an address family that no entry has
 BE_LIBERAL = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_be_liberal")
 ESTABLISHED_TIMEOUT = Path("/proc/sys/net/netfilter/nf_conntrack_tcp_timeout_established")
-CLIENT_FIELDS: Final = 5  # the first of a Session: protocol, and address and port of client and service
+# The first five fields of a Session identify the connection: the protocol, and the address and port of both
+# the client and the service.
+CLIENT_FIELDS: Final = 5
 TRACKED = Path("/proc/sys/net/ipv4/vs/conntrack")
 PORT_RANGE = tuple(TRACKED.with_name(f"fullnat_lport_{end}") for end in ("min", "max"))
 CLOCK_INTERVAL = 32  # lines between two looks at the clock
 
-Shorten = Callable[[Iterable[str]], Iterable[str]]  # passes on the lines of IPVS's table that are to be read
+# A filter for the lines of IPVS's table, with which a caller limits how much of the table is read. `iter`
+# passes all lines, and `TimeLimit.shorten` stops after some time.
+Shorten = Callable[[Iterable[str]], Iterable[str]]
 
 
 class TimeLimit:
-    """Ends a reading of IPVS's table after so many seconds of processor time. The cost of that table grows
-    with the square of its length: 60,000 connections take seconds, and a million many minutes."""
+    """Ends a read of IPVS's table after `seconds` of processor time, and then sets `is_exceeded`.
+
+    The cost of reading that table grows with the square of its length: 60,000 connections take seconds, and a
+    million many minutes.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
@@ -99,11 +111,15 @@ def services() -> Services:
 def read(shorten: Shorten = iter) -> Iterator[Session]:
     """Yield every session of IPVS. Raises FeatureMissing.
 
-    NAT and FULLNAT sessions come from conntrack, which has all four ends and returns 100,000 of them in half
-    a second. The kernel searches IPVS's own table from the start for every 4 KiB that are read. So that table
-    is only read for sessions that conntrack does not have: with other forwarding methods, or all of them if
-    IPVS connections are not tracked or IPVS has local addresses itself. NAT connections from before tracking
-    was enabled are missing.
+    NAT and FULLNAT sessions come from conntrack, which has the client, virtual, local and server address, and
+    returns 100,000 sessions in half a second. IPVS's own table is slow, because the kernel searches it from
+    the start for every 4 KiB that are read. So that table is read only in these cases:
+
+    - For all sessions, if IPVS does not pass its connections to conntrack, or if the kernel has the FULLNAT
+      patches (its table then has the column LocalIP).
+    - For the sessions that conntrack lacks, if a real server has another forwarding method than NAT.
+
+    NAT connections from before tracking was enabled are missing.
     """
     balanced = services()
     if not balanced.in_ipvs:
@@ -118,14 +134,19 @@ def read(shorten: Shorten = iter) -> Iterator[Session]:
 
 
 def read_with_local_addresses() -> Iterator[Session]:
-    """Yield at least the sessions that have a local address. IPVS's own table shows those only in a kernel
-    with FULLNAT. Raises FeatureMissing."""
+    """Yield at least the sessions that have a local address. Raises FeatureMissing.
+
+    IPVS's own table shows local addresses only in a kernel with FULLNAT. In any other kernel, all lines of
+    that slow table are skipped.
+    """
     return read(iter if has_kernel_fullnat() else lambda lines: ())
 
 
 def read_ipvs(shorten: Shorten, *, synced_too: bool) -> Iterator[Session]:
-    """Yield the sessions in those lines of IPVS's table that `shorten` leaves, with or without the ones that
-    `synced` yields. Raises OSError."""
+    """Yield the sessions in the lines of IPVS's table that `shorten` passes. Raises OSError.
+
+    With `synced_too`, that includes the sessions that `lvs_sync_daemon` has received from another node.
+    """
     with contextlib.closing(_lines_of(CONNECTIONS if synced_too else ORIGINS)) as all_lines:
         lines = shorten(all_lines)
         yield from parse(lines) if synced_too else parse_with_origin(lines, "LOCAL")
@@ -154,6 +175,7 @@ def _tracked(services: Services, ipvs_lines: Iterable[str]) -> Iterator[Session]
     owners = services.owners()
     for family in Family:
         for session in filter(owners.find, tracked(family)):
+            # Callers pass `()` if IPVS's table is not to be read. Then there are no duplicates to filter out.
             if ipvs_lines:
                 seen.add(session[:CLIENT_FIELDS])
             yield session
@@ -179,8 +201,11 @@ def established_time() -> int:
 
 
 def copy_time() -> int:
-    """Return the lifetime (s) of copies of other nodes' connections, or 0 without session replication. An
-    established connection that is used here has more, unless it awaits an acknowledgement."""
+    """Return the lifetime (s) of copies of other nodes' connections, or 0 without session replication.
+
+    The lifetime is at most half the timeout of an established connection. So an entry with more time left is
+    in use on this node. An entry in use can have less time left while it awaits an acknowledgement.
+    """
     try:
         if BE_LIBERAL.read_text().strip() == "0":  # replication enables it
             return 0
@@ -202,11 +227,15 @@ def sample(size: int) -> tuple[list[Session], float]:
 
 
 def sample_entries(size: int, *, must_sweep: bool = False) -> tuple[list[bytes], float]:
-    """Return the attributes of up to `size` entries, and for how many entries each stands.
+    """Return the attributes of up to `size` entries, and how many entries of the table each one represents.
 
-    The kernel lists entries in the order of their hash, so the first ones are a fair sample. But it counts
-    an expired entry until a dump or its garbage collector meets it, which can take a minute. A sweep frees
-    those first. It is done in a small table, and with `must_sweep` also where it is expensive."""
+    The kernel lists entries in the order of their hash, so the first ones are a fair sample. The scale comes
+    from the kernel's count of entries. That count includes an expired entry until a dump or the garbage
+    collector meets the entry, which can take a minute. So `_sweep` frees the expired entries first:
+
+    - in a small table always;
+    - in a table of up to MAX_SWEPT_ENTRIES only with `must_sweep`, because it is expensive there.
+    """
     with contextlib.closing(entries()) as views:
         raw_entries = [bytes(view) for view in itertools.islice(views, size)]
         if next(views, None) is None:
@@ -216,14 +245,17 @@ def sample_entries(size: int, *, must_sweep: bool = False) -> tuple[list[bytes],
         _sweep(NO_FAMILY)
     elif must_sweep and count <= MAX_SWEPT_ENTRIES:
         _sweep(None)
+    # The dump had more than `size` entries, even if the count is lower by now.
     return raw_entries, max(size + 1, conntrack_entries()[0]) / size
 
 
 def _sweep(family: int | None) -> None:
-    """Free the expired entries of all families, by a dump of this one (None: of all) that is discarded.
+    """Free expired entries by requesting a dump of `family` (None: all families) and discarding it.
 
-    A dump that matches no entry takes a tenth of the time. But a processor passes no packet while it fills a
-    datagram, and that dump walks the whole table for its only one. So it suits only a small table."""
+    Any dump frees the expired entries of all families. A dump of NO_FAMILY matches no entry, and takes a
+    tenth of the time. But a processor forwards no packet while it fills a datagram of a dump, and this dump
+    walks the whole table for a single datagram. So NO_FAMILY suits only a small table.
+    """
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         channel.send(conntrack.dump_request(family, channel.reserve(1)))
         channel.drain()
@@ -253,12 +285,15 @@ def session_of(flow: conntrack.Flow, view: memoryview) -> Session:
 
 @lru_cache(maxsize=4096)
 def _shared(address: bytes) -> bytes:
-    """Return one object for each address: most are in many sessions."""
+    """Intern an address: return the cached equal object. Most addresses occur in many sessions."""
     return address
 
 
 def is_copy(view: memoryview, session: Session, longest_copy: int) -> bool:
-    """Return whether an entry is another node's TCP connection, of which no packet has come here."""
+    """Return whether an entry is another node's TCP connection, of which no packet has come here.
+
+    `longest_copy` is the result of `copy_time`. With 0, no entry counts as a copy.
+    """
     is_short_lived = session.state == "ESTABLISHED" and 0 < session.timeout <= longest_copy
     return is_short_lived and not conntrack.has_seen_packets(view)
 
@@ -266,7 +301,9 @@ def is_copy(view: memoryview, session: Session, longest_copy: int) -> bool:
 def entries(
     family: int | None = None, *, only_translated: bool = False, only_unanswered: bool = False
 ) -> Generator[memoryview, None, None]:
-    """Yield the attributes of each tracked connection, of one family or all. A view is valid until the next.
+    """Yield the attributes of each tracked connection, of one family or all.
+
+    A view is valid only until the next one is yielded, so copy it to keep it.
 
     The codec is our own because pyroute2 takes 50 s for 20,000 sessions, and this 0.25 s.
     """
@@ -289,7 +326,10 @@ def entries(
 
 
 def _raise_if_refused(number: int) -> None:
-    """Ignore EINVAL: a kernel without ctnetlink has no source NAT either."""
+    """Raise KernelError for the errno of a dump.
+
+    EINVAL and EOPNOTSUPP count as an empty table: a kernel without ctnetlink has no source NAT either.
+    """
     if number not in (0, errno.EINVAL, errno.EOPNOTSUPP):
         hint = "needs CAP_NET_ADMIN" if number in (errno.EPERM, errno.EACCES) else ""
         raise KernelError("reading the conntrack table", number, hint)

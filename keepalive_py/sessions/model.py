@@ -145,7 +145,8 @@ SORTS: dict[str, Callable[[Session], object]] = {
     "timeout": _getter("timeout"),
 }
 
-# For each kind of count: a cheap key for all sessions, and the text for one of them.
+# For each way to count sessions: a function that returns the key by which they are grouped, and a function
+# that formats a session as the label of its group. Formatting is slow, so `count` does it once a group.
 COUNTS: dict[str, tuple[Callable[[Session], object], Callable[[Session], str]]] = {
     "service": (SORTS["service"], _service),
     "server": (SORTS["server"], lambda session: show_end(session.server, session.server_port)),

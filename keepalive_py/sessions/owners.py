@@ -1,7 +1,9 @@
-"""Which service a connection belongs to. Pure.
+"""Find the service that a connection belongs to. Pure.
 
-A connection shows its virtual address and port, but not the firewall mark of its packets. So a service by
-mark is known only by its real servers, and a connection can belong to several such services.
+A connection shows its virtual address and port, but not the firewall mark of its packets. So the connections
+of a *service by mark* (a virtual server with `fwmark`) can be recognised only by their real server, and a
+connection can match several such services. A *service by address* is matched by its protocol, virtual address
+and port.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ def path_of(connection: Connection) -> Path:
 
 
 def is_translated(connection: Connection) -> bool:
-    """Return whether the destination was changed. That of a health check is not: it goes to the server."""
+    """Return whether NAT has changed the destination. False for a health check, which goes to the server."""
     return connection.server != connection.virtual or connection.server_port != connection.virtual_port
 
 
@@ -54,10 +56,13 @@ def persistent_in(table: Table) -> set[ServiceKey]:
 
 
 class Owners:
-    """Finds the services of connections. `servers` has the real servers of each service.
+    """An index that finds the services of connections.
 
-    A `persistent` service by mark keeps the port of its clients, whatever port its servers have. Without
-    `knows_ports`, a server of a service by mark stands for all ports of its address."""
+    - `servers` has the real servers of each service.
+    - `persistent` are the services with persistence. A persistent service by mark keeps the destination port
+      that the client has used, whatever port its servers have.
+    - If `knows_ports` is false, a server of a service by mark matches all ports of its address.
+    """
 
     def __init__(
         self,
@@ -88,18 +93,23 @@ class Owners:
         return cls(servers, persistent_in(table))
 
     def find(self, connection: Connection) -> tuple[ServiceKey, ...]:
-        """Return the service of a connection. Only services by mark can be several; the likeliest is first.
+        """Return the service of a connection, or several services by mark with the likeliest first.
 
-        A service by address has all connections to it, because their server may be new or have left."""
+        A service by address gets every connection to its address and port, whatever the real server, because
+        that server may be new or may have left. If both a service for the exact port and one for all ports
+        match, only the first is returned.
+        """
         if addressed := self.by_address(connection):
             return addressed[:1]
         return tuple(dict.fromkeys(key for key, _ in self._members_by_mark(connection)))
 
     def members(self, connection: Connection) -> list[Member]:
-        """Return the present servers that a connection can be using, each with its service.
+        """Return the configured real servers that a connection can be using, each with its service.
 
-        Unlike in `find`, that can be one of a mark although a service by address matches: the kernel prefers
-        the mark, and a drain or removal of the server must not miss the connection."""
+        If the matching service by address does not have the connection's server, the services by mark are
+        searched, unlike in `find`. The kernel prefers a service by mark, so the connection may belong to one,
+        and a drain or removal of the server must not miss the connection.
+        """
         for key in self.by_address(connection):
             address = ip_address(connection.server)
             for port in _ports_of_server(connection):
@@ -116,6 +126,7 @@ class Owners:
         return (exact,) if whole is None else (exact, whole)
 
     def _members_by_mark(self, connection: Connection) -> list[Member]:
+        """Return the servers of services by mark that match the real server of a connection."""
         if not self._marked or not is_translated(connection):
             return []
         family = Family.INET if len(connection.virtual) == 4 else Family.INET6
@@ -128,6 +139,7 @@ class Owners:
                 _, server = member
                 if server.port == port:
                     members.append(member)
+        # No server has this port, but a persistent service may have kept the client's destination port.
         if not members and connection.server_port == connection.virtual_port:
             for member in at_address:
                 service, _ = member

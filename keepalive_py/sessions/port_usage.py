@@ -1,8 +1,8 @@
-"""How many of their ports local addresses use. Pure.
+"""Compute how many of their source ports the local addresses of FULLNAT use. Pure.
 
 A local address has AVAILABLE_PORTS ports for each real server (address, port and protocol): source NAT takes
-a port from 1024 up if the port of the client is in use. So the busiest real server of an address counts, not
-the sum of its sessions.
+a port from 1024 up if the port of the client is in use. So an address runs out of ports when its sessions to
+one real server reach that number. The sum of its sessions to all servers does not matter.
 """
 
 from __future__ import annotations
@@ -19,7 +19,8 @@ from keepalive_py.sessions.proc import Services
 
 FIRST_PORT: Final = 1024
 AVAILABLE_PORTS: Final = 65536 - FIRST_PORT
-# A server with Linux that closes first remembers the port for 60 s, and may turn another client's SYN away.
+# How long the conntrack entry of a closed connection blocks its source port. A Linux server that closes first
+# remembers the port for 60 s, and may reject another client's SYN from that port during this time.
 CLOSED_TIME: Final = 62  # s
 USUAL_TIME_WAIT: Final = 120  # s, the default of conntrack
 PORTS_WARNING_RATIO: Final = 0.8  # of the ports for one real server
@@ -43,13 +44,20 @@ class AddressUsage:
 
 
 def closed_time(time_wait: int) -> int:
-    """Return the seconds for which a closed connection keeps its entry, given the host's setting. A setting
-    above the kernel's default was chosen on purpose, and holds. A low one would delay clients."""
+    """Return the seconds for which a closed connection keeps its conntrack entry.
+
+    `time_wait` is the host's TIME_WAIT timeout. A value above the kernel's default was chosen on purpose, so
+    it is used. Any other value is replaced by CLOSED_TIME: with less, a port would be reused while the server
+    still remembers it, which would delay clients.
+    """
     return time_wait if time_wait > USUAL_TIME_WAIT else CLOSED_TIME
 
 
 def may_be_crowded(services: Services, ports: int = AVAILABLE_PORTS) -> bool:
-    """Return whether an address can be near its limit, so that reading all sessions is worth it."""
+    """Return whether a local address can be near its limit, so that reading all sessions is worth it.
+
+    This cheap test is true once any real server has half of the connections that would cause a warning.
+    """
     threshold = PORTS_WARNING_RATIO * ports / 2
     return any(connections >= threshold for connections in services.connections.values())
 

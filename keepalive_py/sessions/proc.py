@@ -70,10 +70,13 @@ def parse_with_origin(lines: Iterable[str], origin: Literal["LOCAL", "SYNC"]) ->
 
 @dataclass(slots=True)
 class Services:
-    """The services in `ip_vs`. Ports may be 0 (any).
+    """The services that the kernel has, in IPVS or in the nftables dataplane. Ports may be 0 (any).
 
-    `only_nat`: every real server has NAT or FULLNAT, so all sessions are tracked connections. `connections`:
-    the number of each real server, over all services.
+    - `servers` has the real servers of each service, and `persistent` the services with persistence.
+    - `only_nat`: every real server has NAT or FULLNAT, so all sessions are tracked connections.
+    - `in_ipvs` is false for the nftables dataplane.
+    - `connections` is the number of connections by packed address and port of a real server, summed over all
+      services.
     """
 
     servers: dict[ServiceKey, set[Endpoint]] = field(default_factory=dict)

@@ -7,7 +7,10 @@
 | `follower` | reads the reports, and keeps the connections of the services |
 | `lines`, `summary` | the records as text and JSON; the durations of each server |
 
-Conntrack's own event of an end comes when the entry goes, a minute after the connection. Its events of TCP's
-states come in time, but have no counters, are missing for connections that are older than the listener, and
-session replication switches them off. So a rule reports the closing packet, and the entry is read then.
+An nftables rule reports the packet that closes a connection, and the conntrack entry is read at that moment.
+Conntrack's own events are not enough:
+
+- The event of an entry's removal comes a minute after the connection has ended.
+- The events of TCP's states come in time, but have no counters. They are missing for connections that are
+  older than the listener, and session replication switches them off.
 """

@@ -23,8 +23,11 @@ K = TypeVar("K")
 V = TypeVar("V")
 
 SECOND: Final = 10**9  # ns
-LOGGED_TIME: Final = 200 * SECOND  # a half-closed entry lasts 120 s, and the kernel may notice 60 s later
-REMOVED_TIME: Final = 5 * SECOND  # in which the packet of a replaced entry is read
+# How long a logged connection is remembered, so that the removal of its entry does not log it again. A
+# half-closed entry lasts 120 s, and the kernel may notice its expiry 60 s later.
+LOGGED_TIME: Final = 200 * SECOND
+# How long a removed entry is kept, because its closing packet may still wait in the queue.
+REMOVED_TIME: Final = 5 * SECOND
 # Only a packet that the rules report leads to these states.
 CLOSED: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 RESET: Final = TCP_STATES.index("CLOSE")
@@ -50,7 +53,8 @@ class Ending(enum.StrEnum):
     DELETED = "deleted"
 
 
-# The others end with their entry, so their duration is mostly its timeout.
+# The endings that a closing packet shows. Any other connection ends when its entry is removed, so its
+# duration is mostly the entry's timeout.
 BY_PACKET: Final = frozenset(
     (Ending.CLIENT_CLOSED, Ending.SERVER_CLOSED, Ending.CLIENT_RESET, Ending.SERVER_RESET)
 )
@@ -73,7 +77,11 @@ class Ended(NamedTuple):
 
 
 class Recent(Generic[K, V]):
-    """A mapping that keeps an item for at least `lifetime`, and for at most twice as long."""
+    """A mapping that keeps an item for at least `lifetime`, and for at most twice as long.
+
+    It has two generations of items. The owner calls `age` regularly, which drops the old generation once in
+    each `lifetime`.
+    """
 
     def __init__(self, lifetime: int) -> None:
         self._lifetime = lifetime
@@ -109,14 +117,20 @@ class Endings:
         self.missed = 0
         self._next_number = 0
         self._logged = Recent[int, bool](LOGGED_TIME)
-        # Closed entries that are gone, by the ends of either side, each with whether it is yet to log.
+        # Closed entries that have left conntrack, under both the client's and the server's ends. Each entry
+        # is paired with a flag that is True while its connection still has to be logged.
         self._removed = Recent[Ends, list[tuple[Usage, bool]]](REMOVED_TIME)
 
     def update(
         self, packets: Sequence[Segment], present: Iterable[Usage], removed: Iterable[Usage], now: int
     ) -> list[Ended]:
-        """Return the connections that have ended, in that order. `present` are the entries of the packets;
-        `removed` must have been read after them."""
+        """Return the connections that have ended, sorted by the time of their end.
+
+        - `packets` are the closing packets since the last call.
+        - `present` are the conntrack entries that were found for these packets.
+        - `removed` are the entries that have left conntrack. The caller must read them after `present`, so
+          that an entry that vanishes in between is in at least one of the two.
+        """
         self._logged.age(now)
         self._removed.age(now)
         self._count_gaps(packets)
@@ -140,7 +154,11 @@ class Endings:
             self._next_number = last + 1
 
     def _note_removed(self, removed: Iterable[Usage], closing: set[Ends]) -> Iterator[Usage]:
-        """Yield the entries that no packet has ended. The others are kept for a packet that is yet unread."""
+        """Yield the removed entries that no packet has closed, which have to be logged now.
+
+        An entry that a packet has closed goes into `_removed` instead, where `_take_entry` finds it when that
+        packet is read. `closing` are the ends of the packets of this update.
+        """
         for usage in removed:
             record = usage.record
             is_logged = bool(self._logged.pop(_key(usage)))
@@ -151,19 +169,27 @@ class Endings:
                 client_ends, _ = both
                 earlier = self._removed.get(client_ends) or ()
                 entries = [*earlier[-MAX_REMOVED:], (usage, not is_logged)]
+                # Both keys share one list, so a flag that `_take_entry` clears is cleared for both
+                # directions.
                 for ends in both:
                     self._removed.put(ends, entries)
             elif _is_translated(record):
                 yield usage
 
     def _take_entry(self, packet: Segment, present: Usage | None) -> Usage | None:
-        """Return the entry of a packet's connection, unless that is logged already. A client that reuses its
-        port can have replaced the entry since."""
+        """Return the entry of a closing packet and note it as logged. Return None if it is logged or unknown.
+
+        `present` is the entry that conntrack has for the packet's ends now. If the client has reused its
+        port, that entry belongs to a later connection. So the removed entries are tried first, and the
+        packet's time selects the right entry.
+        """
         earlier = self._removed.get(packet.ends) or []
         for index, (usage, is_due) in enumerate(earlier):
             if is_due and not _is_outside(packet.time, usage):
                 earlier[index] = (usage, False)
-                self._logged.put(_key(usage), True)  # it may have gone only after it was read
+                # The entry may also be among `present`, if it was removed just after that lookup. Noting it
+                # as logged prevents a second record.
+                self._logged.put(_key(usage), True)
                 return usage
         if present is None or _is_outside(packet.time, present):
             if not earlier:
@@ -181,7 +207,10 @@ def _key(usage: Usage) -> int:
 
 
 def _is_outside(time: int, usage: Usage) -> bool:
-    """Return whether a packet has certainly not come during the life of an entry. Its time is in whole µs."""
+    """Return whether a packet has certainly not come during the life of an entry.
+
+    Times are in ns, and 0 means unknown. A packet's time is cut to whole µs, hence the margin of 1000 ns.
+    """
     return bool(time) and (time + 1000 < usage.start or 0 < usage.stop < time)
 
 
@@ -203,6 +232,8 @@ def _is_translated(record: Record) -> bool:
 
 
 def _closed_by(packet: Segment, usage: Usage) -> Ending:
+    # A record begins with the client's ends, so the prefix tells who has sent a reset. CLOSE_INIT is
+    # conntrack's flag for the side that sent the first FIN.
     if packet.flags & RST:
         return Ending.CLIENT_RESET if usage.record.startswith(packet.ends) else Ending.SERVER_RESET
     return Ending.CLIENT_CLOSED if usage.client_flags & CLOSE_INIT else Ending.SERVER_CLOSED
@@ -215,6 +246,7 @@ def _removed_for(usage: Usage) -> Ending:
         return Ending.REFUSED if is_tcp and usage.record[STATE_BYTE] == RESET else Ending.UNANSWERED
     if is_tcp and not usage.status & ASSURED:
         return Ending.UNFINISHED
+    # `sender` is not 0 if a program has deleted the entry.
     return Ending.DELETED if usage.sender else Ending.TIMEOUT
 
 

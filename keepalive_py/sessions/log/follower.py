@@ -21,8 +21,12 @@ REFRESH_INTERVAL: Final = 1.0  # s between two readings of the services, at leas
 
 
 class Batch(NamedTuple):
-    """What has happened since the last reading. `missed` connections are lost for the log; with
-    `has_overflowed`, an unknown number is. `notes` say what the log cannot show, once each."""
+    """What has happened since the last call of `Follower.read`.
+
+    - `missed` is the number of connections that have ended but could not be logged.
+    - `has_overflowed` means that the kernel has dropped reports, so an unknown number is missing too.
+    - `notes` tell the user what the log cannot show. Each note is returned only once.
+    """
 
     ended: list[Ended]
     missed: int
@@ -32,7 +36,10 @@ class Batch(NamedTuple):
 
 
 class Follower:
-    """Reads what the kernel of a network namespace reports, and keeps the connections of the services."""
+    """Reads the kernel's reports in a network namespace, and selects the connections of our services.
+
+    Call `read` repeatedly, without a pause while `is_behind` is true, and finally `close`.
+    """
 
     def __init__(self, namespace: str | None) -> None:
         """Raises KeepaliveError, OSError."""
@@ -42,7 +49,9 @@ class Follower:
         self._owners = self._services.owners()
         self._refreshed_at = 0.0
         self._is_replicating = False
-        self._undecided: list[Ended] = []  # they may be of a new service
+        # Connections that match no known service. They may belong to a new service, so `read` tests them
+        # again after the next `_refresh`, and drops them only then.
+        self._undecided: list[Ended] = []
         self._overflows = 0
         self._notes: list[str] = []
         self._noted: set[str] = set()
@@ -53,7 +62,7 @@ class Follower:
 
     @property
     def is_behind(self) -> bool:
-        """Whether `read` has more at once."""
+        """Whether reports are still queued, so that `read` should be called again at once."""
         return self._reports.is_behind
 
     def _start(self) -> Reports:
@@ -76,7 +85,7 @@ class Follower:
         return reports
 
     def _switch_on(self, name: str) -> None:
-        """The setting stays afterwards, because another log may be running."""
+        """Enable a sysctl. It is not reset at the end, because another connection log may be running."""
         if sysctls.read(name) == "1":
             return
         try:
@@ -111,7 +120,10 @@ class Follower:
         return has_new
 
     def read(self) -> Batch:
-        """Return what has come. It does not wait. Raises KeepaliveError, OSError."""
+        """Return the connections that have ended since the last call, without waiting.
+
+        Raises KeepaliveError, OSError.
+        """
         packets = self._reports.read_packets()
         present = self._reports.find({packet.ends for packet in packets})
         removed = self._reports.read_removed()

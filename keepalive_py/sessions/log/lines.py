@@ -49,7 +49,7 @@ def as_text(connection: Ended, service_name: str) -> str:
 
 
 def as_json(connection: Ended, service_name: str) -> str:
-    """What the kernel has not kept is null."""
+    """Return a connection as a line of JSON. A start or a counter that the kernel has not kept is null."""
     session = connection.session
     duration = connection.duration
     is_counted = bool(connection.bytes_in or connection.bytes_out)

@@ -1,4 +1,8 @@
-"""What the kernel reports about connections that end. Needs CAP_NET_ADMIN."""
+"""Receive the kernel's reports of connections that end. Needs CAP_NET_ADMIN.
+
+There are two kinds of reports: the closing packets (FIN, RST), which our nftables rules send to an nflog
+group, and conntrack's events of removed entries. `endings` combines them into log records.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +28,20 @@ NEEDS: Final = "Linux 5.13 with nf_tables and nfnetlink_log"
 DESTROY_GROUP: Final = 1 << 2  # NFNLGRP_CONNTRACK_DESTROY as a mask
 QUEUE_BYTES: Final = 32 << 20  # of each kind of report; the kernel uses it only while the reader is behind
 PACKETS_PER_DATAGRAM: Final = 100
-PACKET_DELAY: Final = 2  # hundredths of a second until fewer are sent
+# The kernel sends a datagram with fewer packets after so many hundredths of a second.
+PACKET_DELAY: Final = 2
 MAX_DATAGRAMS: Final = 200  # of packets, in one reading
 MAX_EVENTS: Final = 20_000  # in one reading
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
 
 
 def closing_rules(group: int, *, in_ipvs: bool) -> Objects:
-    """Return a table that reports a server's FIN and any RST of established connections. It changes no
-    packet. IPVS leaves no sign of its translation in an entry, so there it reports others too."""
+    """Return a table that sends a server's FIN and any RST of established connections to an nflog `group`.
+
+    It changes no packet. With the nftables dataplane, the rules match only connections with destination NAT.
+    IPVS leaves no sign of its translation in a conntrack entry, so with `in_ipvs` they also report the
+    connections of other programs. A rule is a string of encoded expressions, so `+` joins its parts.
+    """
     is_ours = b"" if in_ipvs else rule.has_bits(rule.STATUS, rule.STATUS_DNAT)
     report = rule.has_bits(rule.STATUS, rule.STATUS_ASSURED) + is_ours + rule.log_to(group) + rule.ACCEPT
     is_tcp = rule.of_protocol(Protocol.TCP)
@@ -46,7 +55,11 @@ def closing_rules(group: int, *, in_ipvs: bool) -> Objects:
 
 
 class Reports:
-    """The sockets of one reader. Its table belongs to one of them, so it vanishes with the process."""
+    """The netlink sockets of one connection log, and its nftables table.
+
+    The table has the flag TABLE_OWNER, so the kernel removes it when its socket is closed, also after a
+    crash. In each round, call `read_packets`, then `find` for these packets, and then `read_removed`.
+    """
 
     def __init__(self, *, in_ipvs: bool) -> None:
         """Start in the network namespace of the calling thread. Raises KeepaliveError, OSError."""
@@ -129,6 +142,7 @@ class Reports:
                 sequence = self._requests.reserve(len(batch))
                 self._requests.send(conntrack_changes.find(b"".join(batch), SIZES[length], sequence))
                 answers += self._requests.read_batch(2 * MAX_REQUESTS)
+        # The second field of a netlink header is the type. An error means that the entry is gone.
         return list(
             decode_usage(answer for answer in answers if HEADER.unpack_from(answer)[1] != NLMSG_ERROR)
         )

@@ -1,4 +1,4 @@
-"""The durations of the connections of each server, so that a slow one stands out. Pure."""
+"""Summarise the durations of each real server's connections, so that a slow server stands out. Pure."""
 
 from __future__ import annotations
 
@@ -41,7 +41,11 @@ class _Tally:
 
 
 class Summary:
-    """Collects the connections of one period. Only those that a packet has closed give a duration."""
+    """Collects the connections of one period.
+
+    Only a connection that a FIN or RST has closed contributes a duration. The duration of any other
+    connection is mostly the timeout of its conntrack entry.
+    """
 
     def __init__(self) -> None:
         self._tallies: dict[Path, _Tally] = {}

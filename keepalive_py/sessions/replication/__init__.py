@@ -17,7 +17,7 @@ effects of lost messages.
 | record | a connection as packed bytes: protocol, client, virtual address, local address, server, TCP state |
 | ends | a packet's 5-tuple as packed bytes. The *client's ends* and the *server's ends* both find an entry |
 | copy | a conntrack entry that was created for another node's connection, and that no packet has used |
-| stamp | the timestamp at which a connection began. It tells successive uses of the same ports apart |
+| stamp | the time at which a connection began. It tells successive uses of the same ports apart |
 | report | the news that some connections have ended, with the time of their end |
 | size | as an argument: the bytes of an address, 4 or 16 |
 

@@ -1,4 +1,8 @@
-"""Session replication as a part of the daemon: gives the worker its settings and shows its state."""
+"""Run session replication from the daemon: give the worker process its settings, and show its state.
+
+Replication copies this node's connections to other nodes, the *members*, so that the connections survive if
+this node dies. The work is done in a separate process (`worker`).
+"""
 
 from __future__ import annotations
 
@@ -89,7 +93,9 @@ def _methods_of(vs: VirtualServer) -> set[Forwarding]:
 
 def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:
     """Return the worker's settings for the node with the address `own`."""
-    written = config.filled_from or config  # a dns_pool can have its own method
+    # `written` is the configuration before its dynamic pools were filled with servers. It counts too, because
+    # a `dns_pool` can have its own forwarding method.
+    written = config.filled_from or config
     services = _translated_services(written) | _translated_services(config)
     local = _local_addresses(written) | _local_addresses(config)
     return Settings(
@@ -110,8 +116,11 @@ def settings_of(config: Config, block: SessionReplication, own: Address, members
 
 
 def digest_of_pools(config: Config) -> bytes:
-    """Return a digest of the services with `mh`: each node sends a client to the same server if order and
-    weights are the same."""
+    """Return a digest of the services with the scheduler `mh`, which the members compare.
+
+    With `mh`, all nodes send a client to the same real server only if they have the same servers, in the same
+    order and with the same weights.
+    """
     pools = (
         (vs.endpoint, vs.fwmark, vs.group, vs.protocol, *((rs.endpoint, rs.weight) for rs in vs.real_servers))
         for vs in config.virtual_servers
@@ -125,12 +134,17 @@ def digest_of_certificates(settings: Settings) -> bytes:
     disk.touch(settings.certificate, settings.key, settings.authority)
     files = filter(None, (settings.certificate, settings.key, settings.authority))
     digest = hashlib.sha256(b"".join(map(content_of, files))).digest()
+    # Called only because it raises if the files cannot be used.
     create_contexts(settings)
     return digest
 
 
 def own_address(block: SessionReplication) -> Address | None:
-    """Return the member that is this node. Raises KeepaliveError, OSError."""
+    """Return this node's address among the members, or None. Raises KeepaliveError, OSError.
+
+    It is the first of `members` that this host has, or without that list, the host's lowest address in
+    `member_network`.
+    """
     with contextlib.closing(Rtnetlink()) as kernel:
         ours = {entry.address for entry in kernel.addresses()}
     network = block.member_network
@@ -141,8 +155,11 @@ def own_address(block: SessionReplication) -> Address | None:
 class SessionReplicator(Component):
     """The daemon's component that starts, configures and stops the replication worker.
 
-    It is idle while the configuration has no `session_replication` block, or while `lack` returns a reason
-    why this host cannot replicate.
+    It is idle while the configuration has no `session_replication` block, or while the callback `lack`
+    returns a reason why this host cannot replicate. The default, `str`, returns "".
+
+    `configure` has `_condition` call `_attempt`, and retry it while it returns a problem. `_attempt` computes
+    the settings with `_find_settings`, and `_use` starts, updates or stops the worker accordingly.
     """
 
     name = "session replication"
@@ -153,13 +170,18 @@ class SessionReplicator(Component):
         self._is_supported = dataplane in KERNEL_DATAPLANES
         self._is_configured = False
         self._condition = Condition()
+        # The worker, the settings that it was given (None while replication is off), and its last status.
         self._worker: WorkerProcess | None = None
         self._settings: Settings | None = None
         self._status = Status()
         self._status_at = 0.0
+        # Set once the members have sent the connections that this node needs at its start.
         self._has_copies = asyncio.Event()
-        self.published_address = ""  # by which nodes of a cluster find this one
+        # This node's replication address for its state in etcd, where the other nodes find it. It is ""
+        # unless the members come from the cluster.
+        self.published_address = ""
         self._cluster = ClusterMembers(state)
+        # The configuration to apply, the lock that `_attempt` takes, and the running `_change_members` tasks.
         self._config: Config | None = None
         self._configuring = asyncio.Lock()
         self._updates: set[asyncio.Task[None]] = set()
@@ -178,6 +200,7 @@ class SessionReplicator(Component):
                 await self.configure(self._config)
 
     async def review_reload(self, config: Config) -> list[Reason]:
+        """Refuse a reload that would start the worker after another version of the program was installed."""
         starts_process = self._is_supported and not self._worker and session_replication_of(config.extensions)
         if not starts_process:
             return []
@@ -200,11 +223,16 @@ class SessionReplicator(Component):
         self._is_configured = has_block and self._dataplane != MEMORY
 
     async def configure(self, config: Config) -> None:
-        """Wait at start until this node has the copies that it needs, since virtual addresses are announced
-        next."""
+        """Apply the configuration.
+
+        At the start, this waits until the members have sent the connections that this node needs, because the
+        daemon announces the virtual addresses next.
+        """
         if self._is_supported and not self._lack():
             self._config = config
-            async with self._configuring:  # a retry must not be cancelled while it starts the worker
+            # `pause` cancels a running retry. Taking the lock first ensures that the retry is not cancelled
+            # while it starts the worker.
+            async with self._configuring:
                 await self._condition.pause()
             await self._condition.keep(self._attempt, OFF)
 
@@ -250,11 +278,17 @@ class SessionReplicator(Component):
         else:
             self._worker = WorkerProcess("Session replication", WORKER, self._on_status, self._on_start)
             await self._worker.start()
-            if not self._condition.problems:  # after a failure the addresses are announced already
+            # If an earlier attempt has failed, the daemon has announced its addresses already, so waiting
+            # would protect nothing.
+            if not self._condition.problems:
                 await self._wait_for_copies(block.start_timeout)
 
     async def _find_settings(self, config: Config, block: SessionReplication) -> tuple[Settings | None, str]:
-        """Return the settings to run with, and why they are not those of `block`."""
+        """Return the settings to run with, and an error text that is "" on success.
+
+        If the host's addresses or the certificates cannot be read, the previous settings are returned with
+        the error, so that a running worker goes on. The settings are None if replication has to be off.
+        """
         try:
             own = await asyncio.to_thread(own_address, block)
         except (KeepaliveError, OSError) as error:
@@ -325,7 +359,9 @@ class SessionReplicator(Component):
         ]
 
     async def close(self, *, keep_table: bool) -> None:
-        self._config = None  # the cluster ends later, and must not start the worker again
+        # The cluster component is closed after this one, and can still call `on_nodes`. Without a
+        # configuration, that call does not start the worker again.
+        self._config = None
         await cancel_and_wait(self._updates)
         await self._condition.end()
         self.published_address = ""
@@ -333,8 +369,12 @@ class SessionReplicator(Component):
             await self._stop(keep_rules=keep_table, keep_connections=keep_table)
 
     async def _stop(self, *, keep_rules: bool, keep_connections: bool) -> None:
-        """Stop the worker. `keep_rules`: another daemon goes on with them. Otherwise they are removed, also
-        those of a daemon that was killed: without a worker they would delay packets in vain."""
+        """Stop the worker, and remove its nftables rules unless `keep_rules` is set.
+
+        `keep_rules` is for a following daemon that goes on with the rules. Otherwise even the rules that a
+        killed daemon has left are removed, because without a worker they would delay packets in vain. Without
+        `keep_connections`, the worker deletes the conntrack entries of the services.
+        """
         if self._worker is not None:
             self._worker.send(Stop(keep_connections))
             await self._worker.stop()

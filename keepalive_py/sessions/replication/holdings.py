@@ -164,8 +164,14 @@ def keeps_copies(protocol: int, *, is_buddy: bool) -> bool:
 def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Changes:
     """Return the changes that follow from the connections that a member has `offered`.
 
-    `held` are this node's entries that may have the same 5-tuples. `keeps` says whether this node should
-    have copies of the connections.
+    `held` are this node's entries that may have the same 5-tuples. `keeps` says whether this node should have
+    copies of the connections. Each offered connection falls under one case:
+
+    - This node has no established entry for it: `_resolve_conflict` decides against the other entries with
+      its 5-tuples.
+    - This node has its entry, and the member has it as closing: nothing changes.
+    - It is open on both nodes: `_update` prolongs, restamps or replaces the entry.
+    - It is open on the member and closing here: the stamps tell a new connection from a stale entry.
     """
     held_by_ends = dict(zip(extract_ends(held), held, strict=True))
     held_by_ends.update(zip(extract_server_ends(held), held, strict=True))
@@ -203,7 +209,12 @@ def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Change
 def _resolve_conflict(
     record: Record, stamp: float, conflicting: Entries, now: float, changes: Changes
 ) -> bool:
-    """Return whether an offered connection replaces the entries of other connections with its 5-tuples."""
+    """Return whether an offered connection replaces the entries of other connections with its 5-tuples.
+
+    The connection with the later stamp wins. If the offered connection is open and loses, that is noted in
+    `changes`: in `newer` if an entry here is clearly newer, and otherwise in `refused`. An *attempt* is an
+    entry that was never established.
+    """
     sessions = {other: entry for other, entry in conflicting.items() if not entry.is_attempt}
     # Of the attempts, only handshakes count. Any other attempt comes from a packet of the offered connection
     # that arrived before its copy.
@@ -244,6 +255,7 @@ def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, kee
     """
     is_newer = stamp > entry.stamp + CLOCK_ERROR
     is_replaceable = entry.is_copy and (record[PROTOCOL_BYTE] != Protocol.UDP or entry.stamp == UNKNOWN)
+    # A node that is not meant to keep copies needs a wider margin before it replaces one.
     if keeps:
         is_later_use = is_newer
     else:
@@ -267,4 +279,5 @@ def _end_of(closed: Entry, stamp: float, now: float) -> End:
     if began == UNKNOWN:
         began = latest - TIMEOUT_RESOLUTION
     end = End.after(began, latest)
+    # The margin of `End.after` must not reach into the future, where it would cover new connections.
     return end._replace(earliest=min(end.earliest, now))

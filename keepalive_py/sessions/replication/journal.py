@@ -1,8 +1,9 @@
 """The record of connections that have ended, whether this node saw the end or a member reported it. Pure.
 
 Connections are identified by their *ends*: the packed 5-tuple of the server's packets. An `End` is the time
-at which they ended, and a *stamp* is the time at which a connection began. The replicator adds reports, and
-the reconciler consults the journal before it creates or deletes a conntrack entry.
+at which they ended, and a *stamp* is the time at which a connection began. A *member* is another node of the
+replication. The replicator adds reports, and the reconciler consults the journal before it creates or deletes
+a conntrack entry.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ from keepalive_py.sessions.replication.holdings import End
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 
 GENERATION_SIZE: Final = 100_000  # connections, 12 MB
-GENERATION_TIME: Final = 60.0  # s with all members connected, in which they have compared their tables
+# Seconds for which all members must be connected before a generation is dropped. In that time they have
+# compared their tables.
+GENERATION_TIME: Final = 60.0
 
 T = TypeVar("T", float, End)
 
@@ -36,8 +39,9 @@ class Report(NamedTuple):
 class Latest(Generic[T]):
     """A map from each recently seen 5-tuple to the latest time that was noted for it.
 
-    It has a `young` and an `old` generation, and `rotate` drops the old one. `forgotten` is the latest time
-    that was dropped so.
+    To bound its memory, it has a `young` and an `old` generation, and `rotate` drops the old one. `forgotten`
+    is the latest time among all dropped items, so the map is complete for later times. `never` is a value
+    below all real times.
     """
 
     def __init__(self, never: T) -> None:
@@ -51,6 +55,7 @@ class Latest(Generic[T]):
         """Note a time for these 5-tuples, except where a later time is known."""
         if len(self.young) >= GENERATION_SIZE:
             self.rotate()
+        # Times mostly arrive in order. Only a time that is out of order needs the lookup.
         known = self.look_up(ends) if time < self._latest else {}
         self._latest = max(self._latest, time)
         self.young.update(zip(ends, repeat(time)))
@@ -81,8 +86,14 @@ class Latest(Generic[T]):
 class Journal:
     """The recent ends and beginnings of connections, and the reports that are waiting to be applied.
 
-    It remembers ends, so that a late copy cannot bring a connection back. It holds each report for
-    LINGER_TIME, because the last packets still need their entry. It outlives a change of the settings.
+    It has three tasks:
+
+    - It remembers ended connections (`note`, `look_up`), so that a late copy cannot bring a connection back.
+    - It delays each report by LINGER_TIME (`add`, `take`), because the last packets still need their entry.
+    - It remembers when connections began (`note_stamp`, `select_reused`), so that the reconciler can tell
+      without reading conntrack whether a later connection has reused a 5-tuple.
+
+    The worker keeps the same journal when the settings change.
     """
 
     def __init__(self) -> None:
@@ -101,7 +112,7 @@ class Journal:
         return self._ends.look_up(ends)
 
     def add(self, report: Report) -> None:
-        """Note a report, and hold it until `take` returns it."""
+        """Note a report, and queue it until `take` returns it."""
         self.note(report.ends, report.end)
         self._lingering.append(report)
 
@@ -111,7 +122,7 @@ class Journal:
         self._fetched.append((now, ends))
 
     def take(self, now: float) -> list[Report]:
-        """Remove and return the reports that have been held for LINGER_TIME."""
+        """Remove and return the queued reports whose connections ended at least LINGER_TIME ago."""
         due = [report for report in self._lingering if report.end.latest + LINGER_TIME <= now]
         if due:
             self._lingering = [report for report in self._lingering if report.end.latest + LINGER_TIME > now]
@@ -125,7 +136,7 @@ class Journal:
         return due
 
     def _postpone_fetched(self, due: list[Report]) -> Iterator[Report]:
-        """Yield the reports without the recently fetched connections, which are held longer."""
+        """Yield the reports without the recently fetched connections, which go back into the queue."""
         fetched: set[Ends] = set()
         for _, batch in self._fetched:
             fetched.update(batch)
@@ -138,7 +149,7 @@ class Journal:
                 yield report._replace(ends=others)
 
     def recent(self) -> list[Report]:
-        """Return this node's own reports that are still held."""
+        """Return this node's own reports that are still queued."""
         return [report for report in self._lingering if report.is_own]
 
     def since(self, time: float) -> dict[Ends, End]:
@@ -159,7 +170,7 @@ class Journal:
         self._stamps.note(ends, stamp)
 
     def note_gap(self, until: float) -> None:
-        """Note that connections may have begun unnoticed."""
+        """Note that up to this time, connections may have begun without a call of `note_stamp`."""
         self._gap_until = until
 
     def select_reused(self, ends: Collection[Ends], end: End) -> set[Ends]:

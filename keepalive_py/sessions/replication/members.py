@@ -48,9 +48,10 @@ class ClusterMembers:
             await asyncio.to_thread(self._state.save, FILE, {"members": sorted(self._absent_since)})
 
     def update(self, nodes: Iterable[Mapping[str, Any]], now: float) -> bool:
-        """Take what all nodes publish now, and return whether the members changed."""
+        """Update the members from the published states of all live nodes, and return whether they changed."""
         before = set(self._absent_since)
         present = set(_valid(node.get(ADDRESS_FIELD) for node in nodes))
+        # A node that was present until now has the time 0, so its absence begins `now`.
         absent = {address: self._absent_since[address] or now for address in before - present}
         self._absent_since = dict.fromkeys(sorted(present), 0.0)
         self._absent_since |= {

@@ -5,20 +5,25 @@ come records of a fixed size, all of one protocol. All integers are in network b
 of the monotonic clock of the node that listens.
 
 A connection is sent as a packed record. *Ends* are a packed 5-tuple, and a *stamp* is the time at which a
-connection began.
+connection began. A *member* is a node that takes part in the replication, and a *copy* is a conntrack entry
+that a member has created for another node's connection.
 
-Clients reuse their ports, so a connection is identified by its addresses, ports and start time. A node's own
-conntrack entries have that timestamp as their start time, and copies have it in their labels, so it outlasts
-the daemon. The labels also say when a copy expires. A packet renews the timeout, so an entry with another
-expiry is in use.
+Clients reuse their ports, so a connection is identified by its addresses, ports and stamp. The stamp of a
+node's own connection is the start time of its conntrack entry. A copy has the stamp in its conntrack labels.
+So stamps survive a restart of the daemon. The labels also say when a copy expires. A packet renews the
+timeout, so an entry that expires at another time is in use.
 
-- COPY, HELD: this connection is open, with this timestamp. The receiver deletes older entries with its ports.
-  The replication peer gets COPY and keeps it; for UDP all members do.
-- OVER: connections with these ports and a timestamp up to this one have ended. The receiver notes that in its
-  journal, and deletes them 2 s later, when the last packets have passed. An entry that it fetches meanwhile
-  gets 2 s of its own.
+The main messages are these; `Kind` has all:
+
+- COPY, HELD: this connection is open, with this stamp. The receiver deletes older entries with its ports.
+  COPY goes to the sender's replication peer (for UDP, to all members), which also creates a copy. The other
+  members get HELD.
+- OVER: connections with these ports and a stamp up to this one have ended. The receiver notes that in its
+  journal, and deletes them 2 s later, when the last packets have passed. If it fetches such an entry
+  meanwhile, the 2 s start again for that entry.
 - FIND: this packet has no entry here. The receiver answers with its entry.
-- COMPARE: this node may know of ends that it could not report. The receiver sends its whole table.
+- COMPARE: this node may know of ended connections that it could not report. The receiver sends its whole
+  table.
 - COMPARED: that was the whole table. After a start, the receiver announces its addresses once all reachable
   members have said so.
 
@@ -27,14 +32,18 @@ what it knows instead: the end, or the newer connection. So to compare their tab
 send all their entries. They do so when a member leaves or returns, when the ruleset was repaired, and
 periodically.
 
-A client's reset may be forged, and a UDP flow also expires on a node that it has left. So an entry that sees
-a packet after such an end gets a later timestamp, and is copied again. The kernel reports an expiry only when
-it next meets the entry, which is too late if the flow returns. So a node replaces an idle UDP entry by a copy
-2 s before it expires, and reports the end itself.
+Two kinds of reported ends can be wrong: a client's reset may be forged, and a UDP flow also expires on a node
+from which it has moved to another. So an entry that sees a packet after such an end gets a later stamp, and
+is copied again.
 
-The side that connects converts times by an offset, which starts from the times of day and is kept within the
-round trip of each ping. Releases up to 0.3 ignore timestamps, and get their own messages
-(`earlier_releases`). A copy without a timestamp never replaces an open entry.
+The kernel reports an expiry only when it next meets the entry, which is too late if the flow returns. So a
+node replaces an idle UDP entry by a copy 2 s before it expires, and reports the end itself.
+
+The side that connects converts times between the two monotonic clocks by an offset. It first estimates the
+offset from both nodes' times of day, and each ping then limits the error to its round trip.
+
+Releases up to 0.3 ignore stamps, and get their own messages (`earlier_releases`). A copy without a stamp
+never replaces an open entry.
 """
 
 from __future__ import annotations
@@ -74,7 +83,7 @@ class Kind(enum.IntEnum):
     """The kinds of messages between nodes.
 
     The node that connects sends the first group, and the listening node answers with the second. A node
-    ignores kinds that it does not know.
+    ignores kinds that it does not know. The comments describe the body; in them, "ends" are packed 5-tuples.
     """
 
     HELLO = 1  # version of the protocol, and the digest of pools
@@ -83,7 +92,9 @@ class Kind(enum.IntEnum):
     FIND = 4  # ends of packets that belong to no known connection
     SEND_OURS = 5  # local addresses of this node: send the connections that use them
     PING = 6
-    OFFSETS = 15  # in both directions: of the connections in the next message. Version 2 may ignore it
+    # In both directions: the TCP sequence offsets of the connections in the next message. An older release
+    # with version 2 of the protocol may ignore it.
+    OFFSETS = 15
     STALE = 7  # ends of connections whose copies are to go. For members that sent no WELCOME
     OPENED = 8  # like COPY, for new connections. They replace others with their ends
     ENDED_BEFORE = 9  # seconds, and ends of connections that are over unless they had a packet since
@@ -92,19 +103,24 @@ class Kind(enum.IntEnum):
     HELD = 12  # connections that this node has, to compare but not to keep
     COMPARE = 13  # send all connections: this node knows of ends that it could not report
     STAMPS = 14  # in both directions: one for each connection in the next message, or one for all
-    COMPARED = 24  # all connections were sent. As an answer to HELLO: none will be, as it is no member here
+    # All connections were sent. As an answer to HELLO, it means that none will be sent, because the
+    # connecting node is not among the listening node's members.
+    COMPARED = 24
 
     FOUND = 16  # answer to FIND
     OURS = 17  # answer to SEND_OURS, several
     OURS_COMPLETE = 18
     PONG = 19
-    WELCOME = 20  # answer to HELLO: this member knows OPENED and ENDED_BEFORE, and with a body stamps
+    # Answer to HELLO: this member knows OPENED and ENDED_BEFORE. If there is a body, which has the member's
+    # monotonic time and its time of day, the member also knows stamps.
+    WELCOME = 20
     REFUSED = 21  # answer to COPY and OPENED: ends of those that are not in the table
     CLOCK = 22  # answer to PING: its time, and that of this node
     BUSY = 23  # this node is alive, but has not reached the next PING yet
 
 
 def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:
+    """Return a message. `size` is the bytes of an address in `body`, but in HELLO the version."""
     return HEADER.pack(kind, size, len(body)) + body
 
 
@@ -180,8 +196,14 @@ def decode_addresses(size: int, body: bytes) -> set[bytes]:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """What the worker needs, from the main process. `services`: virtual address, protocol and port (0: all)
-    of NAT and FULLNAT services; addresses are packed bytes."""
+    """What the worker needs from the main process.
+
+    - `own` and `members` are the replication addresses of this node and of all members.
+    - `services` has the packed virtual address, protocol and port (0: all) of each NAT and FULLNAT service.
+    - `local_addresses` are this node's packed FULLNAT source addresses. `local_ranges` are the networks with
+      those of all members.
+    - `copy_after` is the age at which a connection is copied.
+    """
 
     own: str
     members: tuple[str, ...]
@@ -195,11 +217,13 @@ class Settings:
     copy_after: float  # s
     pools: bytes  # digest of the services whose connections need the same real servers on all nodes
     proxied: frozenset[bytes] = frozenset()  # virtual addresses with `syn_proxy`
-    certificates: bytes = b""  # digest of the three files: renewed ones are other settings
-    mark: int = 1 << MARK_BIT  # of the heartbeat
+    # A digest of the three TLS files, so that renewed files make the settings differ.
+    certificates: bytes = b""
+    # The firewall mark of the worker's heartbeat packets; see `rules`.
+    mark: int = 1 << MARK_BIT
 
     def needs_restart(self, new: Settings) -> bool:
-        """Return whether more differs than what follows from the virtual servers."""
+        """Return whether the replicator must restart. It can apply changes of the virtual servers without."""
         return new != replace(
             self,
             services=new.services,
@@ -219,7 +243,11 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """The state of another member. `delay` is the seconds that it took to process what we sent."""
+    """The state of another member.
+
+    `has_sent_ours` means that it has sent the connections that use this node's local addresses. `delay` is
+    the seconds that it took to process what we sent.
+    """
 
     is_connected: bool = False
     has_sent_ours: bool = False

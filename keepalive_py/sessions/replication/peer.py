@@ -71,8 +71,12 @@ async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int
 class Peer:
     """The client side of the connection to another member. It reconnects until it is closed.
 
-    `on_entries` gets the connections and refusals that the member sends. `on_change` is called when the
-    member connects or is lost. Times are those of `clock`.
+    The constructor starts the task that connects. The member counts as connected from its first PONG. Times
+    are those of `clock`. There are two callbacks:
+
+    - `on_entries` gets the connections and refusals that the member sends: the peer, and the message's kind,
+      address size, body and timestamps.
+    - `on_change` is called when the member connects or is lost.
     """
 
     def __init__(
@@ -89,7 +93,8 @@ class Peer:
         self.has_sent_ours = False  # the member has sent the connections with our local addresses
         self.has_compared = False  # the member has sent all its connections for comparison
         self.was_tried = False  # an attempt to connect has ended
-        # What the member's release knows: OPENED and ENDED_BEFORE, and the timestamps of connections.
+        # Which release the member runs. If it has sent WELCOME, it knows OPENED and ENDED_BEFORE. If that
+        # message had a body, it also knows the timestamps of connections.
         self.has_welcomed = False
         self.has_stamps = False
         self.offset = 0.0  # s by which the member's clock is ahead
@@ -104,6 +109,7 @@ class Peer:
         self._on_entries = on_entries
         self._on_change = on_change
         self._writer: asyncio.StreamWriter | None = None
+        # The number of SEND_OURS requests whose OURS_COMPLETE has not arrived.
         self._answers_expected = 0
         self._task = asyncio.get_running_loop().create_task(self._run(), name=f"replication to {address}")
 
@@ -112,9 +118,11 @@ class Peer:
 
     @property
     def has_answered(self) -> bool:
-        """Whether the member has sent this node's connections and its own, or cannot be reached.
+        """Whether a starting node may stop waiting for this member.
 
-        Until then, an old entry here could take the packets of the next connection with the same ports.
+        That is so once the member has sent this node's connections and its own, or if it cannot be reached.
+        Until then, an old entry here could take the packets of the next connection with the same ports. A
+        release without timestamps never sends its own connections for comparison.
         """
         is_done = self.has_sent_ours and (self.has_compared or not self.has_stamps)
         return is_done or (self.was_tried and not self.is_connected)

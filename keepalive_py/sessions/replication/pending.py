@@ -1,7 +1,8 @@
-"""Hold new connections back until they have lasted long enough to be copied. Pure.
+"""Delay the copying of new connections until they have lasted long enough. Pure.
 
-The replicator feeds the kernel's events in here. Connections are identified by their *ends*: the packed
-5-tuple of the server's packets. A *stamp* is the time at which a connection began.
+Most connections are short, and are never copied to another member of the replication. The replicator passes
+the kernel's events to `PendingChanges`. Connections are identified by their *ends*: the packed 5-tuple of the
+server's packets. A *stamp* is the time at which a connection began.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_server_ends
 
-LINGER_TIME: Final = 2.0  # s after the server's last packet, which may have to be repeated
+# Seconds for which an entry is kept after the server's last packet, which may have to be retransmitted.
+LINGER_TIME: Final = 2.0
 
 
 class Events(NamedTuple):
@@ -30,17 +32,26 @@ class Events(NamedTuple):
 
 
 class PendingChanges:
-    """The connections that are younger than `copy_after` seconds. Most end before, and are never copied."""
+    """The *pending* connections: those that are younger than `copy_after` seconds, and not copied yet.
+
+    For each batch of events, the replicator calls `update` with the new connections, `drop` with the ended
+    ones, and `take` for those that are due to be copied.
+
+    The members need not hear of the end of a pending connection, unless one of them has got the connection in
+    another way, such as by asking for it. `share` and `exclude_new` record that.
+    """
 
     def __init__(self, copy_after: float) -> None:
         self.copy_after = copy_after
         self._opened: dict[Ends, tuple[Record, float]] = {}  # each with its stamp, the oldest first
         self._shared: set[Ends] = set()  # the keys of `_opened` that a member has already
-        # What was sent to members since each of the last two updates. Its opening event may come later.
+        # The ends that were sent to members, in one set for each of the last two calls of `update`. A
+        # connection can be sent before its opening event is read, and `update` then has to count it as
+        # shared.
         self._offered: deque[set[Ends]] = deque([set()], maxlen=2)
 
     def exclude_new(self, records: Collection[Record]) -> list[Record]:
-        """Return the connections that are not held back, and note that they are sent to a member."""
+        """Return the connections that are not pending, and note that they are sent to a member."""
         pairs = zip(extract_server_ends(records), records, strict=True)
         older = {ends: record for ends, record in pairs if ends not in self._opened}
         self._offered[-1].update(older)

@@ -1,8 +1,14 @@
 """Apply what the members send to this node's conntrack table, as `holdings` decides.
 
-The server calls it for the members' messages, and the replicator for the kernel's events. *Ends* are a packed
-5-tuple, a *stamp* is the time at which a connection began, and `size` is the bytes of an address. A *foreign*
-entry has another node's local address.
+The server calls it for the members' messages, and the replicator for the kernel's events. Terms:
+
+- A *member* is another node of the replication, and a *copy* is an entry for a member's connection that no
+  packet has used here.
+- *Ends* are a packed 5-tuple, and `size` is the bytes of an address.
+- A *stamp* is the time at which a connection began. An `End` has the times at which connections ended: it
+  covers those with a stamp up to `earliest`.
+- `offered` are a member's connections with their stamps, and `held` are entries of this node's table.
+- A *foreign* entry has another node's local address.
 
 The methods raise ValueError, KeyError or struct.error for a malformed message.
 """
@@ -104,7 +110,11 @@ class Reconciler:
             self._merge(size, offered, held, keeps=False)
 
     def _exclude_ended(self, offered: Stamped, before: float) -> Stamped:
-        """Leave out the connections that ended `before` that time. All that have ended become corrections."""
+        """Return `offered` without the connections that the journal knows to have ended `before` that time.
+
+        Every offered connection that has ended, also a later one, goes into `self.ended`, so that the members
+        are told. The offered stamps are noted in the journal.
+        """
         all_ends = extract_server_ends(offered)
         self.journal.note_stamp(all_ends, max(offered.values(), default=UNKNOWN))
         known_ends = self.journal.look_up(all_ends)
@@ -183,8 +193,10 @@ class Reconciler:
         return current
 
     def renew(self, size: int, ends: bytes) -> None:
-        """Have the connections that a member has lost copied again, if they are in use here. Mere copies do
-        not count, because they would renew each other for ever."""
+        """Queue the connections that a member has lost for copying, if they are in use here.
+
+        Mere copies are not sent, because the nodes would renew each other's copies for ever.
+        """
         entries = self.table.find(size, ends)
         self.missing += extract_server_ends([record for record in entries if not entries[record].is_copy])
 
@@ -241,7 +253,12 @@ class Reconciler:
         """Delete the entries of the connections that a report declares ended.
 
         Reading an entry costs more than all other work for its copy. So an entry is deleted unread where no
-        later connection can have its 5-tuple.
+        later connection can have its 5-tuple. The others, `to_check`, are read first:
+
+        - If this node saw the server close the connections, only the foreign entries are checked.
+        - If a member saw that, and the journal knows all connections that began since, only the reused
+          5-tuples and those with our local addresses are checked. The rest is deleted unread.
+        - Otherwise all entries are checked.
         """
         end = report.end
         to_check = report.ends
@@ -257,7 +274,8 @@ class Reconciler:
         foreign = self._select_foreign(to_check)
         obsolete = []
         for ends, (record, entry) in zip(extract_server_ends(held), held.items(), strict=True):
-            # A closed entry keeps its ports from early reuse, and a client may send after the server's FIN.
+            # Two kinds of entries stay: a closed one, because it keeps its ports from early reuse, and a
+            # half-closed one of this node, because a client may go on sending after the server's FIN.
             is_spared = record[STATE_BYTE] in CLOSED_STATES or (entry.has_ended and ends not in foreign)
             if is_spared or entry.stamp > end.earliest:
                 continue

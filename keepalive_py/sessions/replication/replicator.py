@@ -6,7 +6,12 @@
 - It sends copies again that a member has refused.
 - It asks the members for the connection of each packet that conntrack does not know.
 
-The package's docstring defines the terms *buddy*, *ends*, *stamp* and *report*.
+Terms:
+
+- The *members* are the other nodes of the replication. The *buddy* is the member that keeps the copies of
+  this node's connections.
+- *Ends* are a packed 5-tuple, and a *stamp* is the time at which a connection began.
+- A *report* is the news that some connections have ended, with an `End`: the time of that, as two bounds.
 """
 
 from __future__ import annotations
@@ -72,10 +77,14 @@ COMPARE_INTERVAL: Final = 30.0  # s
 MIN_COMPARE_DUTY_CYCLE: Final = 0.001
 MAX_COMPARE_DUTY_CYCLE: Final = 0.01
 SETTLE_TIME: Final = 5.0  # s: a routine comparison leaves younger connections to their events
-MAX_BUSY_TIME: Final = 0.02  # s after which other tasks may run: a member without pongs counts as dead
+# Seconds of work after which the loop yields to other tasks. Otherwise pings would go unanswered, and the
+# members would take this node for dead.
+MAX_BUSY_TIME: Final = 0.02
 BACKLOG_POLL_INTERVAL: Final = 0.05  # s
 RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refused
-RESET_TIME: Final = 1.0  # s that a reset waits for its connection. Later, its ports may be another one's
+# Seconds for which a reset waits for its connection to be fetched. Later, another connection may have its
+# ports.
+RESET_TIME: Final = 1.0
 
 
 class Replicator:
@@ -93,7 +102,9 @@ class Replicator:
         self.counters: Counter[str] = Counter(refused=0)
         self._loop = asyncio.get_running_loop()
         self._table = table
-        self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)  # the mean age of an event
+        # An event has waited half a batch on average when it is read, so that much of `copy_after` has
+        # passed.
+        self._pending = PendingChanges(settings.copy_after - BATCH_TIME / 2)
         self._journal = journal or Journal()
         local = frozenset(settings.local_addresses)
         self._reconciler = Reconciler(table, self._journal, self._pending, self.counters, local)
@@ -107,11 +118,15 @@ class Replicator:
             settings, listening, self._reconciler, self.counters, self._on_compare, self._on_compared
         )
         self._virtual = {address for address, _, _ in settings.services}
-        self._copied_at = math.inf  # when the last of all connections was sent to the buddy
-        self._lost_at = -math.inf  # when an open entry first vanished after the last answer of a member
+        # When the last full copy to the buddy was finished. It is infinite while such a copy is due, so that
+        # `status` does not report the connections as copied.
+        self._copied_at = math.inf
+        # When an open TCP entry first vanished since a member last answered; see `waits_for_members`.
+        self._lost_at = -math.inf
         self._refused: set[Ends] = set()  # copies that a member should keep, but has refused
         self._used = 0  # the number of connections that are used here
         self._copies = 0  # the number of copies for other nodes
+        # The next comparison has to send this node's copies as copies too; see `_send_table`.
         self._must_copy_all = False
         self._audience: set[Peer] = set()  # the members that the next comparison is for
         self._copying = Condition()
@@ -127,7 +142,9 @@ class Replicator:
         """Process the SYNs and ends that our nftables rules have noted before this replicator started."""
         for ends, at in self._table.read_noted(REOPENED):
             self._reconciler.reopen([ends], at)
-        # These ends were reported to the previous replicator, but the last ones have not reached it.
+        # The rules put an end into ENDED while a replicator's heartbeat lasts, and also report it to that
+        # replicator. The heartbeat outlasts a dead replicator by HEARTBEAT_TIME, so only the last of these
+        # ends can have been missed.
         reported = list(self._table.read_noted(ENDED))
         since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
         missed = [(ends, at) for ends, at in reported if at > since]
@@ -147,7 +164,7 @@ class Replicator:
         ]
 
     async def close(self) -> None:
-        """Send what the kernel and this replicator have held back, and disconnect."""
+        """Send the pending connections and reports, also those that the kernel buffers, and disconnect."""
         self._loop.remove_reader(self._table.packets)
         self._loop.remove_reader(self._table.resets)
         with log.guard("copying connections"):
@@ -156,6 +173,9 @@ class Replicator:
             self._copy(self._pending.take(math.inf), are_new=True)
             for report in self._journal.take(math.inf):
                 self._sender.report_late(report)
+                # The next replicator takes over the journal, and still has to delete the entries. The report
+                # is queued again as a member's, so that it is not sent twice, and as uncertain, so that each
+                # entry is read before its deletion.
                 self._journal.add(report._replace(is_own=False, is_certain=False))
         for peer in self._peers:
             peer.close()
@@ -249,7 +269,9 @@ class Replicator:
         """Process the kernel's events, and return whether the kernel has lost some.
 
         Events carry no time. An opening gets the latest possible time, and an end gets an early one. So an
-        end applies to the connections of earlier batches, and never to the next use of their ports.
+        end applies to the connections of earlier batches, and never to the next use of their ports. For
+        example, with reads at 10.0 s and 10.2 s, the new connections of the second read get the stamp 10.2,
+        and its End covers the stamps up to 10.1.
         """
         events, has_overflowed = await self._table.read_events(self._virtual)
         previous_read = self._read_at
@@ -291,6 +313,8 @@ class Replicator:
             brief = (begun_and_ended & opened).difference(alive)
             reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
 
+        # An entry that has expired had its last packet one timeout ago, so its End is moved back by that
+        # time.
         for timeout, expired in events.expired:
             reports.append(Report(expired, End(end.earliest - timeout, end.latest - timeout), is_own=True))
         reports = [report for report in reports if report.ends]
@@ -342,8 +366,11 @@ class Replicator:
             self._sender.copy(stamped, self._peers, are_new=are_new)
 
     def _copy_again(self, ends: Iterable[Ends]) -> None:
-        """Copy those of the connections that are still open. For a member whose release has no stamps, a
-        connection with a packet in the last second counts as new."""
+        """Copy those of the connections that are still open.
+
+        A connection with a packet in the last second is sent as new. That matters only for a member whose
+        release has no stamps, on which a new connection replaces any entry with the same ports.
+        """
         held = self._reconciler.find_open(ends)
         recently = self._table.now() - TIMEOUT_RESOLUTION - CLOCK_ERROR
         busy = {}
@@ -382,8 +409,14 @@ class Replicator:
                 peer.has_compared = True
 
     async def _compare_repeatedly(self) -> None:
-        """Send all connections when something may have been missed, and as a routine: the larger the table,
-        the less often, but before copies expire."""
+        """Send the whole table to the members on request, and periodically.
+
+        A comparison is requested when something may have been missed. The periodic one becomes rarer as the
+        table grows, but runs at least three times in the lifetime of a copy, because it prolongs the copies.
+        """
+        # Each Pace turns the processor time of a comparison into a pause, and the longer pause applies. For
+        # example, as far as the shared budget allows, 5 ms give 10 s, 20 ms give 20 s, 100 ms give 30 s, and
+        # 1 s gives 100 s.
         small_table = Pace(FOLLOW_UP, share=MIN_COMPARE_DUTY_CYCLE, interval=0, max_pause=COMPARE_INTERVAL)
         large_table = Pace(FOLLOW_UP, share=MAX_COMPARE_DUTY_CYCLE, interval=MIN_COMPARE_INTERVAL)
         interval = 0.0
@@ -465,11 +498,12 @@ class Replicator:
             peer.send([encode(Kind.COMPARED)])
         self._used = count - copy_count
         self._copies = copy_count
+        # If `_must_copy_all` was set again meanwhile, this run does not count as the full copy.
         if copies_too and buddy is not None and not self._must_copy_all:
             self._copied_at = self._table.now()
 
     async def _retry_repeatedly(self) -> None:
-        """Send refused copies again, unless they have ended. The cause may last, so that is done slowly."""
+        """Send refused copies again, unless they have ended. Retries are slow: the cause may persist."""
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
             batch = set(islice(self._refused, MAX_RECORDS))
@@ -477,6 +511,7 @@ class Replicator:
                 self._refused -= batch
                 with log.guard("copying connections"):
                     self._copy_again(batch)
+                # The buddy has to confirm these copies too before `status` reports all as copied.
                 self._copied_at = max(self._copied_at, self._table.now())
 
     # ------------------------------------------------------------ unknown packets
@@ -524,7 +559,9 @@ class Replicator:
         elif self._resets:
             last_reset_at, _ = self._resets[-1]
             if last_reset_at >= self._table.now() - RESET_TIME:
-                # A copy may have come first. An entry in use has refused the reset, and would again.
+                # Nothing was created, perhaps because a copy has arrived between the reset and this answer.
+                # Such a copy still needs the reset. An entry that is in use has rejected the reset already,
+                # and would reject it again.
                 held = self._reconciler.find_open(extract_ends(fetched))
                 self._repeat_resets([record for record in held if held[record].is_copy])
 

@@ -1,8 +1,8 @@
 """The nftables rules of session replication, in a table of their own. The worker installs `table()`.
 
-The rules tell the replicator about connections. They *report* a packet by sending it to an nflog group, and
-*note* it by adding its 5-tuple to a set with a timeout, which a later replicator can read. The *server's
-ends* are the 5-tuple of the server's packets.
+The rules tell the replicator about connections in two ways. They *report* a packet by sending it to an nflog
+group. They *note* a packet by adding its 5-tuple to a set with a timeout, which a later replicator can read.
+The *server's ends* are the 5-tuple of the server's packets.
 
 - Chain `established`: conntrack sends an event when a connection to a service is established, and none for
   other connections. So half-open connections (SYN floods) cause no work. It is a NAT chain, which sees only
@@ -11,10 +11,10 @@ ends* are the 5-tuple of the server's packets.
   reports come many in one message, and long before the entry leaves conntrack. The event of the entry's
   removal is used only for other connections, such as UDP. Both packets are taken at a hook where they have
   the server's ends.
-- Chains `note_*`: the client's RST is also noted, for a replicator that starts later, because an entry that
-  sees only one direction distrusts the RST and stays established. While no replicator runs, the server's
-  packet is noted in the same set, because its entry expires within seconds. Otherwise it is noted in another
-  set, in case the replicator has just died.
+- Chains `note_*` note the end of a connection for a replicator that starts later. The client's RST goes into
+  the set RESETS, because an entry that sees only one direction distrusts the RST and stays established. While
+  no replicator runs, the server's FIN or RST goes into RESETS too, because its entry expires within seconds.
+  While a replicator seems to run, that packet goes into the set ENDED, in case the replicator has just died.
 - Chain `reopened`: a SYN can start a new connection in an entry that has missed its end. Conntrack reports
   that like a new connection. The SYN is reported and noted too. It is dropped if the entry has another node's
   local address, because no node would see the whole handshake and copy the connection. The replicator deletes
@@ -25,9 +25,11 @@ ends* are the 5-tuple of the server's packets.
   because the next connection with the same ports must be asked for again. While the replicator's heartbeat is
   missing, nobody can ask, so they are dropped for up to AWAY_TIME.
 
-Otherwise only TCP packets that cannot open a connection are dropped. When a set is full, packets pass.
+Apart from such a SYN, only TCP packets that cannot open a connection are dropped. When a set is full, packets
+pass.
 
-The replicator's heartbeat is an empty datagram with our mark to UDP port 4784 on loopback, twice a second.
+The replicator's heartbeat is an empty datagram with our firewall mark to UDP port 4784 on loopback, twice a
+second. It tells the rules that a replicator runs.
 
 A rule is a string of encoded expressions, so `+` joins its matches and actions.
 """
@@ -55,9 +57,11 @@ from keepalive_py.sessions.replication.messages import Settings
 NAME: Final = REPLICATION_TABLE
 UNKNOWN_GROUP, ENDED_GROUP, RESET_GROUP, UNKNOWN_RESET_GROUP, SYN_GROUP = LOG_GROUPS
 WAIT_TIME: Final = 5  # s
-FORGET_TIME: Final = 60  # s after which a sender that got no RST is asked for again
+# Seconds after which an unknown packet that keeps coming is held back and asked for again.
+FORGET_TIME: Final = 60
 HEARTBEAT_TIME: Final = 2  # s after the last heartbeat from which the replicator counts as away
-AWAY_TIME: Final = 600  # s after which it is not waited for any longer
+# Seconds after the last heartbeat from which packets are no longer dropped to wait for a replicator.
+AWAY_TIME: Final = 600
 RESET_TIME: Final = 120  # s for which an end or a SYN is noted
 MAX_REPORTS: Final = 20_000  # packets per second
 MAX_PACKETS: Final = 131_072  # that are waited for
@@ -71,6 +75,7 @@ HOOKS: Final = {
     "from_client": Hooks.CLIENT_ENDS,
     "prerouting": Hooks.UNKNOWN_HELD,
 }
+# The names of the sets, by family.
 RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
 ENDED: Final = {family: f"ended{DIGIT[family]}" for family in Family}  # likewise
 REOPENED: Final = {family: f"reopened{DIGIT[family]}" for family in Family}  # likewise
@@ -87,6 +92,7 @@ def table(settings: Settings) -> Objects:
     is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
     is_proxied = rule.has_number(rule.CONNECTION_MARK, PROXIED)
     ask = LIMIT + rule.log_to(UNKNOWN_GROUP)
+    # Switches off conntrack's events for an entry whose end a rule has just reported.
     no_events = rule.set_number(rule.EVENTS, 0)
     # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
     cookie_rules = [TCP + is_proxied + ask, is_proxied + ACCEPT] if settings.proxied else []
@@ -130,7 +136,8 @@ def table(settings: Settings) -> Objects:
             *(_add_notes(built, family, name, is_reply=True) for family, name in ENDED.items()),
             ACCEPT,
         ],
-        # No packet gets here. The kernel gives entries room for labels only while a rule sets one.
+        # No packet reaches this chain, and the label's value does not matter. The kernel gives entries room
+        # for labels, in which copies keep their stamp, only while some rule sets a label.
         "labels": [rule.store(rule.LABELS, bytes(15) + b"\x80")],
     }
     for family in Family:

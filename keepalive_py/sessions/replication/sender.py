@@ -1,6 +1,8 @@
 """Send connections and reports of their end to each member, in the messages that its release knows.
 
-A *stamp* is the time at which a connection began. Members "without stamps" run a release up to 0.3.
+A *member* is another node of the replication. A *stamp* is the time at which a connection began, and a
+*report* says that some connections have ended. Members "without stamps" run a release up to 0.3, and need the
+messages of `earlier_releases`.
 """
 
 from __future__ import annotations
@@ -75,7 +77,7 @@ class Sender:
                     peer.send([*offsets, encode(kind, size, body)])
 
     def show(self, stamped: Stamped, audience: Container[Peer]) -> None:
-        """Have these members compare the connections with their own."""
+        """Send connections to the members in `audience` for comparison only: they create no copies."""
         for size, records in group_records(stamped):
             message = encode(Kind.HELD, size, b"".join(records))
             stamps = [stamped[record] for record in records]
@@ -108,7 +110,8 @@ class Sender:
     def catch_up(self, peer: Peer) -> None:
         """Make sure that a member learns which connections have ended while it was not connected."""
         if peer.has_stamps:
-            # Copies of these may still be on their way from a third member, and miss the comparison.
+            # Send the recent reports directly. A copy of such a connection may still be on its way to the
+            # member from a third node, and arrive after the comparison.
             self._send_ends(self._journal.recent(), [peer])
             peer.send([encode(Kind.COMPARE)])
             return

@@ -61,8 +61,9 @@ class ReplicationServer:
     ) -> None:
         self._settings = settings
         self._pools = settings.pools
-        # The member's address and last digest of its pools, by the Condition in which a connection reports
-        # that the pools differ.
+        # Each connection from a member has its own Condition, which reports the problem that the pools
+        # differ. This maps that Condition to the member's address and the digest of pools from its last
+        # HELLO, so that `set_pools` can compare the digests again.
         self._greetings: dict[Condition, tuple[str, bytes]] = {}
         self._tls = tls
         self._on_compare = on_compare
@@ -86,7 +87,7 @@ class ReplicationServer:
             writer.transport.abort()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Answer another member until it disconnects or is silent."""
+        """Answer another member until it disconnects or is silent for IDLE_TIMEOUT."""
         member = writer.get_extra_info("peername")[0]
         answers: set[asyncio.Task[None]] = set()
         pools_differ = Condition()
@@ -97,8 +98,11 @@ class ReplicationServer:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
                 async for kind, size, body, stamps in read_messages(reader):
                     timeout.reschedule(clock() + IDLE_TIMEOUT)
+                    # In HELLO, the field `size` has the version of the protocol.
                     if kind == Kind.HELLO and not self._check_hello(member, size, body, pools_differ):
                         return
+                    # This node sends its table only to its own members. Tell any other node at once that
+                    # nothing will come, so that its start does not wait.
                     if kind == Kind.HELLO and member not in self._settings.members:
                         writer.write(encode(Kind.COMPARED))
                     if kind == Kind.SEND_OURS:
@@ -110,11 +114,15 @@ class ReplicationServer:
                         self._on_compared(member)
                     else:
                         answer = b"".join(self._answer(kind, size, body, stamps))
+                        # The member's ping may be queued behind many messages that need no answer. BUSY shows
+                        # the member that this node is alive meanwhile.
                         if answer or clock() > answered_at + PING_INTERVAL:
                             writer.write(answer or encode(Kind.BUSY))
                             answered_at = clock()
                         await writer.drain()
-                        await asyncio.sleep(0)  # `drain` does not, and many messages may have been received
+                        # Yield to other tasks. `drain` does not yield while the buffer has room, and many
+                        # messages may be waiting.
+                        await asyncio.sleep(0)
         except OSError:  # also TimeoutError
             pass  # our own connection to this member notices it, too
         except (ValueError, KeyError, struct.error) as error:
@@ -162,7 +170,10 @@ class ReplicationServer:
             condition.report(problem, f"{member} {what}", peer=member)
 
     def _answer(self, kind: int, size: int, body: bytes, stamps: bytes) -> Iterable[bytes]:
-        """Raise ValueError, KeyError, struct.error if the message is malformed."""
+        """Process a request, and return the messages that answer it, if any.
+
+        Raises ValueError, KeyError, struct.error if the message is malformed.
+        """
         now = self._reconciler.table.now()
         if kind == Kind.HELLO:
             return [encode(Kind.WELCOME, 0, TIMES.pack(now, time.time()))]
@@ -173,7 +184,9 @@ class ReplicationServer:
             self._counters["answered"] += len(connections)
             return encode_connections(self._reconciler.table, self._settings, Kind.FOUND, connections)
         if kind in (Kind.COPY, Kind.OPENED):
-            if kind == Kind.OPENED:  # from an earlier release, which has held them back
+            # OPENED comes from a release without timestamps. That release sends a connection `copy_after`
+            # seconds after its start, which gives the timestamp.
+            if kind == Kind.OPENED:
                 stamps = TIME.pack(now - self._settings.copy_after)
             created, refused = self._reconciler.add(size, decode_stamped(size, body, stamps))
             self._counters["received"] += created

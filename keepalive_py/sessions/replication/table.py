@@ -1,8 +1,9 @@
 """Session replication's access to conntrack: read events and entries, and create or delete copies.
 
-It uses ctnetlink, and the nflog groups to which `rules` report packets. A *record* is a connection as packed
-bytes, *ends* are a packed 5-tuple, and `size` is the bytes of an address. A *stamp* is the time at which a
-connection began. A copy has its stamp and its time of expiry in its conntrack labels.
+It uses ctnetlink, and the nflog groups to which the nftables rules (`rules`) report packets. A *record* is a
+connection as packed bytes, *ends* are a packed 5-tuple, and `size` is the bytes of an address. A *stamp* is
+the time at which a connection began. A *copy* is an entry for another node's connection that no packet has
+used here. It has its stamp and its time of expiry in its conntrack labels.
 """
 
 from __future__ import annotations
@@ -73,8 +74,11 @@ EVENT_BATCH_SIZE: Final = 1000
 LOG_BATCH_SIZE: Final = 50
 ENTRY_BATCH_SIZE: Final = 500  # entries of the table that take as long
 MAX_REQUESTS: Final = 500  # at once; their answers must fit into the receive queue
-MAX_EXPECTED: Final = 100_000  # offsets whose connections have not come
-REFUSAL_TIME: Final = 10.0  # s; a member offers a refused copy again much sooner
+# The limit of stored sequence offsets whose connections have not been created yet.
+MAX_EXPECTED: Final = 100_000
+# Seconds for which the problem of a refused copy is shown. A member offers the copy again much sooner, so the
+# problem stays while its cause does.
+REFUSAL_TIME: Final = 10.0
 EXPIRY_ERROR: Final = 2  # s: both the time that is left and the label are rounded
 LOG_THRESHOLD: Final = 100  # packets in one datagram
 # Hundredths of a second after which the kernel sends a datagram with fewer packets.
@@ -89,6 +93,7 @@ class ConnectionTable:
     def __init__(self) -> None:
         """Subscribe to the events. Raises OSError."""
         self.timeouts = _read_timeouts()
+        # The SYN proxy's sequence offsets that members have sent, kept until `create` makes their entries.
         self._offsets: dict[Ends, bytes] = {}
         self._refusals = Condition()
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
@@ -97,6 +102,8 @@ class ConnectionTable:
         )
         with socket.fromfd(self._events.fileno(), socket.AF_NETLINK, socket.SOCK_RAW) as events:
             attach(events, build_filter(self._socket.port))
+        # One nflog socket for each group of `rules`. The replicator polls the two public ones, which get the
+        # packets and the resets of unknown connections.
         self.packets = _open_log(rules.UNKNOWN_GROUP, UNKNOWN_DELAY)
         self.resets = _open_log(rules.UNKNOWN_RESET_GROUP, UNKNOWN_DELAY)
         self._ended = _open_log(rules.ENDED_GROUP, ENDED_DELAY)
@@ -109,12 +116,11 @@ class ConnectionTable:
             channel.close()
 
     def now(self) -> float:
-        """Return the time on the clock of the stamps. That clock lasts as long as the table, and cannot be
-        set."""
+        """Return the time on the clock of the stamps, which cannot be set and lasts as long as conntrack."""
         return time.monotonic()
 
     def end_reports(self) -> None:
-        """Have the kernel deliver the packets that it holds back for ENDED_DELAY, and report no more."""
+        """Unbind from the nflog groups of ends and SYNs, so that the kernel flushes its buffers."""
         self._ended.send(nflog.unbind(rules.ENDED_GROUP))
         self._reset.send(nflog.unbind(rules.RESET_GROUP))
         self._syns.send(nflog.unbind(rules.SYN_GROUP))
@@ -144,7 +150,9 @@ class ConnectionTable:
                     ends = extract_server_ends(select_destinations(records, virtual))
                     if records[0][PROTOCOL_BYTE] == Protocol.UDP:
                         abandoned += ends
-                        if state != DELETED:  # an entry also expires on a node from which its flow has moved
+                        # The entry has expired, which also happens on a node from which its flow has moved.
+                        # Reporting it as lost makes the member that uses the flow copy it again.
+                        if state != DELETED:
                             lost += ends
                     elif state in by_state:
                         by_state[state] += ends
@@ -190,13 +198,18 @@ class ConnectionTable:
             held = self._describe(decode_entries(batch, OPEN_STATES), asked_at)
             if held:
                 yield held
-            asked_at = read_at  # the kernel has filled the next datagram already
+            # `_describe` needs a time that is not after the reading. The kernel fills each datagram in
+            # advance, so the next batch may be as old as `read_at`.
+            asked_at = read_at
             await asyncio.sleep(0)
         yield self._describe(decode_entries(batch, OPEN_STATES), asked_at)
 
     def find(self, size: int, ends: bytes, *, attempts_too: bool = False) -> dict[Record, Entry]:
-        """Return the connections to which packets with these ends belong. Raises ValueError, KeyError if the
-        ends are malformed."""
+        """Return the connections to which packets with these concatenated ends belong.
+
+        `attempts_too` includes entries that were never established. Raises ValueError, KeyError if the ends
+        are malformed.
+        """
         answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
         entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
         return self._describe(decode_entries(entries, ALL_STATES, attempts_too=attempts_too), self.now())
@@ -204,9 +217,16 @@ class ConnectionTable:
     def _describe(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
         """Turn the kernel's rows into entries: recognise copies, and estimate the times of the others.
 
-        Each packet restarts the timeout, so a copy is an entry that still expires when its label says. The
-        copies of earlier releases have no label, and their connections no start time. `now` must not be later
-        than the reading, or a connection's last packet would seem to follow its end.
+        An entry is a copy in either of these cases:
+
+        - It still expires when its label says. Any packet would have restarted the timeout.
+        - It is established, has seen no ACK, and has no more time left than a copy gets. This finds the
+          copies of earlier releases, which have no label.
+
+        The stamp is the first that exists of: the stamp in the label, the kernel's start time, and for TCP
+        the time of the last packet. The connections of earlier releases have no start time.
+
+        `now` must not be later than the reading, or a connection's last packet would seem to follow its end.
         """
         held = {}
         timeouts = self.timeouts
@@ -234,7 +254,8 @@ class ConnectionTable:
             elif stamp == UNKNOWN and is_tcp:
                 # Any time in the connection's life will do: it is later than the previous use of its ports.
                 stamp = last_packet - TIMEOUT_RESOLUTION
-            expires_at = math.inf if is_tcp or not left else now + left  # a flowtable hides the timeout
+            # Only the expiry of UDP is tracked. An entry that is offloaded to a flowtable shows no timeout.
+            expires_at = math.inf if is_tcp or not left else now + left
             is_attempt = not is_session
             held[record] = Entry(stamp, is_copy, last_packet, has_ended, is_attempt, expires_at, began_here)
         return held
@@ -242,8 +263,11 @@ class ConnectionTable:
     def create(
         self, size: int, records: bytes, stamps: Sequence[float] = ()
     ) -> tuple[list[Record], list[Record]]:
-        """Create copies. Return the connections whose ends are taken, and others that the kernel has
-        refused. Raises ValueError, KeyError if the records are malformed."""
+        """Create copies of the concatenated `records`, and return two lists of those that failed.
+
+        The first list has the connections whose 5-tuple another entry has. The second has those that the
+        kernel has refused for another reason. Raises ValueError, KeyError if the records are malformed.
+        """
         length = RECORDS[size].size
         timeout = self.timeouts.copy
         create = partial(changes.create, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
@@ -297,6 +321,7 @@ class ConnectionTable:
         """Give these copies their full time again."""
         timeout = self.timeouts.copy
         prolong = partial(changes.prolong, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
+        # `_request` is a generator, so it has to be consumed for the requests to be sent. Errors are ignored.
         for _ in self._request(prolong, records, RECORDS[size].size, stamps):
             pass  # an entry that has ended meanwhile, or has no room for labels
 
@@ -317,8 +342,10 @@ class ConnectionTable:
     def _request(
         self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()
     ) -> Iterator[tuple[int, Message]]:
-        """Send a request for each record of this length, and yield each answer with the index of its record.
-        Changes that succeed have none."""
+        """Send a request for each record of `length` bytes, and yield each answer with its record's index.
+
+        A change that succeeds gets no answer.
+        """
         batch_bytes = MAX_REQUESTS * length
         for start in range(0, len(records), batch_bytes):
             batch = records[start : start + batch_bytes]

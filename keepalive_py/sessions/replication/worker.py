@@ -40,12 +40,17 @@ TRACKING: Final = "ipv4/vs/conntrack"
 
 
 async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
-    """Follow the main process until it ends or sends Stop."""
+    """Run replication with the latest Settings from the main process, until that ends or sends Stop.
+
+    `condition` runs `replicate` as a task, and restarts it after an error. Settings that need a restart
+    replace that task. Any other change is passed to the running task through `changed` and `latest`.
+    """
     condition = Condition()
     settings: Settings | None = None
     journal = Journal()
     changed = asyncio.Event()
 
+    # A closure, so that the running task sees each later assignment of `settings`.
     def latest() -> Settings:
         assert settings is not None
         return settings
@@ -64,7 +69,8 @@ async def serve(channel: Channel, messages: asyncio.Queue[Any]) -> None:
         gc.collect()  # the last replicator has cycles, and buffers of megabytes
     await condition.end()
     if isinstance(message, Stop) and not message.keep_connections and settings is not None:
-        # IPVS has forgotten them. If one came back, the node would answer with a RST.
+        # The daemon removes its services, so IPVS forgets their connections. If a packet of such a connection
+        # came here later and matched its old conntrack entry, the node would answer with a RST.
         try:
             await delete_connections({address for address, _, _ in settings.services})
         except (KeepaliveError, OSError) as error:
@@ -86,6 +92,7 @@ async def replicate(
             kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
             kernel.keep(rules.table(settings))  # which loads conntrack, too
             switches = stack.enter_context(contextlib.closing(sysctls.SysctlManager()))
+            # BE_LIBERAL is required. The other two sysctls are set only if this kernel has them.
             available = filter(sysctls.read, (TIMESTAMPS, TRACKING))
             switches.switch_on(BE_LIBERAL, *available)
             for error in switches.errors.values():
@@ -104,10 +111,14 @@ async def replicate(
                     if wanted != replace(replicator.settings, pools=wanted.pools):  # the pools need no rules
                         kernel.keep(rules.table(wanted))
                         replicator.set_services(wanted)
-                    # Without the heartbeat, the rules go on dropping the packets of unknown connections.
+                    # While this node is cut off from the members, it cannot ask them for unknown connections.
+                    # So it sends no heartbeat, and the rules go on dropping the packets of these connections.
+                    # If the packets passed, their senders would get a RST.
                     can_ask = not replicator.waits_for_members
                     if can_ask:
-                        if not could_ask:  # packets may be noted as asked for, although nobody could ask
+                        # The rules let a packet pass once it was asked for in vain. Nobody could ask until
+                        # now, so forget those packets and have them asked for again.
+                        if not could_ask:
                             kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
                         heartbeat.send()
                     could_ask = can_ask
