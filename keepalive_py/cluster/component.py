@@ -38,6 +38,7 @@ class ClusterComponent(Component):
             await self._leave(is_stop=False)
         if block is not None and self.membership is None:
             self.membership = Membership(block, self._parts, self._open_gateway(block))
+            # Only the daemon's start waits for etcd. A reload that changes the block does not.
             await self.membership.start(0.0 if self._has_started else block.start_timeout)
         elif self.membership is not None:
             await self.membership.renew_certificates()
@@ -52,6 +53,7 @@ class ClusterComponent(Component):
             await self.membership.renew_certificates()
 
     async def follow_pools(self, change: PoolChange) -> None:
+        """Publish this node's state again, because it includes the number of real servers."""
         self.on_events(())
 
     def on_events(self, events: Sequence[Event]) -> None:
@@ -69,7 +71,8 @@ class ClusterComponent(Component):
     async def wait_turn(self, check: Callable[[], Awaitable[str]]) -> str:
         """Wait until this node may be upgraded, and return why the upgrade is refused, or "".
 
-        Anything can change during the wait, so `check` is asked for that reason afterwards.
+        The callback `check` returns that reason. It is called after the wait, because anything can change
+        meanwhile. If it refuses, the maintenance lock that the wait has taken is released.
         """
         if self.membership is None:
             return ""

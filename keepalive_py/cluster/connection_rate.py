@@ -15,12 +15,16 @@ __all__ = ["ConnectionRate"]
 MIN_INTERVAL: Final = 2.5  # seconds between two readings of the counters
 PAUSE_FACTOR: Final = 100  # a pause is at least so many times as long as the reading before it
 MAX_INTERVAL: Final = 30.0
-TIMEOUT: Final = 1.0  # seconds; the node has to renew its lease meanwhile
+# Seconds for one reading. The task that waits for it also has to renew the node's lease in time.
+TIMEOUT: Final = 1.0
 
 
 class ConnectionRate:
-    """The rate to publish. It is read from the dataplane and changes rarely, because etcd stores each
-    value."""
+    """The connection rate that this node publishes.
+
+    etcd stores every version of a key, so the published rate follows the measured one only when
+    `is_rate_worth_a_write` says so.
+    """
 
     def __init__(self, dataplane: Dataplane) -> None:
         self._dataplane = dataplane
@@ -29,7 +33,7 @@ class ConnectionRate:
         self._next_reading = -math.inf
 
     async def read(self) -> int | None:
-        """Return None while the counters cannot be read."""
+        """Return the rate to publish, after a new measurement if one is due. None if that has failed."""
         loop = asyncio.get_running_loop()
         began = loop.time()
         if began >= self._next_reading:

@@ -3,9 +3,10 @@
 Keys and values are base64 in JSON, 64-bit numbers are strings, and fields with a default value are left out
 (https://etcd.io/docs/v3.4/dev-guide/api_grpc_gateway/).
 
-A client for gRPC is not faster: aetcd 1.0 takes 0.25 ms of CPU time for each change that it watches, this one
-0.17 ms. To write a key and see it in the watch takes both 0.55 ms, and 2 to 3 ms on the clock (1,000 changes,
-etcd 3.4). It would add grpcio with 19 MB.
+A gRPC client would be no faster, and would add grpcio with 19 MB. Measured with 1,000 changes and etcd 3.4:
+
+- A watched change costs 0.25 ms of CPU time with aetcd 1.0, and 0.17 ms with this client.
+- Writing a key and seeing it in the watch costs 0.55 ms of CPU time with either, and takes 2 to 3 ms.
 """
 
 from __future__ import annotations
@@ -85,6 +86,7 @@ class EtcdClient:
                 await time_slice.checkpoint()
             if not reply.get("more"):
                 return Snapshot(str(reply["header"]["cluster_id"]), revision, items)
+            # The next page begins with the smallest key after the last one.
             start = _decode(pairs[-1]["key"]) + "\0"
 
     async def get(self, name: str) -> Item:
@@ -92,8 +94,11 @@ class EtcdClient:
         return self._item(pairs[0])[1] if pairs else ABSENT
 
     async def watch(self, revision: int, name: str = "") -> AsyncIterator[tuple[int, dict[str, Item]]]:
-        """Yield the changes of the keys that begin with `name` from this revision on, each time with the
-        revision that they lead to, or 0 if there is none."""
+        """Watch the keys that begin with `name`, from `revision` on.
+
+        For each message of etcd, yield the revision of its last change (0 if it has no change) and the
+        changed keys.
+        """
         creation = {
             "key": self._key(name), "range_end": _end_of(self.prefix + name), "start_revision": revision,
             "prev_kv": True,
@@ -106,7 +111,8 @@ class EtcdClient:
                     reason = f"the changes before revision {result['compact_revision']} were compacted"
                 raise EtcdError(f"{self.gateway.endpoint}: watch canceled: {reason or 'no reason given'}")
             changes = dict(self._change(event) for event in result.get("events", ()))
-            # The header can be ahead of the events while a watch catches up.
+            # The revision in the message's header is not used, because it can be ahead of the events while a
+            # watch catches up.
             yield max((item.revision for item in changes.values()), default=0), changes
 
     async def put(self, name: str, value: str, lease: str = NO_LEASE) -> int:
@@ -119,13 +125,16 @@ class EtcdClient:
         return int(reply["header"]["revision"])
 
     async def replace(self, name: str, revision: int, value: str | None, lease: str = NO_LEASE) -> bool:
-        """Write or delete a key if its last change has this revision; 0: if it does not exist. Returns
-        whether it was done."""
+        """Compare-and-swap one key: `commit` with a single condition and write. `value` None deletes."""
         return await self.commit({name: revision}, [Write(name, value, lease)])
 
     async def commit(self, revisions: Mapping[str, int], writes: Iterable[Write]) -> bool:
-        """Do all writes if the last changes of these keys have these revisions; 0: if a key does not exist.
-        Returns whether they were done. The request is repeated if its reply is lost, and fails then."""
+        """Do all writes in one transaction if no key in `revisions` has changed, and return whether it did.
+
+        `revisions` has the expected revision of each key's last change; 0 means that the key must not exist.
+        If a reply is lost, the gateway retries the request. The retry then sees the changed revisions, so the
+        result can be False although the writes were done.
+        """
         conditions = [
             {"key": self._key(name), "target": "MOD", "mod_revision": revision}
             for name, revision in revisions.items()

@@ -23,9 +23,13 @@ SAVE_INTERVAL: Final = 5.0  # seconds
 class Follower:
     """The task that reads all keys, watches their changes, and reconnects after a failure.
 
-    It hands each key to the one of `parts` that has its prefix, or to the `order_log` if that manages the
-    key. `on_read` gets each full snapshot before it is applied. `writers` are tasks that run only while the
-    connection lasts. `synced` is set after etcd was read for the first time.
+    - `parts` apply the keys, each those with its prefix. The keys that have to survive a restore of etcd go
+      to `order_log` instead, which passes them on to its own readers.
+    - `position` records the revision that was reached.
+    - `on_read` gets each full snapshot before it is applied.
+    - `writers` are started after each connection, and cancelled when it is lost.
+
+    `synced` is set after etcd was read for the first time.
     """
 
     def __init__(
@@ -78,9 +82,11 @@ class Follower:
 
     async def _load(self) -> int:
         """Read and apply all keys, and return their revision."""
-        # This request fails while etcd is unreachable, so that no garbage is frozen in vain below.
+        # Test the connection first; the value is not needed. While etcd is unreachable, this request fails
+        # before `gc_frozen_after`, which would otherwise freeze garbage in vain at each attempt.
         await self._client.get(REPAIR_KEY)
-        # The collector would visit the items of 100,000 servers again and again, for 40 ms each time.
+        # Without the freeze, the garbage collector would visit the items of 100,000 servers again and again,
+        # for 40 ms each time.
         with gc_frozen_after():
             snapshot = await self._client.read()
             await self._on_read(snapshot)
@@ -98,6 +104,7 @@ class Follower:
                 self.position.advance(reached)
 
     async def _apply(self, groups: Mapping[str, Mapping[str, Item]], *, is_complete: bool) -> None:
+        """Pass keys, grouped by prefix, to their readers. `is_complete` means that these are all keys."""
         order_log_items = {}
         for prefix in (RECORDS, *self._order_log.readers):
             for name, item in groups.get(prefix, {}).items():
@@ -138,7 +145,10 @@ class Follower:
 
 
 async def group_by_prefix(items: Mapping[str, Item]) -> dict[str, dict[str, Item]]:
-    """Return the items by the part of their key up to the first slash, under the rest of it."""
+    """Group items by prefix: the key `servers/web/a` goes into the group `servers/` under `web/a`.
+
+    A key without a slash is its own group, with the name "".
+    """
     groups: dict[str, dict[str, Item]] = {}
     time_slice = TimeSlice()  # there may be many servers
     for key, item in items.items():
@@ -149,7 +159,7 @@ async def group_by_prefix(items: Mapping[str, Item]) -> dict[str, dict[str, Item
 
 
 async def clear(items: dict[str, Item]) -> None:
-    """Remove all items in steps. To free 100,000 at once takes 30 ms."""
+    """Empty the dictionary in steps, since freeing 100,000 items at once blocks the event loop for 30 ms."""
     time_slice = TimeSlice()
     while items:
         items.popitem()

@@ -1,4 +1,8 @@
-"""Requests to the JSON gateway of etcd: connections, TLS, authentication, and the choice of a member."""
+"""Requests to the JSON gateway of etcd: connections, TLS, authentication, and the choice of a member.
+
+A *member* is one server of the etcd cluster, and an *endpoint* is its URL. aiohttp is imported only at the
+first request.
+"""
 
 from __future__ import annotations
 
@@ -24,14 +28,16 @@ if TYPE_CHECKING:
 __all__ = ["EtcdError", "EtcdFull", "Gateway", "Json", "explain"]
 
 CIPHERS: Final = "ECDHE+AESGCM:ECDHE+CHACHA20:@SECLEVEL=1"  # etcdctl also accepts RSA keys of 1024 bits
-REQUEST_TIMEOUT: Final = 2.0  # seconds for one member; without a leader it would answer after 7 s
+# Seconds for a request to one member. A member without a leader would answer only after 7 s.
+REQUEST_TIMEOUT: Final = 2.0
 UNAUTHORIZED: Final = 401
-OLD_TOKEN: Final = "revision of auth store is old"  # of a JWT, after any change of users or roles
+# Parts of etcd's error messages. The first is its answer to a JWT after any change of users or roles.
+OLD_TOKEN: Final = "revision of auth store is old"
 WRONG_PASSWORD: Final = "authentication failed"
 NO_SPACE: Final = "database space exceeded"
-# The member ends a watch when it has no leader, instead of keeping it silent.
+# This header makes a member end a watch when it has no leader. Otherwise the watch would stay silent.
 STREAM_HEADERS: Final = {"Grpc-Metadata-hasleader": "true"}
-# By a part of the error of a member that answers: what is wrong, and the remedy.
+# Maps a part of etcd's error message to what is wrong and the remedy.
 REFUSALS: Final = {
     "404 page not found": (
         "etcd has no JSON gateway",
@@ -84,7 +90,7 @@ class Gateway:
         self.endpoints = tuple(dict.fromkeys((*self._block.endpoints, self.endpoint, *urls)))
 
     async def renew_certificates(self) -> None:
-        """Connect anew if the files have changed. Files that cannot be used replace nothing."""
+        """Reconnect if the TLS files have changed. If the new files are unusable, keep the old session."""
         if self._session is None:
             return
         problem = Problem(
@@ -96,6 +102,7 @@ class Gateway:
         """Raises OSError."""
         if self._session is None or await self._read(_certificates) == self._certificates:
             return
+        # Only a test: it raises if the new files cannot be used, before the working session is closed.
         await self._read(_tls_context)
         log.info("Cluster: the certificates have changed, connecting anew")
         session = self._session
@@ -126,6 +133,7 @@ class Gateway:
             try:
                 with _as_etcd_error(endpoint):
                     reply = await self._call(endpoint, method, body)
+            # A full etcd has answered, so the other members are not tried.
             except EtcdFull:
                 self.endpoint = endpoint
                 raise
@@ -153,6 +161,7 @@ class Gateway:
         raise EtcdError(f"{self.endpoint}: connection closed")
 
     async def _call(self, endpoint: str, method: str, body: Json) -> Json:
+        """Call one member. If it refuses the token, log in again and retry once."""
         session = await self._open()
         if self._block.user and not self._token:
             await self._authenticate(session, endpoint)
@@ -173,8 +182,8 @@ class Gateway:
         for note in sorted({file.exposure, file.blanks} - self._logged_notes):
             self._logged_notes.add(note)
             log.event(f"Cluster: {note}")
-        # Also try the raw text: a user that was added with `$(cat FILE)` has the CR or the byte order mark in
-        # its password.
+        # Try the cleaned password first, and then the file's raw text. If the etcd user was created with
+        # `$(cat FILE)`, its password includes any CR or byte order mark of the file.
         raw_text = file.content.decode(errors="replace").rstrip("\n")
         passwords = dict.fromkeys((file.secret.text, raw_text))
         for password in passwords:

@@ -25,14 +25,16 @@ __all__ = ["Keys", "find_mistakes", "parse_record"]
 T = TypeVar("T")
 
 MAX_PROBLEMS: Final = 20  # for each kind of key
+# By annotation. Annotations are strings here, because of `from __future__ import annotations`.
 FIELD_TYPES: Final[dict[Any, type]] = {"str": str, "int": int, "bool": bool}
 
 
 class Keys(Generic[T]):
     """The parser for one kind of key, such as `overrides/`.
 
-    `unreadable` has the errors of the values that are damaged or from a newer release, by the name of their
-    key. `lint` yields warnings about the fields of a readable value that may not have the intended effect.
+    `parse` gets the name of a key and its JSON value. `lint` gets the same, and yields warnings about fields
+    that may not have the intended effect. `unreadable` has the errors of the values that are damaged or from
+    a newer release, by the name of their key. `problems` reports both the warnings and these errors.
     """
 
     def __init__(
@@ -52,7 +54,7 @@ class Keys(Generic[T]):
         self._warnings.clear()
 
     def read(self, name: str, text: str | None) -> T | None:
-        """Return None for a key that is deleted or unreadable."""
+        """Parse a value, and replace the key's errors and warnings. Return None if deleted or unreadable."""
         self.unreadable.pop(name, None)
         self._warnings.pop(name, None)
         if text is None:
@@ -93,7 +95,7 @@ class Keys(Generic[T]):
 
 
 def find_mistakes(value: Json, checks: Iterable[Field]) -> Iterator[str]:
-    """Yield what the API would say about these fields, and the unknown ones that look like typos of them."""
+    """Validate fields as the control API would, and yield its messages. Also yield likely typos of names."""
     by_name = {field.name: field for field in checks}
     for name, content in value.items():
         if name in by_name:
@@ -114,4 +116,5 @@ def parse_record(kind: type[T], value: Json) -> T:
 
 
 def _checked(value: Any, annotation: object) -> Any:
+    # The records have floats only for Unix times.
     return as_time(value) if annotation == "float" else typed(value, FIELD_TYPES[annotation])

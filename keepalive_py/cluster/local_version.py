@@ -46,11 +46,14 @@ class LocalVersion:
         self.failed: Version | None = None  # the last version that failed here; `failure` has the reason
         self.edit = ""  # the path of a copy of an unpublished edit that a version has replaced
         self.offered = ""  # the digest of the text that this node published last
-        self.newest: Version | None = None  # of the cluster; this node may have the only copy of its texts
+        # The newest version of the cluster. It is not saved, but its texts are kept, because after a restore
+        # of etcd this node may have the only copy.
+        self.newest: Version | None = None
         self.is_closed = False  # this node has left the cluster
         self._state = state
         self._cluster = cluster
-        self._unsaved: dict[str, bytes] = {}  # texts that are not on the disk
+        # Texts that could not be written to the disk, by digest. They are kept in memory instead.
+        self._unsaved: dict[str, bytes] = {}
         self._saving = asyncio.Lock()
 
     async def load(self) -> None:
@@ -78,7 +81,11 @@ class LocalVersion:
         return running, trial, failed, typed(saved.get("edit", ""), str), typed(saved.get("offered", ""), str)
 
     async def save(self, *contents: bytes | None) -> None:
-        """Save the state, after these texts. Texts that it does not name any more are removed."""
+        """Write the given texts to the store, and then the state. None in `contents` is skipped.
+
+        The texts come first, so that the saved state never refers to a text that a crash has lost. Texts to
+        which the state no longer refers are removed afterwards.
+        """
         async with self._saving:
             running = self.running
             trial = self.trial
@@ -109,6 +116,7 @@ class LocalVersion:
 
     async def text(self, digest: str) -> bytes | None:
         """Return the saved text with this digest, or None if it is missing or damaged."""
+        # The digest becomes a file name, and may come from etcd. This also rejects the empty digest.
         if not digest.isalnum():
             return None
         if digest in self._unsaved:
@@ -117,7 +125,10 @@ class LocalVersion:
         return content if content is not None and digest_of(content) == digest else None
 
     def keep_copy(self, path: str, content: bytes) -> str:
-        """Save an edit of the file, and return where. Blocks, and raises OSError."""
+        """Save a copy of an operator's edit of the file `path`, and return the path of the copy.
+
+        The copy goes into the state directory, or beside the file if that fails. Blocks, and raises OSError.
+        """
         name = f"{os.path.basename(path)}.{time.strftime('%Y%m%d-%H%M%S')}.{digest_of(content)[:6]}"
         if self._state.write(f"{EDITS}/{name}", content):
             return f"{self._state.path}/{EDITS}/{name}"

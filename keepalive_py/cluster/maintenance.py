@@ -31,8 +31,11 @@ DRAINED: Final = "drained"  # an action that a restart does not end
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """A node that is out of service, or will be. `action` is a participle, such as `drained`. Times are Unix
-    times; `expires_at` 0: until it is back."""
+    """A node that is out of service, or will be.
+
+    `action` is a participle, such as `drained`. Times are Unix times. If `expires_at` is 0, the outage lasts
+    until the node is back.
+    """
 
     node: str
     action: str
@@ -59,8 +62,13 @@ def _parse_outage(name: str, value: Json) -> Outage:
 class MaintenanceLock:
     """Takes and releases the lock, and keeps its key in step with the state of this node.
 
-    `drain` returns the drain of all addresses of this node, if there is one. There is only one key, so its
-    name below the prefix is "".
+    The callback `drain` returns the drain of all addresses of this node, if there is one. This node needs the
+    lock while it has such a drain, and between `acquire` and `release`. The task `run` corrects the key
+    accordingly. All writes go through `OrderLog.change`, a compare-and-swap that calls back with the present
+    value.
+
+    `update` and `keys` name each key by what follows its prefix. The lock's key is the prefix itself, so its
+    name is "".
     """
 
     def __init__(self, node: str, drain: Callable[[], Drain | None] = lambda: None) -> None:
@@ -69,7 +77,8 @@ class MaintenanceLock:
         self._node = node
         self._drain = drain
         self._outage: Outage | None = None
-        self._claim: Outage | None = None  # from `acquire` until `release`
+        # The outage that `acquire` was called with, until `release`. `_outage` is what etcd has.
+        self._claim: Outage | None = None
         self._writing = asyncio.Lock()
 
     @property
@@ -98,7 +107,10 @@ class MaintenanceLock:
             raise ApiError(409, NODE_OUT, f"{outage}; one node is taken out at a time", "wait, or force it")
 
     async def acquire(self, order_log: OrderLog, outage: Outage, *, force: bool) -> None:
-        """Raises ApiError if another node is out of service, or that cannot be known."""
+        """Take the lock. Raises ApiError if another node is out of service, or etcd cannot be asked.
+
+        With `force`, both cases are ignored.
+        """
 
         def choose(value: str | None) -> Change:
             if not force:
@@ -158,6 +170,7 @@ class MaintenanceLock:
         """Return the change that takes or releases the lock as this node's state requires, if any."""
         own = self._own_outage()
         holder = present.node if present else None
+        # An unreadable value may be the lock of a newer release, so it is not overwritten.
         if self.keys.unreadable:
             return None
         if own is not None and must_take(holder, is_out=True):

@@ -1,7 +1,8 @@
 """This node's membership in one cluster. It lasts until the `cluster` block changes.
 
 `Membership` creates and wires all parts of the package, runs their tasks, and answers the control API's
-requests about the cluster.
+requests about the cluster. The component calls `start`, then `on_configured` after each load of the
+configuration, and finally `close`.
 """
 
 from __future__ import annotations
@@ -80,11 +81,14 @@ class Membership:
         self._description = parts.description
         self._configuration = parts.configuration
         self._gateway = gateway or Gateway(block)
+        # The two clients of etcd, and the writer of the keys that must survive a restore of etcd from a
+        # backup.
         client = EtcdClient(self._gateway, f"{PREFIX}{block.name}/")
         order_log = OrderLog(client, parts.state, block.name, self.node)
         self._client = client
         self._order_log = order_log
         self._versions = Versions(EtcdClient(self._gateway, f"{VERSIONS_PREFIX}{block.name}/"))
+        # The parts, each of which handles one kind of key.
         self._overrides = ClusterOverrides(parts.overrides)
         self._lock = MaintenanceLock(self.node, parts.drain)
         limit = Limit(block.max_lease_removals, block.lease_removal_window)
@@ -102,12 +106,15 @@ class Membership:
             client, self.node, self._describe, partial(self._nodes.by_name.get, self.node)
         )
         self._rollout.on_running = self._presence.on_change
+        # Route the keys to the parts by prefix. These three get their keys through the order log, which
+        # replaces a value that a restored etcd has set back. The parts in `followed` get theirs directly.
         order_log.readers = {
             OVERRIDES: self._overrides,
             MAINTENANCE: self._lock,
             CONFIGURATION: self._rollout,
         }
         followed: dict[str, Part] = {NODES: self._nodes, ROSTER: self._roster, SERVERS: self._registrations}
+        # The tasks that the follower runs while it is connected to etcd.
         writers = (
             self._presence.run,
             self._roster.run,
@@ -124,7 +131,8 @@ class Membership:
         """Return when the state of the cluster is applied, or after the timeout."""
         for part in (self._position, self._order_log, self._registrations, self._rollout.local):
             await part.load()
-        # Apply the saved values first, in case etcd does not answer.
+        # Apply the saved values first, in case etcd does not answer. Each of these parts has a single key,
+        # whose name below its prefix is "".
         for name in (MAINTENANCE, CONFIGURATION):
             await self._order_log.readers[name].update({"": self._order_log.item(name)}, is_complete=False)
         self._tasks = [start_loop(self._follower.run, "cluster")]
@@ -156,6 +164,8 @@ class Membership:
         with contextlib.suppress(ApiError, EtcdError, TimeoutError):
             if not self._follower.error:
                 async with asyncio.timeout(CLOSE_TIMEOUT):
+                    # Take the maintenance lock for the stop, so that no other node is drained while this one
+                    # is away.
                     if is_stop and outage is None:
                         await self.begin_outage("stopped", "the system", "", MAX_STOP_TIME, force=False)
                     await self._presence.withdraw()
@@ -171,6 +181,8 @@ class Membership:
                 f"not {self._position.revision}), restoring what it has lost"
             )
             self._overrides.remember(self._order_log, snapshot.items, self._position.seen_at)
+        # The registrations replay the changes since this revision. After a restore, the old revision means
+        # nothing, and 0 prevents the replay.
         self._registrations.on_read(0 if is_older else self._position.revision)
 
     def _on_nodes_change(self) -> None:
@@ -249,7 +261,10 @@ class Membership:
         await _answered(self._overrides.delete(self._order_log, keys, by, reason), LOCAL_HINT)
 
     def drain_obstacle(self, drain: str) -> str:
-        """Return why the other nodes may still have connections to the server of a drain, or ""."""
+        """Return why the other nodes may still have connections to a draining real server, or "".
+
+        `drain` names the drain. Each node lists the drains whose server has no connections left there.
+        """
         if self._follower.error:
             return "etcd does not tell about the other nodes"
         nodes = self._nodes.by_name
@@ -261,8 +276,11 @@ class Membership:
         return f"not confirmed by {', '.join(busy)}" if busy else ""
 
     def check_departure(self, addresses: Iterable[HeldAddress]) -> None:
-        """Raise ApiError if another node is out of service, as far as this node knows, or too few others
-        can serve one of these addresses."""
+        """Raise ApiError if this node must not go out of service now.
+
+        That is so if another node is out of service, as far as this node knows, or if too few other nodes can
+        serve one of these addresses.
+        """
         self._lock.check_free(self._lock.outage)
         peers = [
             Peer(
@@ -290,6 +308,7 @@ class Membership:
 
         An upgrade interrupts nothing, so a lost etcd does not prevent it."""
         outage = self._lock.outage
+        # If this node has the lock already, as during a drain, there is nothing to wait for.
         while outage is None or outage.node != self.node:
             try:
                 await self.begin_outage(UPGRADED, "the system", "", MAX_UPGRADE_TIME, force=False)
@@ -326,7 +345,9 @@ class Membership:
 
     async def forget_node(self, name: str) -> None:
         """Forget a node that has left the cluster for good, and release its maintenance lock."""
-        if name not in self._nodes.by_name:  # first, so that the command can be repeated after an error
+        # Release the lock before the node is forgotten. If the release fails, the node is still listed, so
+        # the command can be repeated.
+        if name not in self._nodes.by_name:
             await _answered(self._lock.release_for(name, self._order_log))
         await _answered(self._roster.forget(name))
 

@@ -55,7 +55,9 @@ class NodeDescription:
         self._addresses = addresses
         self._replication_address = replication_address
         self._configuration = configuration
-        self.completed_drains: Callable[[], list[str]] = list  # of servers that have no connections here
+        # A callback that is set after construction. It returns the drains of real servers that have no
+        # connections left on this node.
+        self.completed_drains: Callable[[], list[str]] = list
         self._servers_digest = ""
         self._digest_is_for = ""  # the digest of the configuration for which `_servers_digest` was computed
 
@@ -98,7 +100,10 @@ class NodeDescription:
         return sorted({str(held.address) for held in self._addresses() if held.state in states})
 
     async def _pool_digest(self, configuration: str) -> str:
-        """Return a hash of the names of all servers. Nodes with the same one can be compared."""
+        """Return a hash of the names of all real servers, cached by the digest of the `configuration`.
+
+        `disagreements` compares only nodes with the same hash.
+        """
         if self._digest_is_for != configuration:
             digest = blake2b(digest_size=8)
             time_slice = TimeSlice()
@@ -112,7 +117,7 @@ class NodeDescription:
 
 
 def _summary_of(problems: Sequence[Problem]) -> Json | None:
-    """Return the worst problem. Its evidence is left out: each new count or time would cost a write."""
+    """Return the worst problem, without its evidence: each new count or time there would cost a write."""
     if not problems:
         return None
     worst = problems[0]
@@ -147,7 +152,7 @@ class Nodes:
             self.on_change()
 
     def progress(self) -> dict[str, Progress]:
-        """Return the versions of the nodes that share a file."""
+        """Return the rollout progress of each node that has a shared configuration file, by its name."""
         return {
             name: progress_of(node)
             for name, node in self.by_name.items()
@@ -170,6 +175,7 @@ def parse_node(_name: str, value: Json) -> Json:
             typed(name, str)
     typed(value.get("pool", ""), str)
     typed(value.get("problem") or {}, dict)
+    # Called only because it raises if the fields about versions have wrong types.
     progress_of(value)
     return value
 

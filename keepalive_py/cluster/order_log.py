@@ -9,6 +9,11 @@ applying the newer order and writes it back. `decisions.orders` has the rules.
 
 The record of a deletion is removed after a retention time. The *horizon* is the time up to which that has
 happened.
+
+Orders flow in two directions:
+
+- From etcd: the follower calls `update`, and `_settle` passes the values that apply to the `readers`.
+- To etcd: `change` writes a new order, and the task `run` writes what etcd has lost or lacks.
 """
 
 from __future__ import annotations
@@ -35,9 +40,12 @@ RECORDS: Final = "orders/"  # prefix of the keys
 HORIZON: Final = "horizon"  # its record has the time up to which old records were removed
 RECORD: Final = Format(RECORDS, 1)
 FILE: Final = Format("cluster_orders.json", 1)
-DELETED_BY: Final = "deleted_by"  # a value with this field stands for a deletion by that operator
-COVERED: Final = "covered"  # a value with this field has further orders in it, which may outlast it
-LEASE_SLACK: Final = 60.0  # seconds from the end of an order until etcd deletes its key
+# Readers get a deletion by an operator as a value with this field, which names the operator.
+DELETED_BY: Final = "deleted_by"
+# A field of an override's value that lists further overrides of the same server, which may outlast it.
+COVERED: Final = "covered"
+# Seconds by which a key's lease outlasts the `expires_at` in its value.
+LEASE_SLACK: Final = 60.0
 MAX_ATTEMPTS: Final = 5
 COLLECT_INTERVAL: Final = 3600.0  # seconds
 
@@ -91,7 +99,7 @@ class OrderLog:
         return Item(self.known[name].value, 0) if name in self.known else ABSENT
 
     def remember(self, name: str, value: str) -> None:
-        """Add an order that has no record: an earlier release has saved it."""
+        """Add an order for a value that an earlier release has saved without one, unless one is known."""
         self.known.setdefault(name, successor(None, value, times_of(value).created_at, time.time()))
 
     def remember_end(self, name: str, items: Mapping[str, Item], seen_at: float) -> None:
@@ -102,6 +110,7 @@ class OrderLog:
         """
         created_at = times_of(items[name].value).created_at
         if RECORDS + name not in items and 0 < created_at < seen_at:
+            # Step 1 ranks the deletion just above the write that created the key.
             self.known.setdefault(name, Order(created_at, 1, None, time.time()))
 
     # ------------------------------------------------------------ from etcd
@@ -135,6 +144,8 @@ class OrderLog:
         if name in self.keys.unreadable:  # apply the key as it is, and write nothing
             return Decision(Order(0.0, 0, key.value), self.known.get(name), Action.NONE)
         is_rewritten = key.value is not None and key.revision > record.revision
+        # A value without `created_at` gets the time at which the watch showed it. That time is known only for
+        # the watched items, not for those that `change` has just fetched.
         seen_at = self._seen_at.get(name, 0.0) if items is self._items else 0.0
         stored = Stored(key.value, order, is_rewritten, times_of(key.value).created_at or seen_at)
         return decide(self.known.get(name), stored, self._horizon(), now)
@@ -163,6 +174,8 @@ class OrderLog:
                 self._pending.discard(name)
                 if decision.action is not Action.NONE:
                     self._pending.add(name)
+                # Tell the readers only of changed values, except after a full read or a write of this node.
+                # Without any order, the key counts as deleted.
                 order = decision.order or Order(0.0, 0, None)
                 applied_value = self._applied.pop(name, None)
                 if applied_value != order.value or is_complete or own is not None:
@@ -204,6 +217,8 @@ class OrderLog:
                 try:
                     async with asyncio.timeout(COLLECT_INTERVAL):
                         await self._is_due.wait()
+                # Nothing has changed for a while. Decide again, to find the records of deletions that have
+                # become old enough to be removed.
                 except TimeoutError:
                     await self._settle(self.known)
 
@@ -218,7 +233,8 @@ class OrderLog:
         if decision.action is Action.RECORD:
             await self._client.commit(expected, [_record(name, order)])
         elif decision.action is Action.RESTORE:
-            # Nodes of earlier releases take REPAIR_KEY as a sign that they need not repair.
+            # Also write REPAIR_KEY. It tells the nodes of earlier releases that etcd has been repaired, so
+            # that they do not write their own state back.
             writes = [*await self._writes(name, order), Write(REPAIR_KEY, f"{self._node} {time.time():.3f}")]
             if await self._client.commit(expected, writes):
                 log.event(f"Cluster: etcd had lost the last change of {name}, this node has restored it")
@@ -228,8 +244,10 @@ class OrderLog:
             await self._client.commit(expected, [Write(RECORDS + name, None), _record(HORIZON, horizon)])
 
     async def condition(self, name: str, is_expected: Callable[[str | None], bool]) -> dict[str, int]:
-        """Return the condition for a transaction that needs the present value of a key. Raises EtcdError if
-        that is not the expected one."""
+        """Return a condition for `EtcdClient.commit` that holds while a key keeps its present value.
+
+        Raises EtcdError if `is_expected` rejects that value.
+        """
         item = await self._client.get(name)
         if not is_expected(item.value):
             raise EtcdError(f"etcd has another {name} than this node")
@@ -246,8 +264,9 @@ class OrderLog:
     async def change(self, name: str, choose: Callable[[str | None], Change | None]) -> bool:
         """Replace the value of a key by compare-and-swap, and apply the new value on this node.
 
-        `choose` gets the present value and returns the change, or None for no change; the result is False
-        then. After a lost reply, the record tells whether the write was done.
+        The callback `choose` gets the present value and returns the change. If it returns None, nothing is
+        written, and the result is False. It is called again for each retry. If the reply to a write is lost,
+        the next attempt sees from the record whether the write was done.
         """
         order: Order | None = None
         failure = EtcdError(f"{name} changes all the time: try again")
@@ -328,4 +347,5 @@ def _times(value: Json) -> Times:
 
 def _time(value: Json, field: str) -> float:
     seconds = float(value.get(field, 0))
-    return seconds if 0 < seconds < 2**33 else 0.0  # the longest lease is about as long
+    # etcd's longest lease is about 2**33 s, so a later time cannot become a lease and counts as none.
+    return seconds if 0 < seconds < 2**33 else 0.0

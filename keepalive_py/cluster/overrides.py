@@ -4,8 +4,10 @@ The key is `overrides/SERVER` or `overrides/SERVER@SERVICE`, as `keepalive-ctl o
 The value is JSON: `action` (drain, disable, weight), and if needed `weight`, `by`, `by_team`, `reason`,
 `keep_others`, `created_at` and `expires_at` (Unix time).
 
-If a target has several overrides, the value is the prevailing one, which earlier releases obey. Its field
-`covered` lists the others, and `deleted_last_by` names the operator who has just ended one of them.
+A *target* is the real server, or the server in one service, that a key names. It can have several overrides,
+of which one prevails. The value's top level is the prevailing override, because earlier releases read only
+that. The field `covered` lists the others, and `deleted_last_by` names the operator who has just ended one of
+them.
 """
 
 from __future__ import annotations
@@ -47,6 +49,8 @@ FIELDS: Final = (
 )  # fmt: skip
 # Fields of the API's requests, with what a key has in their place.
 ONLY_IN_REQUESTS: Final = {"seconds": "`expires_at`", "service": "SERVER@SERVICE as the name of the key"}
+# The three spellings of a service: `[ADDRESS]:PROTOCOL:PORT`, `[GROUP]:PORT` where the name does not look
+# like an address, and `FWM MARK`.
 SERVICE: Final = re.compile(
     r"\[(?P<address>[^\]]+)\]:(tcp|udp|sctp):\d+|\[(?![\d.]+\]|.*:.*\]).+\]:\d+|FWM \d+"
 )
@@ -77,7 +81,9 @@ class ClusterOverrides:
     def __init__(self, table: OverrideTable) -> None:
         self.keys = Keys(VALUE, parse_value, lint_value)
         self._table = table
-        self._rewrite_at: dict[str, float] = {}  # by name: when an override that covers others expires
+        # By the name of a key with several overrides: when the prevailing one expires, and `run` has to
+        # rewrite the key.
+        self._rewrite_at: dict[str, float] = {}
         self._changed = asyncio.Event()
 
     async def update(self, items: Mapping[str, Item], *, is_complete: bool) -> None:
@@ -87,6 +93,7 @@ class ClusterOverrides:
         if is_complete:
             self.keys.clear()
             self._rewrite_at.clear()
+            # These are all keys, so any target without a key loses its overrides of the cluster.
             values = dict.fromkeys(present.by_key, Value())
         for name, item in items.items():
             value = self.keys.read(name, item.value) or Value()
@@ -95,7 +102,7 @@ class ClusterOverrides:
                 values.pop(key_of(name), None)
             else:
                 values[key_of(name)] = value
-        # The table takes one author for each change.
+        # `OverrideTable.change` takes a single operator to name for deletions, so group the targets by that.
         for author in dict.fromkeys(value.deleted_by for value in values.values()):
             wanted = {
                 key: _merge(value.active(), present.all_of(key))
@@ -113,7 +120,10 @@ class ClusterOverrides:
             self._changed.set()
 
     async def run(self, order_log: OrderLog) -> None:
-        """Write the next override into a key whose prevailing one has expired, for earlier releases."""
+        """Rewrite each key whose prevailing override has expired, so that the next one moves to the top.
+
+        This release would find the next override in `covered`, but earlier releases read only the top level.
+        """
         with WriteFailures() as failures:
             while True:
                 self._changed.clear()
@@ -155,7 +165,10 @@ class ClusterOverrides:
 
 
 def _merge(shared: Sequence[Override], present: Sequence[Override]) -> list[Override]:
-    """Return the cluster's overrides of a target, and the local ones that no new one of them replaces."""
+    """Return the overrides that a target should have, from the cluster's (`shared`) and the `present` ones.
+
+    A local override stays unless a shared override that has just arrived replaces it.
+    """
     new = [override for override in shared if override not in present]
     local = [override for override in present if not override.cluster]
     kept = [old for old in local if not any(override.replaces(old) for override in new)]
@@ -269,7 +282,7 @@ def lint_value(name: str, value: Json) -> Iterator[str]:
 
 
 def _is_canonical(key: Key) -> bool:
-    """Tell whether a key is spelled as `Overrides.of` looks it up."""
+    """Return whether a key has the exact spelling that `Overrides.of` looks up. Others match no server."""
     service, server = key
     spelled = SERVICE.fullmatch(service)
     try:

@@ -61,10 +61,13 @@ class Position:
         is_current = snapshot.cluster_id == self._cluster_id and snapshot.revision >= self.revision
         if not self.revision or is_current:
             return False
+        # A new value of REPAIR_KEY shows that another node has repaired etcd. The value that this node has
+        # seen before comes from the backup itself.
         repair = snapshot.items.get(REPAIR_KEY)
         return repair is None or repair.value == self._repair
 
     def follow(self, snapshot: Snapshot) -> None:
+        """Continue from a full snapshot, after it has been applied."""
         repair = snapshot.items.get(REPAIR_KEY)
         self._cluster_id = snapshot.cluster_id
         self._repair = repair.value if repair is not None else None

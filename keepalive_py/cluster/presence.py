@@ -51,11 +51,13 @@ class Presence:
     async def run(self) -> None:
         """Publish changes and renew the lease.
 
-        Raises EtcdError when etcd cannot be reached. It also does when another member of etcd answers: the
-        previous member may have been cut off, and a watch on it would stay silent.
+        Raises EtcdError when etcd cannot be reached, which makes the follower reconnect. It also raises once
+        the gateway has switched to another etcd server: the previous server may have been cut off, and the
+        watch on it would stay silent.
         """
         loop = asyncio.get_running_loop()
         endpoint = self._client.gateway.endpoint
+        # The state that etcd is believed to have. Resetting it to {} forces the next write.
         published: Mapping[str, Any] = {}
         renewed_at = loop.time() - RENEW_INTERVAL
         while self._client.gateway.endpoint == endpoint:
@@ -74,6 +76,7 @@ class Presence:
                     published = {}
                 self._credit = next_credit(self._credit, loop.time() - renewed_at)
                 renewed_at = loop.time()
+            # While etcd is full, retry only at each renewal, not at each change.
             if is_due or not self.is_full:
                 published = await self._publish(published)
             await asyncio.sleep(MIN_INTERVAL)
@@ -83,7 +86,11 @@ class Presence:
         raise EtcdError(f"{endpoint} does not answer")
 
     async def _publish(self, published: Mapping[str, Any]) -> Mapping[str, Any]:
-        """Write the state if that is due, and return the one that etcd has."""
+        """Write the state if it has changed, and return the state that etcd has afterwards.
+
+        An urgent change, the first write and a retry after a full etcd are written at once. Any other change
+        costs one credit, and waits if there is none.
+        """
         state = await self._describe()
         if not is_urgent(published, state) and published and not self.is_full:
             if state == published or self._credit < 1:

@@ -1,8 +1,13 @@
 """Publish a version of the shared configuration file: this node's file, an older version, or an undo.
 
 This serves `keepalive-ctl cluster config put` and `undo`. The new version goes into the key CONFIGURATION,
-from which `rollout` takes it on each node. A *draft* is a version that has no number yet. A *rollback*
-repeats an accepted text, and gets no trial.
+from which `rollout` takes it on each node. Terms:
+
+- A *draft* is a version that has no number yet.
+- The *base* is the version whose text was in the file when the operator edited it.
+- A version is *complete*, or *good*, once all nodes have taken it.
+- A *rollback* repeats the text of a good version. The nodes apply it without the usual *trial*, the time in
+  which they watch whether their services still work.
 """
 
 from __future__ import annotations
@@ -61,7 +66,14 @@ class Publisher:
         self._publishing = asyncio.Lock()
 
     async def publish(self, request: Mapping[str, Any], by: str) -> Version:
-        """Publish the file of this node, or an older version, for all nodes."""
+        """Publish the file of this node, or with `request["version"]` an older version, for all nodes.
+
+        - The file must be valid. Unless `force` is set, it must also be based on the cluster's current
+          version, so that no change of another operator is lost.
+        - An older version becomes a rollback if it has just run, or if `force` is set and its text was ever
+          complete. Otherwise it gets a trial like a new one.
+        - With `accept`, the effects for which the same text has failed before do not fail its trial again.
+        """
         self._require_file()
         number = request["version"]  # of an older version; none for the file
         is_forced = bool(request.get("force"))
@@ -95,7 +107,9 @@ class Publisher:
                 return replace(turns.as_rollback(version), replaces=replaced)
 
             version = await self._write(draft, content, follow)
-            if replaced_edit and self._local.edit == replaced_edit:  # a later edit is another operator's
+            # `local.edit` is the copy of an edit that a version has overwritten, and is shown as a problem.
+            # This publication ends the problem, unless another operator's edit was overwritten meanwhile.
+            if replaced_edit and self._local.edit == replaced_edit:
                 self._local.edit = ""
                 await self._local.save()
             return version
@@ -161,6 +175,7 @@ class Publisher:
                 return None
             version = follow(newest)
             writes = self._versions.writes(version, packed)
+            # A rollback that interrupts a rollout records the interrupted version as failed in the history.
             if (
                 newest is not None
                 and version.is_rollback
@@ -170,7 +185,9 @@ class Publisher:
                 writes += self._versions.writes(newest.with_failure(self._node, f"{draft.by} has stopped it"))
             return Change(encode_version(version), draft.created_at, also=writes)
 
-        self._local.offered = draft.digest  # this node may have the only copy after a restore of etcd
+        # Keep the text on this node before it is published, because after a restore of etcd this node may
+        # have the only copy.
+        self._local.offered = draft.digest
         await self._local.save(content)
         await self._order_log.change(CONFIGURATION, choose)
         return version
@@ -192,6 +209,7 @@ class Publisher:
             raise ApiError(409, "reload-refused", f"a reload would be refused: {refusal}", hint)
 
     def _refuse_replaced_edit(self, draft: Version, base: Version | None) -> None:
+        """Refuse to publish a file in which a version of the cluster has overwritten the operator's edit."""
         if self._local.edit and base is not None and base.digest == draft.digest:
             raise ApiError(
                 409,
@@ -202,7 +220,10 @@ class Publisher:
 
 
 def _is_repeated(draft: Version, newest: Version) -> bool:
-    """Return whether an earlier attempt has published the same, and the nodes are still taking it."""
+    """Return whether `newest` already is this publication, so that a retry is idempotent.
+
+    It is either this very draft, or the same text from the same node while the nodes are still taking it.
+    """
     if (draft.node, draft.created_at) == (newest.node, newest.created_at):
         return True
     is_same = (draft.digest, draft.node, draft.at_once) == (newest.digest, newest.node, newest.at_once)

@@ -38,7 +38,8 @@ class Registrant:
     async def start(self) -> None:
         """Raises EtcdError."""
         await self._create()
-        with contextlib.suppress(EtcdError):  # the user may not be allowed to
+        # The etcd user may lack the permission to list the members. The given endpoints are enough then.
+        with contextlib.suppress(EtcdError):
             await self._find_members()
 
     async def run(self, stopped: asyncio.Event, warn: Callable[[str], None]) -> None:
@@ -56,6 +57,8 @@ class Registrant:
                 pause = interval
             except EtcdError as error:  # the nodes keep the last known state
                 warn(f"{error}; retrying")
+                # Back off exponentially from RETRY_INTERVAL, and start again once the pause has reached
+                # `interval`.
                 if pause < interval:
                     pause = min(pause * 2, interval)
                 else:  # the first failure, or the pauses have grown to the full interval
@@ -66,7 +69,11 @@ class Registrant:
             warn(f"cannot deregister: {error}; the server may stay in its pool while its checks pass")
 
     async def remove(self) -> None:
-        """Take the server out, also if its key has ended with its lease. Raises EtcdError."""
+        """Deregister the server, whoever has registered it, and also if its key has expired.
+
+        Raises EtcdError.
+        """
+        # Adopt the key's lease, so that `_deregister` takes this process for the owner.
         self._lease = (await self._client.get(self._name)).lease
         await self._deregister()
 
@@ -81,8 +88,11 @@ class Registrant:
             await self._create()
 
     async def _deregister(self) -> None:
-        """Mark the key as deregistered and delete it, unless another process owns it. The mark tells the
-        nodes that the deletion is intended."""
+        """Write `deregistered` into the key and delete it, unless another process owns it.
+
+        The nodes may keep a server whose key merely expires. The field tells them that this deletion is
+        intended. The value is written with a new lease, whose revocation deletes the key.
+        """
         item = await self._client.get(self._name)
         if item.value is not None and item.lease != self._lease:
             return
@@ -92,11 +102,12 @@ class Registrant:
             await self._client.replace(self._name, item.revision, value, lease)
             await self._client.revoke_lease(lease)
         except EtcdFull:
-            # A deletion while the lease is alive also counts as intended.
+            # A full etcd accepts only deletions. The nodes also take a deletion as intended if the key's
+            # lease is still alive.
             await self._client.delete(self._name)
 
     async def _find_members(self) -> None:
-        """Use all members of etcd: the failure of the given ones must not end the lease."""
+        """Add all servers of etcd as endpoints, so that the lease survives the failure of the given ones."""
         members = (await self._client.gateway.call("cluster/member/list", {})).get("members", ())
         urls = []
         for member in members:
@@ -105,7 +116,11 @@ class Registrant:
 
 
 def usable_endpoints(block: Cluster, urls: Iterable[str]) -> list[str]:
-    """Return the URLs that are as safe as the given ones, and that mean the same host here as there."""
+    """Select the URLs of etcd servers that this host may use besides the configured endpoints.
+
+    - A loopback URL means another host's loopback, unless all configured endpoints are loopback too.
+    - Plain HTTP is used only if all configured endpoints use it, and no password would leave the host.
+    """
     is_local = all(map(is_loopback, block.endpoints))
     is_plain = all(url.startswith("http:") for url in block.endpoints)
     usable = []

@@ -7,8 +7,8 @@ with all fields, which templates see as `registered.POOL`. The order of the serv
 A server is deregistered if its key says `"deregistered": true`, or is deleted without its lease. If the key
 expires with its lease (a *lapse*), `pools.lapses` decides whether the server is removed or kept.
 
-Key and value become a part of a configuration, which can run scripts as root. So each text has to be one word
-without any character that has a meaning there.
+Key and value become a part of a configuration, which can run scripts as root. So each field has to be a
+single word without any character that is special in a configuration (WORD).
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ GATHER_TIME: Final = 0.3  # seconds in which several changes are applied togethe
 MISSING_TIME: Final = 30.0  # seconds
 REPLAY_TIME: Final = 3.0  # seconds to read the changes that this node has missed
 REVIEW_INTERVAL: Final = 2.0  # seconds between two looks at the checks of kept servers
-REVIEW_RATE: Final = 2000  # servers for each second of a longer interval: a look visits all of them
+# A review visits all servers. So the interval is at least their number divided by this rate, in seconds.
+REVIEW_RATE: Final = 2000
 DEREGISTERED: Final = "deregistered"  # the field
 MAX_NAMED: Final = 5  # servers in a message
 
@@ -65,8 +66,18 @@ HealthOf = Callable[[Collection[Endpoint]], Mapping[Endpoint, Health]]
 class Registrations:
     """The registered real servers, as this node follows them in etcd.
 
-    `offer` applies pools to the configuration, and returns the refused pools with the reason. The accepted
-    pools are saved in the state directory, so that a restart finds them without etcd.
+    The callback `offer` applies pools to the configuration, and returns the refused pools with the reason.
+    The accepted pools are saved in the state directory, so that a restart finds them without etcd. `limit`
+    says how many servers may be removed for expired leases.
+
+    A server whose key is gone passes through these states, and leaves them if the key returns:
+
+    1. `_missing`: a full read of etcd lacked the key. `_end_missing` waits MISSING_TIME for it.
+    2. `_ended`: the key has expired, or stayed missing. `_settle` decides next.
+    3. `lapses[pool].kept`: the server stays in its pool without a key, while its checks pass.
+
+    At any point, the server is removed at once if the deletion turns out to be a deregistration. `update`
+    receives the keys, `follow` runs while etcd is connected, and `run` runs all the time.
     """
 
     def __init__(
@@ -81,10 +92,12 @@ class Registrations:
         self.servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
         self._missing: set[str] = set()  # known before, but not in etcd when it was read
         self._ended: dict[str, None] = {}  # their leases have run out, in this order; not decided yet
-        self._leases: dict[str, str] = {}  # of deleted keys, until etcd has said whether they are alive
+        # The lease of each deleted key, until `_ask_leases` has learned from etcd whether it is still alive.
+        self._leases: dict[str, str] = {}
         self._replay_from = 0  # revision of the first change that this node has missed
         self._state = state
         self._offer = offer
+        # The pools that the configuration has accepted, and the reason for each pool that it has refused.
         self._accepted = PoolTexts({}, {})
         self._refused: dict[str, str] = {}
         self._health = health
@@ -100,7 +113,8 @@ class Registrations:
         self.servers = await asyncio.to_thread(servers_of, self._accepted)
         self._saved_lapses = await asyncio.to_thread(read_lapses, self._state)
         for pool, lapses in self._saved_lapses.items():
-            # The checks have not run for a while, so a failure starts anew.
+            # `kept` has the time since which a server's checks fail. The checks have not run for a while, so
+            # that time is reset to None.
             kept = {name: None for name in lapses.kept if name in self.servers}
             self.lapses[pool] = Lapses(kept, lapses.removed)
         await asyncio.to_thread(write_texts, self._state, self._accepted)  # other programs read them
@@ -156,6 +170,7 @@ class Registrations:
             self._wake.set()
 
     def _apply(self, name: str, item: Item) -> None:
+        """Apply the change of one key. An unreadable value leaves the server as it is."""
         text = self.keys.read(name, item.value)
         if text == "" or is_deregistration(item):  # "": the value says that it is deregistered
             self._remove(name)
@@ -197,8 +212,10 @@ class Registrations:
         """Remove the servers whose key was deleted while its lease is alive: that was done on purpose."""
         for name, lease in list(self._leases.items()):
             is_alive = await client.has_lease(lease)
-            # If the key is there, too, etcd was restored meanwhile.
+            # If both the lease and the key exist, etcd was restored meanwhile, and nobody has deregistered
+            # the server.
             is_alive = is_alive and (await client.get(SERVERS + name)).value is None
+            # Ignore the answer if the key has changed during these requests.
             if self._leases.get(name) == lease:
                 del self._leases[name]
                 if is_alive:
@@ -273,7 +290,11 @@ class Registrations:
                 )
 
     async def _save(self) -> None:
-        """Save the count of removals first: a crash must not allow more of them."""
+        """Save the lapses, and offer the changed pools.
+
+        The lapses come first, because they count the removals. If a crash lost that count, the next daemon
+        would remove more servers than the limit allows.
+        """
         lapses = dict(self.lapses)
         servers = dict(self.servers) if self._is_changed else None
         self._is_changed = False
@@ -374,7 +395,7 @@ def parse_server(text: str) -> Endpoint:
 
 
 def texts_of(servers: Mapping[str, str], known: Iterable[str] = ()) -> PoolTexts:
-    """Return the pools of these servers. Those of the `known` pools that have none are empty."""
+    """Return the files and JSON values of the pools. A pool in `known` without servers gets an empty file."""
     pools: dict[str, list[str]] = {}
     for name in sorted(servers):
         pools.setdefault(pool_of(name), []).append(servers[name])

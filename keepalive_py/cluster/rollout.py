@@ -1,8 +1,11 @@
 """Roll a new version of the shared configuration file out to the nodes, one node after another.
 
 Every node runs this loop. It watches the newest version and the other nodes' progress, and `decisions.turns`
-says what to do next: try the version (`trials`), mark it as failed or complete in etcd, or publish a
-*rollback* to the last good version. A version is *complete* when all nodes have taken it.
+says what to do next:
+
+- *take* the version: apply it, usually with a *trial* in which the node watches its services (`trials`);
+- record in etcd that the version has failed, or that it is *complete*: all nodes have taken it;
+- publish a *rollback*, which repeats the text of the last complete ("good") version.
 """
 
 from __future__ import annotations
@@ -71,6 +74,7 @@ class Rollout:
             self.local,
             self._numbers,
         )
+        # Whether `_check_history` has run for the present newest version.
         self._is_history_checked = False
         self._obstacle = ""  # why the last step failed
         # The cached result of `_differs`, and the digests of the version and configuration that it is for.
@@ -83,6 +87,7 @@ class Rollout:
             self.newest = self.keys.read("", items.get("", ABSENT).value)
             self.local.newest = self.newest
             self._is_history_checked = False
+            # A rollback should not wait for the end of a trial.
             if self.newest is not None and self.newest.is_rollback and self._is_trying_another(self.newest):
                 self._trials.stop()
             self.changed.set()
@@ -115,8 +120,11 @@ class Rollout:
         }
 
     async def _differs(self) -> bool | None:
-        """Return whether a reload or rollback has replaced the text of the version that this node has taken;
-        None if it has taken none, or cannot compare the texts."""
+        """Return whether the daemon runs another text than that of the version that this node has taken.
+
+        A local reload or rollback causes that. Returns None if the node has taken no version, or cannot
+        compare the texts.
+        """
         running = self.local.running
         if running is None:
             return None
@@ -158,8 +166,11 @@ class Rollout:
         local = self.local
         is_resumed = False
         pause = 0.0
+        # A complete version runs on the other nodes, so the cause of its failure was on this node. The
+        # restart may have removed that cause, so the failure is forgotten and the version is tried again.
         if local.failed is not None and local.failed.is_complete and local.trial is None:
-            local.failed = None  # the others run it, so the cause was here, and a restart may have removed it
+            local.failed = None
+        # Without a shared file there is nothing to do. With one, the loop never ends.
         while self._block.config_file:
             self.changed.clear()
             try:
@@ -190,10 +201,12 @@ class Rollout:
             await self._check_history(newest)
         await self._trials.drop_unless(turns.target(newest))
         await self._note_completion(newest)
+        # After a restore of etcd, a failed version may not know of the good version that this node runs.
         good = turns.unnamed_good(newest, self.local.running)
         if good:
             await self._go_back(newest, good)
             return
+        # This node's own progress is newer than its entry in etcd.
         step = turns.next_step(self._node, newest, {**nodes, self._node: self._progress()})
         wanted = turns.target(newest)
         failed = self.local.failed
@@ -214,7 +227,8 @@ class Rollout:
     def _origin_of(self, wanted: Version, newest: Version) -> VersionOrigin:
         """Return whether a version is new, accepted or a rollback for this node. Only a new one gets a trial.
 
-        A node that joins tries even an accepted version, because nothing has shown that its host can serve.
+        "Accepted" means that the version is complete. A node that has just joined runs a trial even for such
+        a version, because nothing has shown yet that its host can serve.
         """
         running = self.local.running
         if running is None:
@@ -232,8 +246,11 @@ class Rollout:
             await self.local.save()
 
     async def _check_history(self, newest: Version) -> None:
-        """Fetch the running version's text if an earlier release did not save it, and restore the texts that
-        etcd has lost."""
+        """Repair the stored texts of versions, in both directions.
+
+        - An earlier release saved no text of the running version on this node, so fetch that text from etcd.
+        - A restored etcd may lack the texts of the newest and the last good version, so write them back.
+        """
         running = self.local.running
         if running is not None and not running.digest:
             content = await self._versions.content(running.number)
@@ -253,6 +270,7 @@ class Rollout:
                     CONFIGURATION, lambda text: self.keys.read("", text) == newest
                 )
                 await self._versions.restore(version, content, condition)
+        # If the newest version has changed meanwhile, the check has to run again.
         self._is_history_checked = self.newest is newest
 
     async def _content(self, version: Version) -> bytes:
@@ -274,7 +292,7 @@ class Rollout:
         )
 
     async def _go_back(self, failed: Version, good: Version) -> None:
-        """Publish the last good version again. If that fails as well, it is not published a third time."""
+        """Publish the last good version again. If that rollback fails as well, no further one follows."""
         content = await self._content(good)
         log.event(f"Cluster: all nodes go back from version {failed.number} to {good.number}")
         reason = f"back to version {good.number}"

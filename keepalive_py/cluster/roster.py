@@ -47,6 +47,7 @@ class Roster:
             self.changed.clear()
             for name in sorted(set(self._present()) - self._names):
                 with contextlib.suppress(EtcdFull):  # a full etcd is reported elsewhere
+                    # Revision 0 creates the key only if it does not exist.
                     await self._client.replace(ROSTER + name, 0, "{}")
             await self.changed.wait()
 

@@ -21,9 +21,11 @@ NEW_FILE_MODE: Final = 0o644
 class FileSwitch:
     """The rollout's access to the file and to the daemon's reloads.
 
-    A version can change the `cluster` block, which replaces the membership, but this object stays. So it
-    keeps the `reload` of the last version, and `is_installed`: whether that reload has written its text to
-    the file.
+    A version can change the `cluster` block, and the reload then replaces all other objects of the cluster.
+    This object stays, so it keeps what their successors need in order to finish the trial:
+
+    - `reload` is the reload that was submitted for the last version.
+    - `is_installed` says whether that reload has written the version's text to the file. `trials` sets it.
     """
 
     def __init__(self, configuration: Configurations) -> None:
@@ -47,7 +49,10 @@ class FileSwitch:
             return None
 
     async def exchange(self, path: str, expected: bytes | None, content: bytes) -> bool:
-        """Write the file, unless an operator has changed it since it was read. Raises OSError."""
+        """Write `content` if the file still has the `expected` content, and return whether it did.
+
+        This keeps an operator's concurrent edit from being overwritten. Raises OSError.
+        """
 
         def write() -> bool:
             if self.read(path) != expected:

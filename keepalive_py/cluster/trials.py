@@ -30,7 +30,8 @@ from keepalive_py.system import log
 
 __all__ = ["Stage", "Trials"]
 
-MAX_ATTEMPTS: Final = 3  # the version may be the reason why the daemon ends
+# The limit of attempts for a trial during which the daemon ends, because the version may be the cause.
+MAX_ATTEMPTS: Final = 3
 GOING_BACK: Final = "the cluster goes back to an earlier version"
 
 
@@ -44,8 +45,9 @@ class Stage(enum.Enum):
 class Trials:
     """Runs the trials of this node. Methods raise OSError.
 
-    The result goes into `local.running` or `local.failed`. `remarks` are notes for the operator who has
-    published the running version.
+    `run` submits a reload, which calls back `_install` to write the file. `_conclude` then waits for the
+    result, and puts it into `local.running` or `local.failed`. After a restart, `resume` finishes what was
+    interrupted. `remarks` are notes for the operator who has published the running version.
     """
 
     def __init__(self, block: Cluster, node: str, switch: FileSwitch, local: LocalVersion) -> None:
@@ -55,7 +57,8 @@ class Trials:
         self._settle_time = block.settle_time
         self._switch = switch
         self._local = local
-        self._copies: list[str] = []  # notes that say where the texts are saved that the version has replaced
+        # Notes for `remarks`. Each says where a copy of a text is that the version has overwritten.
+        self._copies: list[str] = []
 
     @property
     def stage(self) -> Stage:
@@ -80,7 +83,9 @@ class Trials:
         trial = self._local.trial
         if trial is None:
             return
-        if self.stage is Stage.SUBMITTED:  # its text has changed the `cluster` block
+        # The version has changed the `cluster` block. So its reload has replaced the previous `Trials`
+        # object, and is still running.
+        if self.stage is Stage.SUBMITTED:
             await self._conclude()
         elif self.stage is Stage.FAILED:
             await self._end(trial)
@@ -134,6 +139,8 @@ class Trials:
             return False  # an earlier reload has changed the `cluster` block; the new membership takes over
         present = await asyncio.to_thread(self._switch.read, self._path)
         previous = await self._running_text(present, content)
+        # The operator has edited the file on this node and published it, so the file has the new text
+        # already. If the trial fails, such a file is left as it is, so that the operator can correct it.
         is_edit = present == content and previous != content and version.node == self._node
         local.trial = replace(
             trial, previous="" if previous is None else digest_of(previous), is_edit=is_edit
@@ -141,6 +148,8 @@ class Trials:
         await local.save(content, previous)
         self._copies = await self._keep_recalled_version(version, present)
         await self._keep_edit(version, present)
+        # `exchange` fails if an operator has changed the file since it was read. Save that edit too, and
+        # retry.
         while not await self._switch.exchange(self._path, present, content):
             present = await asyncio.to_thread(self._switch.read, self._path)
             await self._keep_edit(version, present)
@@ -148,8 +157,16 @@ class Trials:
         return True
 
     async def _running_text(self, present: bytes | None, new: bytes) -> bytes | None:
-        """Return the text for the file if the version fails. An operator may have reloaded another text than
-        that of the running version."""
+        """Return the text to put back into the file if the version fails, or None if there is none.
+
+        `present` is the file's content, and `new` is the version's text. The result is the first that
+        applies:
+
+        1. `present`, if the daemon runs it. An operator may have reloaded another text than the running
+           version's.
+        2. The saved text of the running version.
+        3. `present`, unless it already is the new text.
+        """
         if present is not None and await self._switch.configuration.runs_text(self._path, present):
             return present
         running = self._local.running
@@ -159,6 +176,7 @@ class Trials:
         return text
 
     async def _save_quorum(self, services: Sequence[str]) -> None:
+        """Save the services that had their quorum before the trial, for a repetition after a restart."""
         if self._local.trial is not None:
             self._local.trial = replace(self._local.trial, before=tuple(services))
             await self._local.save()
@@ -172,7 +190,9 @@ class Trials:
         trial = local.trial
         assert trial is not None
         if result.failure:
-            await self._record_failure(trial, result)  # first, or the next start would try it again
+            # Save the failure before the file is restored. Otherwise a crash in between would try the version
+            # again.
+            await self._record_failure(trial, result)
             if trial.is_edit:
                 log.event(f"Cluster: the previous configuration runs, and {self._path} keeps the edit")
             else:
@@ -214,12 +234,17 @@ class Trials:
             )
             await configuration.submit(ReloadRequest(shared=shared)).result()
         elif trial.is_edit and trial.generation and await self._runs(trial.version):
-            # A daemon of an earlier release has ended in the first trial, and has saved no result.
+            # No previous text is saved. That happens if a daemon of an earlier release has ended during the
+            # first trial, without saving a result. So return to the saved configuration from before the
+            # trial.
             await configuration.submit(ReloadRequest(generation=trial.generation)).result()
 
     async def _put_back(self, trial: Trial, previous: bytes) -> bool:
-        """Restore the file, and return whether to reload it. What an operator has done meanwhile stays: an
-        edit of the file, or a rollback."""
+        """Restore the file, and return whether to reload it.
+
+        What an operator has done meanwhile stays. A file that no longer has the version's text is not
+        touched, and nothing is reloaded if the daemon runs a third text, as after a manual rollback.
+        """
         present = await asyncio.to_thread(self._switch.read, self._path)
         if present is None or present == previous or digest_of(present) != trial.version.digest:
             return False
@@ -236,8 +261,11 @@ class Trials:
         return text is not None and await self._switch.configuration.runs_text(self._path, text)
 
     async def _keep_recalled_version(self, version: Version, present: bytes | None) -> list[str]:
-        """Save the operator's text if it has failed, here or on a later node, and `version` replaces it.
-        Return a note that says where the copy is."""
+        """Save a copy of the file if `version` overwrites a failed version that was published on this node.
+
+        That version may have failed here or on a later node, and its author still needs the text. Returns a
+        note that says where the copy is, or no note.
+        """
         if present is None or digest_of(present) == version.digest:
             return []
         for own in (self._local.failed, self._local.running):
@@ -254,7 +282,7 @@ class Trials:
         return note
 
     async def _keep_edit(self, version: Version, content: bytes | None) -> None:
-        """Save a copy of the file's content, unless it is that of a version."""
+        """Save a copy of the file's content if it is an unpublished edit: the text of no known version."""
         local = self._local
         known = {version.digest, local.running.digest if local.running else ""}
         if local.failed is not None:

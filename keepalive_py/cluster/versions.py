@@ -22,7 +22,8 @@ MAX_SIZE: Final = 1_400_000  # bytes of a compressed text in base64; etcd's --ma
 # Prefixes of the keys, before the number.
 TEXT: Final = "text/"
 DESCRIPTION: Final = "version/"
-VALUE: Final = Format(DESCRIPTION, 1)  # its version is also that of the text
+# The format of a description. Its format version also covers the encoding of the text.
+VALUE: Final = Format(DESCRIPTION, 1)
 
 
 def parse_version(_name: str, value: Json) -> Version:
@@ -50,8 +51,12 @@ class Versions:
         self._client = client
 
     def writes(self, version: Version, packed: str | None = None) -> list[Write]:
-        """Return what saves the description of a version, and its content from `pack`. With the content, a
-        version that is too old is deleted."""
+        """Return the writes that save the description of a version, and its text if `packed` is given.
+
+        `packed` is the result of `pack`. With a new text, the version that is MAX_VERSIONS older is deleted,
+        unless it is the last good one, to which a rollback would return. The keys are absolute, so that the
+        writes can be part of another client's transaction.
+        """
         prefix = self._client.prefix
         number = version.number
         writes = [Write(f"{prefix}{DESCRIPTION}{number:08}", VALUE.encode(version.as_json()))]

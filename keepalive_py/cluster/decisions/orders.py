@@ -9,7 +9,8 @@ writes it back, so the result does not depend on which node connects first.
 
 Only an operator's command takes its timestamp from the clock. A change that follows from an order, such as
 the end of its lease, keeps that order's time and counts `step` up. So on a restored etcd it cannot overtake a
-later command.
+later command. For example, an override set at 10:00 has the rank (10:00, 0), and its expiry has (10:00, 1),
+whenever it happens. A command at 10:30 has (10:30, 0), and wins over both.
 """
 
 from __future__ import annotations
@@ -61,8 +62,11 @@ class Action(enum.Enum):
 class Decision:
     """The result of `decide` for one key."""
 
-    order: Order | None  # applies now
-    known: Order | None  # for the node to remember; it lacks a change that has no record yet
+    # The order that applies now.
+    order: Order | None
+    # The order that the node has to remember. It differs from `order` if the key has changed and that change
+    # has no record yet.
+    known: Order | None
     action: Action  # what etcd needs
 
 
@@ -76,12 +80,17 @@ def successor(before: Order | None, value: str | None, at: float, now: float, by
 def decide(known: Order | None, stored: Stored, horizon: float, now: float) -> Decision:
     """Compare the order that this node knows with etcd's key and record.
 
-    `horizon` is the time up to which records of deletions were removed from etcd.
+    `horizon` is the time up to which records of deletions were removed from etcd. The newest of the three
+    applies: the known order, the record, and a change of the key since its record.
     """
     record = stored.record
+    # The known order is so old that the record of a later deletion may have been removed. etcd has no record,
+    # so assume that the key was deleted while this node was away, and do not restore it.
     if record is None and known is not None and known.noted_at <= min(horizon, now - RETENTION):
-        known = None  # it was deleted long ago, while this node was away
+        known = None
     known = _newer(record, known)
+    # `_newer` returns its first argument on a tie. So `order` is the very object `record` if the record is up
+    # to date, which the test with `is not` below relies on.
     order = _newer(_in_etcd(stored, now), known)
     if order is None:
         action = Action.NONE
@@ -101,6 +110,7 @@ def _in_etcd(stored: Stored, now: float) -> Order | None:
     record = stored.record
     if stored.value == (record.value if record else None) and not stored.is_rewritten:
         return record
+    # A deletion without a record, such as the end of a lease, is no command, and so gets no time of its own.
     at = 0.0 if stored.value is None else min(stored.created_at or now, now)
     return successor(record, stored.value, at, now)
 

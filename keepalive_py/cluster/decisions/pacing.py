@@ -1,7 +1,7 @@
 """Limit how often a node writes its state to etcd, and how often it reconnects. Pure.
 
-A change from which other nodes decide is written at once. A change that is only displayed costs one *credit*
-of a token bucket.
+A change of a field on which other nodes base decisions is written at once. A change of a field that is only
+displayed is rate-limited by a token bucket, whose tokens are called *credit*.
 """
 
 from __future__ import annotations
@@ -24,12 +24,15 @@ STABLE_TIME: Final = 10.0  # seconds
 
 
 def is_urgent(published: Mapping[str, Any], state: Mapping[str, Any]) -> bool:
-    """Return whether a field has changed from which other nodes decide."""
+    """Return whether a field outside SHOWN_FIELDS has changed. Other nodes base decisions on those."""
     return any(published.get(name) != state.get(name) for name in {*published, *state} - SHOWN_FIELDS)
 
 
 def is_rate_worth_a_write(published: int | None, rate: int | None, age: float) -> bool:
-    """Return whether to replace a rate that is `age` seconds old: at once if it has doubled or halved."""
+    """Return whether to replace the published connection rate, which is `age` seconds old.
+
+    It is replaced at once if it has doubled or halved, and after CREDIT_INTERVAL if it differs by 10 %.
+    """
     if published is None or rate is None:
         return published != rate
     low, high = sorted((published, rate))

@@ -1,8 +1,9 @@
 """The rules of a rollout: which version of the shared file a node should run, and when. Pure.
 
-There is no leader. Each node sees the newest version and what the others run, and takes the version in its
-turn: first the node where it was published, then the others by name. A version that fails on a node is
-marked, and no other node takes it. If some have taken it already, the previous version is published again.
+There is no leader. Each node sees the newest version and what the others run, and *takes* (applies) the
+version in its turn: first the node where it was published, then the others by name. A node watches a new
+version for a while, the *trial*. If the version fails there, the node records the failure in etcd, and no
+other node takes it. If some have taken it already, the previous version is published again.
 
 A version is *complete*, or *good*, once all nodes have taken it. A *rollback* is a version that repeats the
 text of a good one. It gets no trial, and names itself as the last good version, so that no failure leads back
@@ -74,10 +75,12 @@ class Version:
     good: int = 0
     good_created_at: float = 0.0
     good_digest: str = ""
-    # From `encode_effects`: the effects that have failed its trial, and those that must not fail it.
+    # An *effect* is a harmful result of a trial, with its kind and location; see `encode_effects`. `effects`
+    # are those for which this version has failed. `accepted` are those that the operator tolerates.
     effects: str = ""
     accepted: str = ""
-    replaces: int = 0  # of a rollback by `config put`: the version to which an undo returns
+    # Set in a rollback by `config put`: the complete version that it has replaced, to which an undo returns.
+    replaces: int = 0
 
     @property
     def is_rollback(self) -> bool:
@@ -150,8 +153,11 @@ def before_rollout(newest: Version) -> Version | None:
 def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | None:
     """Return the version to which an undo returns.
 
-    Versions that have only repeated the newest text are skipped. The undo of an undo returns to the same
-    text, so that a second operator neither restores the outage nor goes further back.
+    That is normally the last good version before `newest`. Two rules follow:
+
+    - Versions that have the same text as `newest` are skipped. So the undo of an undo returns to the same
+      text again, and a second operator neither restores the outage nor goes further back.
+    - A complete rollback by `config put` is undone to the version that it `replaces`.
     """
     version = newest
     skipped = None
@@ -162,6 +168,7 @@ def undo_target(newest: Version, history: Mapping[int, Version]) -> Version | No
         if earlier is None:
             return skipped
         is_repeated = bool(newest.digest) and earlier.digest == newest.digest
+        # A rollback names itself as the good version, so the number does not fall, and the search ends there.
         if not is_repeated or earlier.number >= version.number or earlier.number not in history:
             return earlier
         version = history[earlier.number]
@@ -209,7 +216,10 @@ def following(newest: Version | None, numbers: Iterable[int], draft: Version) ->
 
 
 def is_based_on(newest: Version | None, base: Version | None) -> bool:
-    """Return whether an edit of the file of version `base` loses no change of another operator."""
+    """Return whether an edit that began with the text of `base` can be published without a lost update.
+
+    That is so if `base` is the version that all nodes should run, or has the same text.
+    """
     wanted = target(newest) if newest else None
     if wanted is None or base is None:
         return wanted is None
@@ -218,6 +228,7 @@ def is_based_on(newest: Version | None, base: Version | None) -> bool:
 
 def must_go_back(newest: Version) -> bool:
     """Return whether the version has failed after other nodes took it."""
+    # The publishing node takes a version first. So if it failed elsewhere, at least that node runs it.
     is_taken = newest.at_once or newest.failed_on != newest.node
     return bool(newest.failure and newest.previous) and not newest.is_complete and is_taken
 
@@ -236,17 +247,20 @@ def next_step(node: str, newest: Version, nodes: Mapping[str, Progress]) -> Step
             publisher = min((name for name in nodes if not nodes[name].has_earlier_release), default=node)
         return Step.GO_BACK if node == publisher else Step.WAIT
 
+    # The wanted version has failed on this node. If it is complete, the other nodes keep running it.
     if nodes[node].failed.matches(wanted.identity):
         return Step.WAIT if wanted.is_complete else Step.REPORT
 
     order = sorted(nodes, key=lambda name: (name != wanted.node, name))  # the publishing node first
     waiting = [name for name in order if _is_waiting(nodes[name], wanted, newest)]
     if node in waiting:
-        # Without the publishing node it is unknown whether a new version works: it may have killed that node.
+        # A new version waits while its publishing node is absent, because the version may have killed that
+        # node. `order[0]` is the publishing node if that is present.
         may_proceed = wanted.is_complete or wanted.is_rollback or order[0] == wanted.node
         is_turn = waiting[0] == node and may_proceed
         return Step.TAKE if is_turn or wanted.at_once else Step.WAIT
 
+    # All nodes have taken the version. The last node in the order records that.
     if not waiting and not wanted.is_complete and order[-1] == node:
         return Step.COMPLETE
     return Step.WAIT
@@ -258,5 +272,6 @@ def _is_waiting(progress: Progress, wanted: Version, newest: Version) -> bool:
         return progress.running.number < wanted.number and not newest.failure
     if not progress.running.created_at and progress.running.number > wanted.number and not newest.failure:
         return False  # an earlier release took it, and etcd was restored before this node saw it there
+    # A complete version that fails on one node stays in force, and the other nodes do not wait for that node.
     has_stopped_alone = wanted.is_complete and progress.failed.matches(wanted.identity)
     return not progress.running.matches(wanted.identity) and not has_stopped_alone
