@@ -14,10 +14,12 @@
 | `reporter` | events and problems |
 | `render` | prints the configuration of a routing daemon from `templates/` |
 
-An address is on one of three interfaces: announced, announced with GRACEFUL_SHUTDOWN, or not announced. The
-local routes lead to a fourth, and are announced while it is up. The routing daemon exports connected
-routes, by the user's file or by ours (`render`), and is only read. So addresses can move while it restarts,
-and they stay where they are while keepalive-py does.
+The announcer does not speak BGP. It moves each virtual address between three interfaces, whose routes are
+announced, announced with GRACEFUL_SHUTDOWN, or not announced. The routes for the local addresses of FULLNAT
+lead to a fourth interface, and are announced while that is up. The routing daemon exports the connected
+routes of these interfaces, as configured by the user's file or by ours (`render`). The announcer only reads
+from that daemon. So addresses can move while the routing daemon restarts, and they stay where they are while
+keepalive-py restarts.
 
 A withdrawn address is on an interface that is down. The kernel keeps its local route there, so IPVS still
 gets its packets. A bare local route would do that too, but only an address is seen by `ha_suspend` and can be

@@ -4,8 +4,8 @@ Without adoption, a virtual address that the host's own files put on the announc
 even if all its servers fail. An address that also has another use is *reserved*, and left alone: its
 withdrawal would end a BGP session, or another feature would keep adding it again.
 
-An adopted address goes back to the host if the announcer stops managing it while its virtual servers stay, or
-if another use becomes known later.
+An adopted address is given back, that is, it counts as the host's own again, in two cases: the announcer
+stops managing the address while its virtual servers stay, or another use of the address becomes known.
 """
 
 from __future__ import annotations

@@ -1,9 +1,13 @@
 """Everything that a node announces: its virtual addresses and its local routes. Pure.
 
 With FULLNAT, real servers send their answers to a *local address* of the node. The *local routes* attract
-these answers. They are announced while the node may open or forward a FULLNAT connection: from before the
-first virtual address until the last one is withdrawn. A drain alone keeps them, because the node still
-forwards. Health checks whose answers need the routes keep them too, as `network_probe` explains.
+these answers, and the node *takes answers* while it announces them.
+
+The local routes are announced while the node may open or forward a FULLNAT connection: from before the first
+virtual address is announced until the last one is withdrawn. They also stay in two more cases:
+
+- The node is only drained, because it still forwards packets.
+- Health checks need the routes for their answers, as `network_probe` explains.
 """
 
 from __future__ import annotations
@@ -27,13 +31,18 @@ from keepalive_py.plan.table import ServiceKey
 
 @dataclass(frozen=True, slots=True)
 class LocalRoutes:
-    """The prefixes that attract the real servers' answers."""
+    """The prefixes that attract the real servers' answers.
 
-    own: tuple[Network, ...] = ()  # this node's local addresses
-    ranges: tuple[Network, ...] = ()  # those of all nodes; they attract the answers for a dead node
-    users: frozenset[Address | None] = (
-        frozenset()
-    )  # addresses of the FULLNAT services; None for an unknown one
+    - `own` cover this node's local addresses.
+    - `ranges` cover the local addresses of all nodes. Every node announces them, so that the answers for a
+      dead node reach another one.
+    - `users` are the virtual addresses of the FULLNAT services. None stands for a service by firewall mark
+      whose address is unknown.
+    """
+
+    own: tuple[Network, ...] = ()
+    ranges: tuple[Network, ...] = ()
+    users: frozenset[Address | None] = frozenset()
 
     @property
     def all(self) -> tuple[Network, ...]:
@@ -53,7 +62,8 @@ class LocalRoutes:
             if not network.overlaps(prefix) or network.prefixlen == 0:  # a default route has another purpose
                 continue
             if is_own and any(_contains(network, local_range) for local_range in self.ranges):
-                continue  # all nodes announce the range, so only a longer prefix wins
+                # All nodes announce the range, so only a longer prefix brings the answers to this node.
+                continue
             networks.append(network)
         if any(_contains(merged, prefix) for merged in collapse_addresses(networks)):
             return [route_of(network) for network in networks]
@@ -74,14 +84,18 @@ class Announcement:
         return [prefix for prefix in ranges if not self.local.covering(prefix, exported)]
 
     def exports(self, exported: Iterable[Route] = ()) -> dict[Route, bool]:
-        """Return for each route whether the routing daemon should export it. That includes those of
-        `exported` that were local routes of an earlier configuration."""
+        """Return for each route whether the routing daemon should export it.
+
+        `exported` are the routes that it does export. Any of them that lies in a range and is not needed gets
+        False, because it is a local route of an earlier configuration.
+        """
         wanted: dict[Route, bool] = {address: state in VISIBLE for address, state in self.vips.items()}
         exported = set(exported)
         for prefix in self.local.all:
             covering = self.local.covering(prefix, exported) if self.takes_answers else []
             wanted |= dict.fromkeys(covering or [route_of(prefix)], self.takes_answers)
-        # A file may have the routes of a family before its first service needs them.
+        # The routing daemon's file may have the local routes of a family before the first service of that
+        # family needs them. While the node takes answers, such routes are not counted as wrong.
         used = {prefix.version for prefix in self.local.own}
         ranges = [prefix for prefix in self.local.ranges if prefix.version in used or not self.takes_answers]
         for route in exported - wanted.keys():
@@ -114,8 +128,8 @@ def local_routes_of(config: Config, vips: Mapping[Address, Vip]) -> LocalRoutes:
 def expected_local_routes(config: Config) -> LocalRoutes:
     """Return the local routes for the routing daemon's file, which is written only once.
 
-    While no service has local addresses, as on a new node, all addresses of the local address groups count
-    that lie in a `local_range`.
+    While no service has local addresses, as on a new node, the routes are made from all those addresses of
+    the local address groups that lie in a `local_range`.
     """
     local = local_routes_of(config, {})
     if local.own or not local.ranges:
@@ -152,10 +166,14 @@ def decide(
 ) -> Announcement:
     """Return the announcement: the states of the `vips`, and whether the local routes go with them.
 
-    The local routes are announced if any address that uses them can be served. `fitness` says whether the
-    node could serve each of the `vips` if it were not drained. The traffic of other addresses gets here
-    without the announcer, so they count unless they are `blocked`. While that is unknown, the routes stay as
-    they were (`took_answers`).
+    The local routes are announced if the node can serve any virtual address that uses them:
+
+    - One of the `vips` counts if it is announced, or if its `fitness` is YES. The fitness says whether the
+      node could serve the address if it were not drained.
+    - Any other address gets its traffic without the announcer. It counts unless it is in `blocked`, the
+      addresses for which this host cannot forward.
+
+    If no address counts but a fitness is still unknown, the routes stay as they were (`took_answers`).
     """
 
     def can_serve(address: Address | None) -> Tristate:

@@ -1,8 +1,14 @@
 """Announce virtual addresses by BGP while their services work.
 
-A stop or reload withdraws addresses in this order: drained, withdrawn, confirmed by the routing daemon; then
-IPVS loses their services, and then the addresses are removed. A stop withdraws the local routes with the last
-address. Errors of the kernel, of files and of the routing daemon are reported and retried; they withdraw
+A stop or reload removes addresses in this order, so that no client is sent to a service that is gone:
+
+1. The addresses are drained, and then withdrawn.
+2. The routing daemon confirms the withdrawal.
+3. IPVS loses their services.
+4. The addresses are removed from the host.
+
+A stop withdraws the *local routes*, which attract the answers to FULLNAT's local addresses, together with the
+last address. Errors of the kernel, of files and of the routing daemon are reported and retried; they withdraw
 nothing.
 """
 
@@ -50,7 +56,7 @@ from keepalive_py.system.tasks import cancel_and_wait, start_loop
 
 MAX_EVALUATION_INTERVAL: Final = 1.0  # seconds
 MIN_EVALUATION_INTERVAL: Final = 0.01
-# A change of these needs new interfaces, files or connections.
+# A change of these keywords restarts the task, because it needs new interfaces, files or connections.
 FIXED_KEYWORDS: Final = (
     "interface",
     "drain_interface",
@@ -70,7 +76,8 @@ def block_of(config: Config) -> BgpAnnouncer | None:
 class Announcer(Component):
     """The daemon's component that starts, reconfigures and stops the `AnnouncerTask`.
 
-    It is idle while the configuration has no `bgp_announcer` block.
+    It is idle while the configuration has no `bgp_announcer` block. In a reload, the daemon calls `prepare`
+    before it changes IPVS, and `configure` afterwards. In a stop, it calls `release` and then `close`.
     """
 
     name = "announcer"
@@ -105,12 +112,17 @@ class Announcer(Component):
         """Withdraw the addresses that `config` does not have, while IPVS still serves them."""
         await self._condition.pause()
         block = block_of(config)
+        # A reload that changes only real servers removes no address.
         if self.task is not None and self.task.vips.pool_change_to(config) is None:
             kept = set() if block is None else set(vips_of(config, block))
             adopted = self.task.addresses.adopted
             if adopted:
-                kept |= adopted & served_addresses(config)  # the host gets them back
+                # An adopted address, one that the host itself had added, is not withdrawn while it keeps its
+                # virtual servers. It is given back to the host instead.
+                kept |= adopted & served_addresses(config)
             await self.task.withdraw_except(kept)
+            # Freeze the status of the services, because the reload replaces them before `configure` is
+            # called.
             self.task.vips.hold()
 
     async def configure(self, config: Config) -> None:
@@ -147,7 +159,7 @@ class Announcer(Component):
         self.task.configure(self._config, block, follows_boot=follows_boot)
 
     def _new_task(self, block: BgpAnnouncer) -> AnnouncerTask:
-        """Raise OSError."""
+        """Create the task. Raises OSError."""
         reporter = Reporter(self._event_log, self._event_counts)
         kernel = self._open_kernel()
         listener = kernel.listener()
@@ -207,7 +219,7 @@ class Announcer(Component):
         )
 
     def forget_withdrawals(self, since: float) -> None:
-        """Drop the hold-down and the damping of withdrawals whose cause, a new configuration, is undone."""
+        """Cancel the hold-down and damping of the withdrawals after `since`, whose reload was rolled back."""
         if self.task is not None:
             for policy in self.task.vips.policies.values():
                 policy.forget_withdrawal(since)
@@ -237,8 +249,14 @@ class Announcer(Component):
 
 
 class AnnouncerTask:
-    """Runs one `bgp_announcer` block: evaluates the addresses after every change, and when time alone may
-    change their state."""
+    """Runs one `bgp_announcer` block.
+
+    It evaluates the addresses after every change, and whenever a timer may change their state. Each round of
+    `_evaluate` reads the inputs (`connections`, `uplinks`, `routing`, the network probe), lets `vips` decide,
+    and has `addresses` apply the result to the kernel.
+
+    Call `start` and `configure` first. A stop calls `release`, and then `close`.
+    """
 
     def __init__(
         self,
@@ -274,6 +292,7 @@ class AnnouncerTask:
         self._rule_requests: list[Problem] = []
         self._written_status: dict[str, Any] = {}
         self._status_write: disk.Job[None] | None = None
+        # `_wake` requests an evaluation. `_changed` is set when an evaluation has changed the announcement.
         self._wake = asyncio.Event()
         self._changed = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
@@ -286,7 +305,8 @@ class AnnouncerTask:
             text = f"Announcer cannot prepare the interfaces: {error}; retrying"
             self.reporter.warn_once("address_update_failed", text)
         with log.guard("the routing monitor"):
-            await self.routing.read_settings()  # before any address of the host is adopted
+            # Read the routing daemon's own addresses first, so that none of them is adopted.
+            await self.routing.read_settings()
         loop = asyncio.get_running_loop()
         loop.add_reader(self._listener, self._on_kernel_change)
         self._tasks = [
@@ -301,7 +321,8 @@ class AnnouncerTask:
                 f"{directory}/{STATUS_FILE.name}",
                 lambda: stored_files.load(directory, STATUS_FILE, parse_history),
             )
-        except OSError as error:  # writing the status makes that a problem
+        # Only logged: if the directory is unusable, the next write of the status reports a problem.
+        except OSError as error:
             log.info(f"Announcer cannot read its last status: {error}; continuing without it")
             return
         if history is not None:
@@ -332,9 +353,9 @@ class AnnouncerTask:
     def configure(self, config: Config, block: BgpAnnouncer, *, follows_boot: bool = False) -> None:
         """Take a new configuration.
 
-        An address that the host has announced stays so until it is evaluated, because it may have clients. An
-        address that the host has added at its boot has served nobody yet, so it waits for its checks like the
-        others.
+        An address that the host itself has put on the announcer's interface stays announced until it is
+        evaluated, because it may have clients. With `follows_boot`, the host has just added such an address
+        at its boot. That address has served nobody yet, so it waits for its checks like the others.
         """
         self.block = block
         self._rule_requests = rule_requests(config)
@@ -421,6 +442,7 @@ class AnnouncerTask:
             await self.routing.wait_withdrawn(withdrawn)
 
     async def _wait_invisible(self, addresses: Collection[Address]) -> None:
+        """Wait until none of the addresses is in a state whose route is exported."""
         while self.vips.any_visible(addresses):
             self._changed.clear()
             self.wake()
@@ -429,7 +451,8 @@ class AnnouncerTask:
     async def _run(self) -> None:
         while True:
             self._wake.clear()
-            with log.attempt("the announcer"):  # the addresses stay where they are
+            # After an exception, the addresses stay where they are, and the next round tries again.
+            with log.attempt("the announcer"):
                 await self._evaluate()
             delay = self.vips.next_deadline() - self._clock()
             delay = min(max(delay, MIN_EVALUATION_INTERVAL), MAX_EVALUATION_INTERVAL)
@@ -471,6 +494,8 @@ class AnnouncerTask:
             **self.routing.status(),
             "events": list(self.reporter.latest),
         }
+        # The file is written in the background, so a slow disk delays the announcer only for a moment. The
+        # result of the previous write is collected here, and a failed write is repeated.
         write = self._status_write
         has_failed = write is not None and write.error is not None
         if write is not None and write.is_done:

@@ -42,6 +42,9 @@ class ConnectionMonitor:
                 self._last_change[address] = _Count(total, self._clock())
 
     def is_quiet(self, address: Address, seconds: float) -> bool:
-        """Return whether the address had no new connection for so long, given the age of the counters."""
+        """Return whether the address has had no new connection for `seconds`.
+
+        The counters can be COUNTER_INTERVAL old, so that time is added.
+        """
         change = self._last_change.get(address)
         return change is not None and self._clock() >= change.changed_at + seconds + COUNTER_INTERVAL

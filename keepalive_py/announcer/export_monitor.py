@@ -73,8 +73,11 @@ def export_mismatches(
 
 
 class ExportMonitor:
-    """Reports mismatches that last for `timeout` seconds, since a routing daemon needs time to follow.
-    `reported` holds those that were reported and still exist."""
+    """Debounces mismatches: reports only those that last for `timeout` seconds.
+
+    A routing daemon needs time to follow a change. `reported` are the mismatches that were reported and still
+    exist.
+    """
 
     def __init__(self, timeout: float) -> None:
         self.timeout = timeout

@@ -13,11 +13,15 @@ __all__ = ["withdraw_left"]
 
 
 def withdraw_left(state_directory: str) -> tuple[Outcome, bool]:
-    """Remove the recorded addresses and the local routes. Return what became of the addresses, and whether
-    there were local routes. Blocks. Raises KeepaliveError, OSError."""
+    """Remove the addresses that the announcer has recorded as its own, and withdraw the local routes.
+
+    Returns what became of the addresses, and whether there were local routes. Blocks. Raises KeepaliveError,
+    OSError.
+    """
     ownership = Ownership(state_directory)
     ownership.load()
     with contextlib.closing(Rtnetlink()) as kernel:
+        # Placing the empty set removes every owned address, including those that were adopted from the host.
         placement = AddressPlacement[Position](kernel, ownership, {})
         placement.adoptable = ownership.adopted
         outcome = placement.place({})

@@ -1,7 +1,10 @@
 """Check that the routing daemon has lowered the preference of the routes on the drain interface. Pure.
 
-`routing_monitor` only reports a fault, and withdraws nothing: all nodes have the same file, so a withdrawal
-could leave the address without any node.
+A draining or last-resort address is still exported, but its route must be *lowered*: less attractive to the
+switches than the routes of other nodes.
+
+`routing_monitor` only reports a fault, and withdraws nothing: all nodes have the same file for their routing
+daemon, so a withdrawal could leave the address without any node.
 """
 
 from __future__ import annotations
@@ -18,16 +21,22 @@ LOWERED_STATES: Final = (VipState.LAST_RESORT, VipState.DRAINING)
 
 
 class LoweringChecker:
-    """Compares a lowered route with what the same session exported while the address was announced. If that
-    was never seen, it compares with the defaults of BGP."""
+    """Compares a lowered route with the *usual* one: what the same session exported before the lowering.
+
+    If the usual route was never seen, it compares with the defaults of BGP. For each reading of the routing
+    daemon, call `note` and then `faults`.
+    """
 
     def __init__(self) -> None:
         self._usual: dict[tuple[str, Route], Preference] = {}  # by the session's name and the route
         self._announced: set[Address] = set()  # at the last reading
 
     def note(self, states: Mapping[Address, VipState], exports: Exports) -> None:
-        """Remember the routes of the announced addresses. At the first reading after a drain, a route may
-        still be lowered, so that reading replaces no earlier one."""
+        """Remember the routes of the announced addresses as their usual routes.
+
+        At the first reading after a drain, the routing daemon may still export the lowered route. So that
+        reading does not replace a usual route that is already known.
+        """
         announced = {address for address, state in states.items() if state is VipState.ANNOUNCED}
         self._usual = {
             (name, route): usual for (name, route), usual in self._usual.items() if route in states

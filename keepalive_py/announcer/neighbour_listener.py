@@ -39,6 +39,8 @@ class NeighbourListener:
         """Read all notifications. Return whether one of the addresses failed, or may have because
         notifications were lost."""
         packed = {address.packed for address in addresses}
+        # None stands for lost notifications. This is a list, because `any` would stop a generator before all
+        # notifications are read.
         failures = [
             message is None or _failed_address(message) in packed for message in self._socket.notifications()
         ]

@@ -1,14 +1,15 @@
 """Find out whether a node's real servers have failed, or the node is cut off from them.
 
-Health checks that come from a local address get their answers only while the node announces its local routes
-(see `announcement`). If these routes were withdrawn with the last virtual address, no check could ever pass
-again. So such a node keeps them, unless it is cut off: then it could not fetch the connections whose answers
-it attracts.
+Health checks that come from a FULLNAT local address get their answers only while the node announces its
+*local routes*, the routes to these addresses. If these routes were withdrawn with the last virtual address,
+no check could ever pass again. So such a node keeps the routes, unless it is cut off from the network. A node
+that is cut off must withdraw them, because it could not fetch the replicated connections whose answers it
+attracts.
 
 The probe is a TCP connection from the node's own address, so it needs no local route. It tries both real
-servers and members of session replication, since either may ignore that address or be down. A refusal counts
-as an answer. The result decides only on the local routes; a virtual address still waits for the configured
-checks.
+servers and the other members of session replication, since either kind may ignore that address or be down. A
+refusal counts as an answer. The result decides only on the local routes; a virtual address still waits for
+the configured checks.
 """
 
 from __future__ import annotations
@@ -43,13 +44,17 @@ class ProbeTargets:
     members: tuple[Endpoint, ...]
 
     def sources_for(self, target: Endpoint) -> list[Address]:
-        """Return the source addresses for a probe. A member is probed from this node's member address, as
-        replication does: it could answer another address over the uplinks although replication is cut off."""
+        """Return the possible source addresses for a probe, or [] to let the kernel choose.
+
+        A member is probed from this node's member address, as replication does. From another address the
+        probe could succeed over the uplinks although the replication network is cut off. All member addresses
+        are returned, and `host_answers` binds the one that this node has.
+        """
         return [member.address for member in self.members] if target in self.members else []
 
 
 def targets_of(config: Config, ranges: Sequence[Network]) -> ProbeTargets | None:
-    """Return None if no check comes from an address in these ranges."""
+    """Return the hosts to probe, or None if no check is bound to an address in these local ranges."""
     block = session_replication_of(config.extensions)
     servers: dict[Endpoint, None] = {}
     for vs in config.virtual_servers:
@@ -94,7 +99,9 @@ def _bind_first(connection: socket.socket, sources: Sequence[Address]) -> None:
 def _is_own(address: Address) -> bool:
     """Return whether this node has the address. Nothing is sent.
 
-    It asks the routing table, because with ip_nonlocal_bind any address can be bound.
+    Connecting a UDP socket makes the kernel choose a source address, which equals the destination only for an
+    address of this host. A test with `bind` would not do, because with ip_nonlocal_bind any address can be
+    bound.
     """
     with contextlib.suppress(OSError), socket.socket(family_of(address), socket.SOCK_DGRAM) as unused:
         unused.connect((str(address), DISCARD_PORT))
@@ -128,7 +135,8 @@ class NetworkProbe:
         answered: list[Endpoint] = []
         while self._targets is not None:
             targets = self._targets
-            # A host that has answered is asked alone, so that the result does not depend on the sample.
+            # First ask one host that has answered in the last round. A new random sample might contain only
+            # dead servers, and make the result flap.
             answered = await self._answering(answered[:1], targets)
             if not answered:
                 sample = random.sample(targets.servers, min(len(targets.servers), MAX_SERVERS))

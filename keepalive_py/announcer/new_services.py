@@ -1,8 +1,9 @@
 """The services that were added to a virtual address while the daemon ran, and have not worked yet. Pure.
 
 A port is usually configured before its application is deployed. If `rule auto` took that for a failure, each
-node would step aside at its reload, and move the connections of all other ports. So such a service counts
-only after it has worked once. Until then its own clients fail on every node alike, which `status` reports.
+node would withdraw or lower the address's route at its reload, and so move the connections of all other
+ports. So such a service counts for the announcement only after it has worked once. Until then its own clients
+fail on every node alike, which `status` reports.
 """
 
 from __future__ import annotations
@@ -21,11 +22,11 @@ class NewServices:
     """
 
     def __init__(self, saved: Mapping[str, Collection[str]]) -> None:
-        """Raise ValueError."""
+        """Raises ValueError if `saved` has an invalid address."""
         self._names = {ip_address(address): frozenset(names) for address, names in saved.items()}
 
     def configure(self, before: Mapping[Address, Vip], after: Mapping[Address, Vip]) -> None:
-        """Note what was added to the addresses that both configurations have."""
+        """Note the services that a reload has added to addresses that existed before it."""
         names: dict[Address, frozenset[str]] = {}
         for address, vip in after.items():
             present = frozenset(vip.service_names)
@@ -43,8 +44,11 @@ class NewServices:
         self._names[address] -= {name}
 
     def left_out(self, vip: Vip) -> frozenset[str]:
-        """Return the new services that do not count for an address. All count if it has no others, or a rule
-        other than `auto`."""
+        """Return the new services that do not count for an address.
+
+        The result is empty, so that all services count, if the address has only new services, or a rule other
+        than `auto`.
+        """
         new = self.of(vip.address)
         if not new or vip.at_least is not None or new.issuperset(vip.service_names):
             return frozenset()

@@ -19,15 +19,25 @@ Group = Network | int  # a `prefix`, or the IP version of the routes outside all
 class OwnSessions:
     """The names of the sessions that should carry each route.
 
-    These are the sessions of the `peer` blocks; without such blocks, those of the uplinks; and otherwise
-    those that have carried a route of the same group. While none is known and no session of the route's
-    family is established, all sessions of that family count. If only other sessions have carried the local
-    routes, these sessions are taken to lead to the real servers' routers, and count instead.
+    For each group, the first rule that applies gives the sessions:
+
+    1. The sessions with the neighbours of the `peer` blocks.
+    2. The sessions on the uplinks, if every uplink has one.
+    3. The sessions on the uplinks, and those that have ever carried a route of the group.
+    4. If that gives none, and no session of the group's family is established: all sessions of that family.
+
+    There are two exceptions, in which the sessions that have carried the group count instead:
+
+    - Local routes were carried only by other sessions than those of the peers or uplinks. These sessions are
+      taken to lead to the real servers' routers.
+    - Without peers, the uplinks' sessions have carried another prefix, but only other sessions this one.
     """
 
     def __init__(self, block: BgpAnnouncer) -> None:
         self.block = block
-        self.restored: set[str] = set()  # `names` of the last daemon; each counts until it shows its routes
+        # The `names` that the previous daemon has saved. Each counts as carrying routes until the exports of
+        # that session have been read.
+        self.restored: set[str] = set()
         self.names: set[str] = set()  # the sessions for any route
         self._named: set[str] = set()  # the sessions of the block's peers and uplinks
         self._carried: dict[Group, set[str]] = {}  # the sessions that have ever exported a route of a group
@@ -38,6 +48,7 @@ class OwnSessions:
         return self._by_route.get(route, ())
 
     def is_named(self, name: str) -> bool:
+        """Return whether the block names a session, by a `peer` or an uplink."""
         return name in self._named
 
     def note(self, routes: Iterable[Route], sessions: Mapping[str, Session], exports: Exports) -> None:

@@ -11,13 +11,17 @@
 
 Nothing moves while the eligibility is unknown. NOT_ANNOUNCED becomes WITHDRAWN at once if it is drained.
 
-*Eligible* means that the address's services, uplinks and modules work (`health.eligibility`).
+*Eligible* means that the address's services, uplinks and modules work (`health.eligibility`). *Quiet* means
+that it gets no new connections. After a failure, the *hold-down* delays the next announcement by a fixed
+time. Each failure also adds a decaying penalty, and an address with too much penalty is *damped*: it is not
+fully announced until the penalty has decayed.
 
-Every node with the same servers finds the same fault, so a withdrawal can leave an address without any node.
-An address that still serves somebody is therefore in the state LAST_RESORT instead of NOT_ANNOUNCED: while
-only a part of its services works, and while it is damped. Its route then has the low preference of a drain,
-and the switches decide whether another node is better. A wrong decision moves connections, but loses no
-route. If the routing daemon cannot lower the preference, there is no such state.
+There is a fifth state, LAST_RESORT. Every node with the same servers finds the same fault, so a withdrawal
+can leave an address without any node. An address that is still *usable*, because it serves somebody, is
+therefore in LAST_RESORT instead of NOT_ANNOUNCED: while only a part of its services works, and while it is
+damped. Its route then has the low preference of a drain, and the switches decide whether another node is
+better. A wrong decision moves connections, but loses no route. If the routing daemon cannot lower the
+preference, there is no such state.
 """
 
 from __future__ import annotations
@@ -89,7 +93,7 @@ class Streak:
 
 @dataclass(frozen=True, slots=True)
 class Withdrawal:
-    """The time of a withdrawal, and the damping as it would be without it."""
+    """The time of a withdrawal and the damping before it, with which `forget_withdrawal` undoes it."""
 
     at: float
     penalty_before: float
@@ -130,6 +134,7 @@ class VipPolicy:
         """Change the state if it is time to. Return whether it changed."""
         self._has_last_resort = observation.usable is not None
         self._eligible.update(observation.eligible, now)
+        # Without a last resort, usable means the same as eligible.
         self._usable.update(observation.eligible if observation.usable is None else observation.usable, now)
         before = self.state
         handlers = {
@@ -185,7 +190,8 @@ class VipPolicy:
         """Leave ANNOUNCED after a failure, and start the hold-down."""
         self._last_withdrawal = Withdrawal(now, self._decayed(now), self._damped)
         self._hold_until = now + self.timing.hold_down
-        # All nodes share the servers, but count their failures differently. Damping would only move clients.
+        # A failure of the real servers adds no penalty. All nodes share these servers, but each would count
+        # their failures differently, so damping would only move clients between the nodes.
         if not observation.lacks_servers:
             self._add_penalty(now)
         is_unusable = now >= self._failure_due(self._usable)
@@ -248,9 +254,10 @@ class VipPolicy:
         return decayed(self._penalty, now - self._penalty_at, self.timing.half_life)
 
     def damped_until(self, now: float) -> float:
-        """Return when damping ends, or a time in the past."""
+        """Return when damping ends, or a time in the past. Also clears `_damped` once that time has come."""
         if not self._damped or self.timing.half_life <= 0:
             return -math.inf
+        # The time at which the penalty, which halves in each half-life, has fallen to REUSE.
         end = self._penalty_at + self.timing.half_life * math.log2(max(self._penalty / REUSE, 1.0))
         if end <= now:
             self._damped = False

@@ -36,6 +36,8 @@ HOST_PREFIX_LENGTHS: Final = {4: 32, 6: 128}
 DEFAULT_ROUTES: Final = {4: "0.0.0.0/0", 6: "::/0"}
 WITHOUT_KERNEL_ROUTES: Final = ("exabgp", "gobgp")
 
+# Templates written by users may use earlier names of the block's keywords. This adds them to the class as
+# aliases.
 add_members(BgpAnnouncer, KEYWORDS["bgp_announcer"])
 
 
@@ -153,7 +155,10 @@ def values(config: Config, block: BgpAnnouncer, switch: Switch | None) -> dict[s
 
 
 def is_direct(block: BgpAnnouncer, peer: BgpPeer) -> bool:
-    """Tell whether the block shows that a peer is on a link of the node. BIRD assumes otherwise for iBGP."""
+    """Return whether the block shows that a peer is directly connected to the node.
+
+    BIRD has to be told so for an iBGP peer, which it otherwise takes for a multihop peer.
+    """
     return block.learns_default_route or any(uplink.neighbour == peer.address for uplink in block.uplinks)
 
 
@@ -173,8 +178,10 @@ def check_neighbours(switch: Switch, peer: BgpPeer, ranges: Sequence[Network]) -
 
 
 def attribute_groups(block: BgpAnnouncer, version: int) -> list[tuple[list[Address], RouteAttributes]]:
-    """Return the addresses in groups with the same attributes. The last group lists no address: it is for all
-    others."""
+    """Group the addresses of an IP version by their BGP attributes.
+
+    The last group has the block's common attributes and lists no address: it is the default for all others.
+    """
     common = attributes_of(block)
     groups: dict[RouteAttributes, list[Address]] = {}
     for vip in block.vips:
@@ -189,7 +196,7 @@ def by_family(networks: Sequence[Network]) -> dict[int, list[Network]]:
 
 
 def feed_options(block: BgpAnnouncer, families: dict[int, list[Network]], local: Sequence[Network]) -> str:
-    """Return the options for `keepalive-ctl announcer feed`, without defaults."""
+    """Return the options for `keepalive-ctl announcer feed`, leaving out those with their default value."""
     words = [f"--prefix {prefix}" for prefixes in families.values() for prefix in prefixes]
     words += [f"--local-route {route}" for route in local]
     if block.interface != "kavip":
@@ -270,5 +277,5 @@ def router_id(candidates: Sequence[Address | None]) -> Address:
 
 
 def _low(address: Address) -> Address:
-    """Return the last 32 bits, for a switch that has only an IPv6 address."""
+    """Return the last 32 bits as an IPv4 address: the router ID of a switch that has only IPv6."""
     return ip_address(int(address) & 0xFFFFFFFF)

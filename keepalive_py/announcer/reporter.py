@@ -29,8 +29,10 @@ class Reporter:
         self._logged = LogOnce()
 
     def log_event(self, kind: str, text: str, *, problem: str = "", **fields: object) -> None:
-        """Log, count and record an event. With `problem`, the kind of problem that begins with it, the event
-        is a warning."""
+        """Log, count and record an event.
+
+        If the event begins a problem, `problem` is that problem's kind, and the event is logged as a warning.
+        """
         words = {name: str(value) for name, value in fields.items()}
         address = {"address": words["vip"]} if "vip" in words else {}
         if problem:
@@ -42,13 +44,17 @@ class Reporter:
         self.latest.append({"at": round(time.time(), 3), "kind": kind, "text": text})
 
     def warn_once(self, problem: str, text: str, **fields: object) -> None:
-        """Log a condition that the announcer shows as a problem of this kind."""
+        """Log a warning about a problem of the kind `problem`, unless the same text was logged before."""
         if self._logged.is_new(text):
             log.condition(problem, text, **fields)
 
     @contextlib.contextmanager
     def report_errors(self, action: str, reaction: str = "retrying") -> Iterator[None]:
-        """Hold KeepaliveError and OSError of the block as a problem until it succeeds, and continue."""
+        """Suppress KeepaliveError and OSError in the `with` block, and report them as a problem.
+
+        The problem lasts until a block with the same `action` succeeds. `reaction` tells the operator what
+        the announcer does about it.
+        """
         where = f"the announcer cannot {action}"
         try:
             yield

@@ -1,7 +1,9 @@
 """Poll the routing daemon, and report where its exports differ from what the node announces.
 
 An *export* is a route that the routing daemon sends over a BGP session. A route is *lowered* if it has the
-lower preference of a drain. The monitor only reads the routing daemon, and never changes it.
+lower preference of a drain. "The file" is the routing daemon's configuration, which is either rendered by
+`keepalive-ctl render` or written by the operator. The monitor only reads the routing daemon, and never
+changes it.
 """
 
 from __future__ import annotations
@@ -92,20 +94,27 @@ class RoutingMonitor:
         self._clock = clock
         self._announced = announced
         self._on_session_change = on_session_change
+        # Each ExportMonitor delays its findings by `confirm_time`: one the wrong exports, one the wrong
+        # lowerings.
         self._monitor = ExportMonitor(block.confirm_time)
         self._lowering = LoweringChecker()
         self._lowering_monitor = ExportMonitor(block.confirm_time)
         self._poll_now = asyncio.Event()
         self._is_readable = False
-        self._asked_at = -math.inf  # when the last finished reading began
-        self._exported_networks: dict[str, list[Network]] = {}  # by session
+        # When the last finished poll began. `export_of` trusts only a poll that began after the withdrawal.
+        self._asked_at = -math.inf
+        # The exported routes other than host routes, by session. Such a route may cover a virtual address.
+        self._exported_networks: dict[str, list[Network]] = {}
         self._settings: RouterSettings | None = None
         self._settings_due = -math.inf
 
     @property
     def settings(self) -> RouterSettings:
-        """The routing daemon's settings from its last answer. Before the first, assume that it has our
-        rendered file if the block is complete enough for one."""
+        """The routing daemon's settings from its last answer.
+
+        Before the first answer, the daemon is assumed to lower routes if the block has all values that
+        `keepalive-ctl render` needs, because it then probably runs the rendered file.
+        """
         return self._settings or RouterSettings(self._block.describes_routing_daemon)
 
     async def read_settings(self) -> None:
@@ -144,6 +153,7 @@ class RoutingMonitor:
         if not self._is_readable:
             return True
         prefixes = [prefix for prefix in self._block.prefixes if address in prefix]
+        # If it is unknown which sessions should carry the route, any session will do.
         for name in self.own_sessions.of(address) or self.exports:
             if address in self.exports.get(name, ()):
                 return False
@@ -154,7 +164,7 @@ class RoutingMonitor:
         return True
 
     def missing_ranges(self) -> list[Network]:
-        """Return the ranges of local addresses that no session for them exports."""
+        """Return the local ranges that are not exported over the sessions that should carry them."""
         announcement = self._announced()
         exported: set[Route] = set()
         for name, routes in self.exports.items():
@@ -176,7 +186,7 @@ class RoutingMonitor:
         self._poll_now.set()
 
     async def run(self) -> None:
-        """Read sessions and exports again and again, faster while a mismatch is new."""
+        """Poll sessions and exports, faster while a mismatch waits to be confirmed or to disappear."""
         while self.client is not None:
             self._poll_now.clear()
             began = self._clock()
@@ -203,6 +213,7 @@ class RoutingMonitor:
             interval = FAST_POLL_INTERVAL if is_changing else self._block.poll
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._poll_now.wait(), interval)
+                # Reached only after `poll_soon`: give the routing daemon a moment to follow the change.
                 await asyncio.sleep(FAST_POLL_INTERVAL)
 
     async def wait_withdrawn(self, routes: Iterable[Route], name: str = "VIPs") -> None:
@@ -250,7 +261,9 @@ class RoutingMonitor:
             self._on_session_change()
 
     def _report_mismatches(self, wanted: dict[Route, bool]) -> None:
-        if not self.settings.lowers_preference:  # such a file may export the drain interface or not
+        # A routing daemon that does not lower routes may or may not export the drain interface. Both are
+        # correct, so draining addresses are not compared.
+        if not self.settings.lowers_preference:
             for address, state in self._announced().vips.items():
                 if state is VipState.DRAINING:
                     del wanted[address]
@@ -351,8 +364,11 @@ class RoutingMonitor:
                 yield Problem("bgp_session_down", what, f"peer {session.peer}", session.state, remedy)
 
     def _is_needed(self, session: Session) -> bool:
-        """Return whether the node needs a session. While no session is known to carry its routes and none is
-        established, all count."""
+        """Return whether it is a problem if this session is down.
+
+        That is so for the session of a `peer` block, and for one that should carry the node's routes. If
+        there are no peers, no such session is known and none is established, all sessions count as needed.
+        """
         if any(peer.address == session.neighbour for peer in self._block.peers):
             return True
         if self.own_sessions.names:

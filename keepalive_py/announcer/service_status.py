@@ -19,15 +19,18 @@ from keepalive_py.plan.table import Table
 from keepalive_py.system import disk
 
 SYSTEM_MODULES: Final = Path("/sys/module")
-EMPTY_POOL_WAIT: Final = 5.0  # seconds for which a start waits for DNS; the pool may stay empty for days
+# Seconds for which a start waits for the first servers of an empty DNS pool. The limit is short, because the
+# pool may stay empty for days.
+EMPTY_POOL_WAIT: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceSource:
     """The daemon's services and IPVS table. These are callables because a reload replaces their results.
 
-    `is_table_synced`: no change of the table is pending. `module_status` is None for modules that are not in
-    the `toa` block."""
+    `is_table_synced` returns whether no change of the table is pending. `module_status` returns whether a
+    kernel module works, or None for a module that is not in the `toa` block.
+    """
 
     clock: Callable[[], float]
     services: Callable[[], Sequence[ServiceState]]
@@ -37,14 +40,17 @@ class ServiceSource:
     module_status: Callable[[str], Tristate | None]
     # The indexes of the services that have changed since the last call; None: all may have.
     take_changed: Callable[[], Collection[int] | None] = lambda: None
-    has_booted: Callable[[], bool] = lambda: False  # between the last daemon and this one
+    # Whether the host has booted between the previous daemon and this one.
+    has_booted: Callable[[], bool] = lambda: False
 
 
 class ServiceStatusReader:
     """Reads the status of the current services, and remembers since when each waits for its first checks.
 
-    It keeps its list of services while a reload replaces the daemon's, because a `Target` has an index into
-    that list. The other arguments are keywords of the block `bgp_announcer`.
+    It keeps the list of services that it was created with, even after a reload has replaced the daemon's
+    list, because each `Target` is an index into that list. Around a reload, the caller calls `note_blocks` on
+    the old reader, creates a new reader, and calls `succeed` on that. The keyword arguments are settings of
+    the block `bgp_announcer`.
     """
 
     def __init__(self, source: ServiceSource, *, sorry_counts: bool, initial_check_timeout: float) -> None:
@@ -65,10 +71,11 @@ class ServiceStatusReader:
 
     @property
     def is_current(self) -> bool:
+        """Whether the daemon still has the list of services that this reader was created with."""
         return self._services is self._source.services()
 
     def wait_anew(self, indexes: Collection[int]) -> None:
-        """Give the checks of these services their whole time, because a reload has changed them."""
+        """Restart `initial_check_timeout` for the services at these indexes, which a reload has changed."""
         for index in indexes:
             self._waiting_since.pop(self._services[index], None)
 
@@ -81,7 +88,7 @@ class ServiceStatusReader:
         return [*map(self._service, vip.targets), *missing]
 
     def awaited(self, vip: Vip, waited: float) -> list[str]:
-        """Return the services for whose first checks a start goes on waiting after so many seconds."""
+        """Return the services whose first checks a new address still waits for, after `waited` seconds."""
         if waited >= self._initial_check_timeout:
             return []
         names = []
@@ -128,8 +135,11 @@ class ServiceStatusReader:
 
 
 def _has_final_verdicts(service: ServiceState) -> bool:
-    """Return whether all checks have a result. A new check that is retrying has none: it counts as up
-    although it may never have passed."""
+    """Return whether all checks of a service have a conclusive result.
+
+    A check that is retrying after a failure has none. It still counts as up, although a new check may never
+    have passed.
+    """
     is_retrying = any(checker.up and checker.failures for checker in service.checkers())
     return service.has_first_verdicts and not is_retrying
 
@@ -137,8 +147,11 @@ def _has_final_verdicts(service: ServiceState) -> bool:
 def modules(
     names: Sequence[str], module_status: Callable[[str], Tristate | None] = lambda _name: None
 ) -> dict[str, Tristate]:
-    """Return whether each kernel module works as far as `module_status` knows, or else whether it is loaded
-    or built in."""
+    """Return whether each kernel module works.
+
+    The answer is that of `module_status`. If that returns None, it is whether the module is loaded or built
+    in.
+    """
     kernel_names = {name: _kernel_name(name) for name in names}
     return {name: module_status(kernel) or module(kernel) for name, kernel in kernel_names.items()}
 

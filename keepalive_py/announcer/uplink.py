@@ -96,8 +96,12 @@ def _neighbour_state(
 ) -> str:
     """Return "failed", "reachable", "unknown", or "" if there is none to watch.
 
-    The kernel has no entry for a neighbour to which nothing was sent: that is no failure. After a failure,
-    the next packet starts another look-up: until it succeeds, the neighbour has still failed."""
+    Two states of the kernel's entry need care:
+
+    - The kernel has no entry for a neighbour to which nothing was sent. That is "unknown", not a failure.
+    - After a failure, the next packet starts another lookup (NUD_INCOMPLETE). The neighbour stays "failed"
+      until that succeeds, so that the uplink does not flap.
+    """
     if config.neighbour is None:
         return ""
     for entry in neighbours:

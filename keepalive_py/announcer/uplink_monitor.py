@@ -30,7 +30,12 @@ AVAILABILITY: Final = {
 
 
 class UplinkMonitor:
-    """The status of each uplink by name. `on_failure` is called when a neighbour does not answer any more."""
+    """Keeps the status of each uplink by name.
+
+    The announcer calls `update` in each evaluation, and sets `links_changed` when the kernel reports a
+    change, so that the cached links are read again. The callback `on_failure` is called as soon as the kernel
+    reports that a neighbour does not answer.
+    """
 
     def __init__(self, kernel: Rtnetlink, reporter: Reporter, on_failure: Callable[[], None]) -> None:
         self.links_changed = True

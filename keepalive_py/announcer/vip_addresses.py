@@ -1,7 +1,9 @@
 """Put each virtual address on the interface for its state, from which the routing daemon announces it.
 
-There is an interface for announced addresses, one for draining addresses, and one that holds the others. A
-fourth is the target of the local routes, and is set up or down with them.
+There is an interface for announced addresses, one for draining addresses, and one for the addresses that are
+not announced (`Position.HOLD`). The routing daemon exports the first two. A fourth interface is the target of
+the *local routes*, which attract the answers to FULLNAT's local addresses. Setting it up announces them, and
+setting it down withdraws them.
 
 *Drift* is a move of an address by another program. An *adopted* address was added by the host, and is now
 moved like ours (see `adoption`). An address is *withheld* while it should not be announced.
@@ -49,7 +51,11 @@ class DriftHandler:
 
 
 class VipAddresses:
-    """Moves the addresses, and notices those that other programs moved."""
+    """Moves the addresses, and notices those that other programs have moved.
+
+    Call `load` once, `configure` for each configuration, and `update` when the announcement has changed or
+    `needs_update` is set. A failed update sets `needs_update`, so it is retried.
+    """
 
     def __init__(
         self,
@@ -74,6 +80,7 @@ class VipAddresses:
         interfaces = {Position.ANNOUNCE: block.interface, Position.DRAIN: block.drain_interface}
         if block.not_announced_interface != NO_INTERFACE:
             interfaces[Position.HOLD] = block.not_announced_interface
+        # Only our default interface is kept down. The set is empty if the operator has chosen another one.
         kept_down = {HOLD_INTERFACE} & {block.not_announced_interface}
         self._placement = AddressPlacement(
             kernel, self._ownership, interfaces, gap=delete_before_add, kept_down=kept_down
@@ -103,6 +110,7 @@ class VipAddresses:
         return [address for address, names in self._reading.others.items() if self._interface in names]
 
     def knows_router(self, own_addresses: frozenset[Address]) -> bool:
+        """Return whether `update` has already been given all these addresses of the routing daemon."""
         return own_addresses <= self._of_router
 
     def is_withheld(self, address: Address) -> bool:
@@ -151,6 +159,9 @@ class VipAddresses:
             for name in self.exporting_interfaces(address):
                 is_foreign = name in self._reading.others.get(address, ())
                 is_movable = not is_foreign or (address, name) in self._reading.adopted
+                # Report an address that cannot be moved, or that is still here although it should be
+                # withdrawn. An address of `vip_bind_dev` is moved by that feature, so only the second case
+                # applies.
                 is_bound = reserved.get(address) == BOUND_ADDRESS
                 if (is_movable or is_bound) and not self.is_withheld(address):
                     continue
@@ -180,10 +191,13 @@ class VipAddresses:
         return Announcement(vips, takes_answers=local is not None and local.up)
 
     async def update(self, announcement: Announcement, of_router: Collection[Address] = ()) -> None:
-        """Put every address on the interface of its state, and remove all others of ours. Without local
-        routes their interface stays as it is: the routing daemon may have those of an earlier file.
+        """Put every address on the interface of its state, and remove all others of ours.
 
-        `of_router` are the addresses that the routing daemon uses itself."""
+        The local routes are announced before the addresses move, and withdrawn afterwards. If the
+        configuration has no local routes, their interface is left as it is, because the routing daemon may
+        still have those of an earlier file. `of_router` are the addresses that the routing daemon uses
+        itself.
+        """
         self.needs_update = False
         positions = {address: POSITIONS[state] for address, state in announcement.vips.items()}
         repair = self._drift.repairs()
@@ -217,7 +231,9 @@ class VipAddresses:
         self._note_repairs(outcome.repaired, positions)
         self._reading = placement.reading
         self._positions = positions
-        if self._adoption_candidates(positions) - candidates:  # another program has just added one
+        # Another program has added an address since the previous reading. Run again, so that it is adopted
+        # now.
+        if self._adoption_candidates(positions) - candidates:
             await self._place(positions, repair=repair)
             return
         for problem in self._immovable_addresses():
@@ -244,8 +260,9 @@ class VipAddresses:
     ) -> None:
         """Note the addresses that BGP sessions use, so that they are not adopted.
 
-        The list of all sockets is too long to read at each update. So it is read when an address is adopted,
-        and again before that is moved, because the routing daemon may have started later than we.
+        The list of all sockets is too long to read at each update. So it is read only before an address is
+        adopted, and before an adopted address is moved. The second read is needed because the routing daemon
+        may have started after the adoption.
         """
         if any(
             (address, name) not in self._placement.adoptable
@@ -256,8 +273,11 @@ class VipAddresses:
             self._of_router |= await self._kernel.run(self._kernel.addresses_using, BGP_PORT)
 
     async def _switch_local_routes(self, change: Callable[[str], object]) -> None:
-        """Set the interface of the local routes up or down. A failure does not delay the addresses; it shows
-        as a wrong export."""
+        """Set the interface of the local routes up or down with the function `change`.
+
+        An error is only logged and retried, so that it does not delay the addresses. The routing monitor
+        shows its effect as a wrong export.
+        """
         try:
             await self._kernel.run(change, LOCAL_INTERFACE)
         except (KeepaliveError, OSError) as error:

@@ -2,8 +2,11 @@
 
 The announcer's task calls `evaluate` after each change. For each address, `health.eligibility` says whether
 it can be served, and its state machine (`policy`) applies delays, drains and damping. The result is
-`announcement`, which `vip_addresses` puts into the kernel. The module `announcement` explains the *local
-routes*.
+`announcement`, which `vip_addresses` puts into the kernel.
+
+The *local routes* attract the real servers' answers to FULLNAT's local addresses; see the module
+`announcement`. An address is *visible* while its route is exported. As the *last resort*, it is exported with
+a lower preference.
 """
 
 from __future__ import annotations
@@ -43,7 +46,8 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 
-# The reasons that a lack of working real servers gives. Overrides can empty the table without a lost quorum.
+# The reasons for ineligibility that mean a lack of working real servers. TABLE is among them because
+# overrides can remove all servers from the table while the quorum is still met.
 SERVER_REASONS: Final = (EligibilityReason.QUORUM, EligibilityReason.TABLE)
 DAMPING_REMEDY: Final = "wait, or set `damping_half_life 0` and reload"
 
@@ -54,31 +58,39 @@ class VipStates:
     def __init__(
         self, source: ServiceSource, node: Node, connections: ConnectionMonitor, reporter: Reporter
     ) -> None:
+        # The results.
         self.policies: dict[Address, VipPolicy] = {}
         self.announcement = Announcement()
         self.new_services = NewServices({})
+        # The local routes. `probe_targets` is set while only health checks need these routes, and the result
+        # of `network_probe` then decides on them.
         self._local = LocalRoutes()
-        self.probe_targets: ProbeTargets | None = None  # while only checks need the local routes
+        self.probe_targets: ProbeTargets | None = None
         self._probe_result = Tristate.UNKNOWN
         self._has_uplink = False
         self._is_stopping = False
+        # The sources of the inputs, and the log.
         self._source = source
         self._node = node
         self._connections = connections
         self._reporter = reporter
+        # The configuration. `_config` is None from `hold` until the next `configure`.
         self._block = BgpAnnouncer()
-        self._config: Config | None = None  # None while the services are held
+        self._config: Config | None = None
         self._vips: dict[Address, Vip] = {}
         self._services = self._status_reader()
+        # The state of the evaluation. `_starting_since` has the new addresses that wait for their first
+        # checks.
         self._eligibilities: dict[Address, Eligibility] = {}
-        self._starting_since: dict[Address, float] = {}  # of those that wait for their first checks
+        self._starting_since: dict[Address, float] = {}
         self._leaving: dict[Address, Drain] = {}  # addresses that a stop or reload is withdrawing
         self._held: dict[Address, list[ServiceStatus]] = {}  # the status of the services, frozen by `hold`
         self._work_queue = WorkQueue({})
         # What `_decide` depends on, for each address: its state, its eligibility, and whether it is damped.
         self._outcomes: dict[Address, tuple[VipState, Tristate, bool]] = {}
         self._is_decided = False  # `announcement` is up to date
-        # The last result of `status`, its argument, and the addresses that were evaluated since.
+        # The cache of `status`: its last result, its last argument, and the addresses that were evaluated
+        # since.
         self._rows: dict[str, Any] = {}
         self._exports: Exports | None = None
         self._outdated: set[Address] = set()
@@ -91,8 +103,12 @@ class VipStates:
         )
 
     def configure(self, config: Config, block: BgpAnnouncer, of_host: Iterable[Address] = ()) -> None:
-        """Take the addresses of a configuration. New ones that are announced already, by an earlier daemon or
-        as addresses `of_host`, keep that state until they are evaluated."""
+        """Take the addresses of a configuration.
+
+        A new address that is announced already keeps that state until it is evaluated. It may have been
+        announced by an earlier daemon, or be among `of_host`, which the host itself has put on the
+        announcer's interface.
+        """
         change = self.pool_change_to(config)
         if change is not None and self._services.is_current:
             self._services.wait_anew(change.indexes)
@@ -137,7 +153,10 @@ class VipStates:
         return self._vips
 
     def pool_change_to(self, config: Config) -> PoolChange | None:
-        """Return the change if a reload alters only real servers. Other addresses then need no look."""
+        """Return the change if `config` alters only real servers, or else None.
+
+        After such a change, only the addresses of the changed services have to be evaluated.
+        """
         return None if self._config is None else PoolChange.between(self._config, config)
 
     def follow_pools(self, change: PoolChange) -> None:
@@ -152,7 +171,10 @@ class VipStates:
             self._is_decided = False  # the probe needs the new servers
 
     def hold(self) -> None:
-        """Keep the status of the services until the next configuration. Uplinks and drains still count."""
+        """Freeze the status of the services until the next `configure`, while a reload replaces them.
+
+        Changes of uplinks and drains still take effect.
+        """
         self._held = {address: self._services.services(vip) for address, vip in self._vips.items()}
         self._services.note_blocks()
         self._config = None
@@ -212,12 +234,15 @@ class VipStates:
         self._has_uplink = not uplinks or any(is_up is not Tristate.NO for is_up in uplinks.values())
         required = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
+        # The inputs that all addresses share. If any of them has changed, all addresses are evaluated.
         shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
         chosen = self._work_queue.choose(self._source.take_changed(), shared)
         if len(chosen) == len(self.policies):
             self._is_decided = False
         self._outdated.update(chosen)
-        self._work_queue.pending.update(chosen)  # so that they are evaluated again if one of them raises
+        # Each chosen address stays pending until `_evaluate` finds that nothing is due for it. So after an
+        # exception, the remaining addresses are evaluated in the next round.
+        self._work_queue.pending.update(chosen)
         for address in chosen:
             self._evaluate(address, uplinks, required, has_last_resort=has_last_resort)
         return not self._is_decided and self._decide()
@@ -233,6 +258,8 @@ class VipStates:
         self.announcement = decide(
             self.states(), fitness, self._node.obstacles, self._local, took_answers=before.takes_answers
         )
+        # If no address needs the local routes, health checks still may. The network probe then decides, and
+        # until it has a result the routes stay as they were.
         self.probe_targets = None if self.announcement.takes_answers else self._find_probe_targets()
         if self.probe_targets is not None:
             is_kept = before.takes_answers and self._probe_result is Tristate.UNKNOWN
@@ -278,7 +305,8 @@ class VipStates:
         status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, obstacle, awaited)
         result = eligibility(status)
         self._eligibilities[address] = result
-        # One working service is enough for the last resort, unless the rule says otherwise.
+        # `usable` says whether the address may be the last resort, and is None if there is no such state.
+        # With `rule auto` (`at_least` is None), one working service is enough for that.
         usable = result.answer if has_last_resort else None
         if usable is Tristate.NO and vip.at_least is None:
             usable = eligibility(replace(status, at_least=1)).answer
@@ -300,7 +328,7 @@ class VipStates:
             self._work_queue.pending.discard(address)
 
     def _awaited(self, vip: Vip) -> list[str]:
-        """Return the services that keep a starting address waiting. Once there is none, the start is over."""
+        """Return the services whose first checks a new address waits for. Once empty, it stays so."""
         since = self._starting_since.get(vip.address)
         if since is None:
             return []

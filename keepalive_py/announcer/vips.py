@@ -15,8 +15,11 @@ from keepalive_py.plan.table import ServiceKey
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """A service of an address. `index` is that of its virtual server in the configuration; `table_key` is its
-    key in IPVS, which differs from `key` if its group is served by fwmark."""
+    """A service of a virtual address.
+
+    `index` is the position of its virtual server in the configuration. `table_key` is its key in IPVS, which
+    differs from `key` if its group of virtual servers is served by a single firewall mark.
+    """
 
     index: int
     key: ServiceKey
@@ -32,8 +35,11 @@ class Target:
 
 @dataclass(frozen=True, slots=True)
 class Vip:
-    """A virtual address of which `at_least` services need their quorum (0: all; None: `rule auto`).
-    `missing` are services that its `vip` block names and that are not configured."""
+    """A virtual address, with the services on which its announcement depends.
+
+    `at_least` is the number of these services that must have their quorum: 0 means all, and None means `rule
+    auto`. `missing` are the services that the address's `vip` block names but that are not configured.
+    """
 
     address: Address
     at_least: int | None
@@ -79,6 +85,7 @@ def _vip(
     block: BgpAnnouncer,
     exception: AnnouncedVip | None,
 ) -> Vip:
+    """Return a Vip. `exception` is the address's `vip` block, which can set its own rule and services."""
     rule = block.rule if exception is None or exception.rule is None else exception.rule
     if exception is None or not exception.services:
         return Vip(address, rule.at_least, tuple(targets))

@@ -1,4 +1,4 @@
-"""Choose the virtual addresses that `vip_states` evaluates, so that the cost follows the changes. Pure."""
+"""Choose the virtual addresses that `vip_states` evaluates, so that unchanged ones cost nothing. Pure."""
 
 from __future__ import annotations
 
@@ -9,15 +9,16 @@ from typing import Final
 from keepalive_py.announcer.vips import Vip
 from keepalive_py.net import Address
 
-ROUTINE_COUNT: Final = 8  # further addresses that each evaluation looks at in turn, as a safety net
+# Each evaluation also takes so many addresses in round-robin order, in case a change was missed.
+ROUTINE_COUNT: Final = 8
 
 
 class WorkQueue:
     """The work queue of addresses to evaluate.
 
     An address is `pending`, and evaluated each time, while its state can change by time alone or by something
-    that sends no event. Any other address is evaluated only when one of its services changes, or an input
-    that all addresses share.
+    that sends no event. The caller maintains that set. Any other address is evaluated only when one of its
+    services changes, or when an input changes that all addresses share.
     """
 
     def __init__(self, vips: Mapping[Address, Vip]) -> None:
@@ -31,7 +32,11 @@ class WorkQueue:
         self._shared_inputs: object = None
 
     def choose(self, changed: Collection[int] | None, shared_inputs: object) -> list[Address]:
-        """Return the addresses in the order of the file. `changed` has indexes of services; None is all."""
+        """Return the addresses to evaluate now, in the order of the configuration.
+
+        `changed` has the indexes of the virtual servers that have changed; None means all. `shared_inputs` is
+        any comparable value: if it differs from that of the last call, all addresses are returned.
+        """
         if changed is None or shared_inputs != self._shared_inputs:
             self._shared_inputs = shared_inputs
             return list(self._positions)

@@ -40,7 +40,9 @@ PROTOCOL: Final = 1002
 ROUTE: Final = 1007
 RESTRICTED: Final = 16
 FIRST_ERROR: Final = 8000
-DRAIN_PROTOCOL: Final = "vips_drain"  # BIRD does not show its filters, so this name stands for their rule
+# The protocol that lowers the routes of draining addresses in our template. BIRD does not show its filters,
+# so a running protocol of this name is taken as the sign that it lowers them.
+DRAIN_PROTOCOL: Final = "vips_drain"
 OWN_ADDRESS: Final = re.compile(r"\s*(?:Router ID is|Source address:)\s+([^\s%]+)")
 OWN_EXPORTS: Final = "show route where source != RTS_BGP all export"
 ATTRIBUTE: Final = re.compile(r"\s+(?:BGP\.|bgp_)(?:as_)?(\w+):(.*)")  # BIRD 2 or 3
@@ -97,6 +99,7 @@ class Client(RoutingDaemonClient):
 
 
 async def _read_reply(reader: asyncio.StreamReader) -> list[Line]:
+    """Read one reply of BIRD, up to the line whose code is followed by a blank."""
     return await parse_in_thread("BIRD", parse_lines, await read_until(END, reader))
 
 
@@ -176,7 +179,7 @@ def parse_exports(sessions: Sequence[Session], replies: Sequence[Sequence[Line]]
 
 
 def parse_routes(lines: Sequence[Line]) -> dict[Route, Preference]:
-    """Parse `show route all`. A long list of communities goes on in lines without a name."""
+    """Parse `show route all`. A long list of communities continues in lines that begin with `(`."""
     routes: dict[Route, dict[str, str]] = {}
     attributes: dict[str, str] = {}
     name = ""

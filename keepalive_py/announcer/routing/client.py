@@ -71,9 +71,11 @@ Exports = Mapping[str, Mapping[Route, Preference | None]]
 
 @dataclass(frozen=True, slots=True)
 class RouterSettings:
-    """What the announcer needs to know of a routing daemon's configuration. `lowers_preference`: it is
-    meant to lower the routes of the drain interface. `own_addresses` are its router ID and the sources of its
-    sessions."""
+    """What the announcer needs to know of a routing daemon's configuration.
+
+    `lowers_preference` says whether the daemon is configured to give the routes of the drain interface a
+    lower preference. `own_addresses` are its router ID and the source addresses of its sessions.
+    """
 
     lowers_preference: bool
     own_addresses: frozenset[Address] = frozenset()
@@ -82,9 +84,10 @@ class RouterSettings:
 class RoutingDaemonClient(abc.ABC):
     """Reads the state of a routing daemon and never changes it. All methods raise RoutingDaemonError.
 
-    `delete_before_add`: the routing daemon follows an address that moves to another interface only if it is
-    removed from the old one first. FRR 8.4 otherwise keeps the attributes of the first interface. Its peers
-    see no gap in either order."""
+    A subclass sets `delete_before_add` if an address that moves to another interface must be removed from the
+    old interface first. FRR 8.4 otherwise keeps the route attributes of the old interface. Its peers see no
+    gap in either order.
+    """
 
     delete_before_add: ClassVar[bool] = False
 
@@ -102,7 +105,11 @@ class RoutingDaemonClient(abc.ABC):
         A route that it has learned by BGP and passes on is no announcement of this node."""
 
     async def settings(self, drain_interface: str) -> RouterSettings:
-        """Return its settings. By default our feed gives it the routes, and sets their preference."""
+        """Return the routing daemon's settings.
+
+        This default is for a daemon that gets its routes from our `feed`, which lowers their preference
+        itself.
+        """
         return RouterSettings(lowers_preference=True)
 
 
@@ -157,6 +164,7 @@ def last_line(text: bytes) -> str:
 
 
 def route_of(network: Network) -> Route:
+    """Return a host network as its address, and any other network as it is."""
     return network.network_address if network.prefixlen == network.max_prefixlen else network
 
 

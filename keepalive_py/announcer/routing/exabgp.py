@@ -89,7 +89,8 @@ class Client(RoutingDaemonClient):
 
 
 async def _query(pipes: str, command: str) -> str:
-    # Opened for writing too, since reading would report an end of file whenever ExaBGP closes its end.
+    # The pipe of replies is opened for writing too. Otherwise a read would report the end of the file
+    # whenever ExaBGP closes its end.
     replies = f"{pipes}.out"
     reader = asyncio.StreamReader()
     with await disk.run(replies, lambda: os.fdopen(open_fifo(replies, os.O_RDWR), "rb", buffering=0)) as file:
@@ -105,7 +106,7 @@ async def _query(pipes: str, command: str) -> str:
 
 
 def _discard_old_replies(descriptor: int) -> None:
-    """Read at most one full pipe, since another program may write without end."""
+    """Drop unread replies to earlier commands: at most one full pipe, since a writer may never stop."""
     with contextlib.suppress(BlockingIOError):
         for _ in range(MAX_PIPE_BYTES // READ_SIZE):
             os.read(descriptor, READ_SIZE)
@@ -156,15 +157,17 @@ def parse_routes(text: str) -> dict[str, set[Route]]:
 class Feed(RouteFeed):
     """Prints lines of the text API for ExaBGP, which runs the feed as its child.
 
-    ExaBGP keeps the routes of a feed that has ended, so the feed asks for them and withdraws those that it
-    does not want."""
+    ExaBGP keeps the routes of an earlier feed that has ended. So `send` periodically asks for ExaBGP's
+    routes, `on_input` reads the answer, and the next `send` withdraws those that are not wanted.
+    """
 
     is_child = True
 
     def __init__(self, source: RouteSource, location: str = "", output: TextIO | None = None) -> None:
         super().__init__(source, location)
         self._output = output or sys.stdout
-        # Whether each announced route is draining; None if an earlier feed has announced it.
+        # The announced routes, each with whether it is draining. The value is None for a route of an earlier
+        # feed. None differs from both True and False, so `send` announces such a route again if it is wanted.
         self._announced: dict[Route, bool | None] = {}
         self._compare_at = 0.0
         self._partial_line = b""
@@ -198,7 +201,8 @@ class Feed(RouteFeed):
         if not prepend:
             print(line, file=self._output)
             return
-        # Unlike other routing daemons, ExaBGP does not add the node's own AS to a given path.
+        # Unlike other routing daemons, ExaBGP does not add the node's own AS to a given path. So the path
+        # gets `prepend[0]`, which is that AS, once more.
         longer = f"{line} as-path [ {' '.join(map(str, (prepend[0], *prepend)))} ]"
         print(line if self.source.prepend_to else longer, file=self._output)
         for peer in self.source.prepend_to:

@@ -1,8 +1,8 @@
 """Send routes to routing daemons that do not read addresses from interfaces (ExaBGP, GoBGP).
 
-The routes are the host addresses on the announcer's interfaces, whichever program added them, and the local
-routes while their interface is up. The feed only reads the kernel, so it keeps the routes while keepalive-py
-restarts.
+The routes are the host addresses on the announcer's interfaces, whichever program added them, and the *local
+routes* (to FULLNAT's local addresses) while their interface is up. The feed is a process of its own,
+`keepalive-ctl announcer feed`. It only reads the kernel, so it keeps the routes while keepalive-py restarts.
 """
 
 from __future__ import annotations
@@ -75,7 +75,9 @@ class RouteSource:
 class RouteFeed(abc.ABC):
     """Tells a routing daemon what to announce. `location` is where to reach it, as in `routing_daemon`.
 
-    `is_child`: the routing daemon starts the feed, reads its output, and ends it by closing its input."""
+    `is_child` is true if the routing daemon starts the feed, reads its output, and ends it by closing its
+    input.
+    """
 
     is_child: ClassVar[bool] = False
 
@@ -108,7 +110,9 @@ async def run_feed(feed: RouteFeed, changed: asyncio.Event, interval: float) -> 
         except RoutingDaemonError as error:
             if problems.is_new("routing daemon", str(error)):
                 print(error, file=sys.stderr, flush=True)
-        except KernelError as error:  # changes interrupt a dump; the routes stay until one is complete
+        # A change of addresses during a netlink dump interrupts it. The routes stay as they are until a dump
+        # is complete.
+        except KernelError as error:
             if problems.is_new("kernel", str(error)):
                 print(f"{error}; retrying", file=sys.stderr, flush=True)
             await asyncio.sleep(RETRY_INTERVAL)

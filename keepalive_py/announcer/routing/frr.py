@@ -60,7 +60,9 @@ class Client(RoutingDaemonClient):
 
     def __init__(self, location: str = "") -> None:
         self.directory = Path(location) if "/" in location else Path(DIRECTORY, location)
-        # A cache by family: the version of FRR's table, and the answers of `_look_up` for that version.
+        # A cache by family: the version of FRR's table, and the answers of `_look_up` for that version. An
+        # answer is the communities of a route that the node originates, or None for a route that it has
+        # learned.
         self._known: dict[int, tuple[object, dict[Route, Communities | None]]] = {}
 
     async def sessions(self) -> list[Session]:
@@ -72,7 +74,8 @@ class Client(RoutingDaemonClient):
         try:
             _, peers = await self.query("bfdd", "enable", "show bfd peers json")
             return await parse_in_thread("FRR", parse_bfd, peers)
-        except RoutingDaemonError:  # its socket stays when it ends, and bgpd goes on without it
+        # bfdd may have ended and left its socket behind. bgpd works without it, so this is no error.
+        except RoutingDaemonError:
             return {}
 
     async def exported(self, sessions: Sequence[Session]) -> Exports:
@@ -97,8 +100,9 @@ class Client(RoutingDaemonClient):
         version = replies[0].get("bgpTableVersion") if replies and isinstance(replies[0], dict) else None
         known_version, known = self._known.get(family, (None, {}))
         if version is None or version != known_version:
-            # The table has changed, but the learned routes may be too many to look up again. A route that the
-            # node originates has a weight, so a learned route that still has none stays in the cache.
+            # The table has changed, so the cache is dropped. But the learned routes may be too many to look
+            # up again. FRR gives a weight to each route that the node originates, so a cached learned route
+            # that still has the weight 0 is still learned, and stays in the cache.
             weightless = await parse_in_thread(
                 "FRR", lambda: set[Route]().union(*map(parse_weightless, replies))
             )
@@ -165,11 +169,19 @@ def parse_json(replies: Sequence[bytes]) -> list[Any]:
 
 
 def parse_settings(config: bytes, route_maps: bytes, drain_interface: str) -> RouterSettings:
-    """Parse `show running-config` and `show route-map`. A router ID that FRR has chosen itself does not
-    count: it takes any address of `lo`, and keeps it while a session is established."""
+    """Parse `show running-config` and `show route-map`.
+
+    FRR lowers the preference of draining addresses if both of these hold:
+
+    - Every `redistribute connected` has a route map that sets an attribute for the drain interface.
+    - No `network` statement announces a host route other than the router's own addresses. Such a route wins
+      against the redistributed one, and does not match the route map's rule for the interface.
+
+    Only a configured router ID counts as an own address. Without one, FRR takes any address of `lo`, and
+    keeps that ID while a session is established.
+    """
     text = config.decode(errors="replace")
     own = frozenset(filter(None, map(address_or_none, OWN_ADDRESS.findall(text))))
-    # A route by `network` wins against the redistributed one, and passes no route map with its interface.
     by_network = set(map(address_or_none, HOST_NETWORK.findall(text))) - own
     used = set(CONNECTED.findall(text))
     lowering = set(_maps_with_rule(route_maps.decode(errors="replace"), drain_interface))
@@ -200,7 +212,7 @@ def parse_sessions(summary: Any, bfd: dict[str, str]) -> list[Session]:
 
 
 def _session(name: str, peer: dict[str, Any], families: Collection[int], bfd: str) -> Session:
-    """An unnumbered session has the name of its interface."""
+    """Return the session with a neighbour. FRR names it by its address, or if unnumbered by its interface."""
     state = str(peer.get("state", ""))
     neighbour = address_or_none(name)
     return Session(
@@ -257,8 +269,8 @@ def parse_own_communities(reply: Any) -> Communities | None:
     """Parse `show bgp ... PREFIX json`. Return the route's communities, or None if it was learned from a
     peer.
 
-    The peer of the best path, which FRR advertises, decides. A route map can change the weight, the AS path
-    and the next hop of a route, but not its peer.
+    The route is the node's own if its best path, which is the one that FRR advertises, has no peer. That is
+    the only reliable sign: a route map can change the weight, the AS path and the next hop, but not the peer.
     """
     for path in (reply or {}).get("paths", ()):
         peer = address_or_none(_section(path, "peer").get("peerId"))
@@ -272,6 +284,7 @@ def parse_own_communities(reply: Any) -> Communities | None:
 def _own_routes(
     advertised: dict[Route, Preference], known: dict[Route, Communities | None]
 ) -> dict[Route, Preference]:
+    """Return the advertised routes that the node originates, with their communities from `known`."""
     routes = {}
     for route, preference in advertised.items():
         communities = known[route]

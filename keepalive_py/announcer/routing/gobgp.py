@@ -68,7 +68,10 @@ class Client(RoutingDaemonClient):
 
 
 class Feed(RouteFeed):
-    """Changes GoBGP's global table, which is read each time because it is empty after a restart."""
+    """Adds and deletes routes in GoBGP's global table.
+
+    The table is read before each change and not cached, because it is empty after a restart of GoBGP.
+    """
 
     async def send(self, routes: Routes) -> None:
         command = _command(self.location)
@@ -180,7 +183,7 @@ def _as_table(reply: Any) -> dict[str, Any]:
 
 
 def routes_without_origin(reply: Any, origin: str) -> set[Route | None]:
-    """Return the routes in `gobgp -j global rib` that this node sends with another ORIGIN."""
+    """Return the node's own routes in `gobgp -j global rib` whose ORIGIN attribute is not `origin`."""
     routes: set[Route | None] = set()
     for prefix in _as_table(reply):
         for path in reply[prefix]:
@@ -204,6 +207,7 @@ def _route(path: dict[str, Any]) -> Path:
         return by_type.get(kind, {}).get(name)
 
     large = value(LARGE_COMMUNITIES, "value") or ()
+    # GoBGP shows a standard community as one 32-bit number, which `divmod` splits into its two halves.
     attributes = RouteAttributes(
         tuple(sorted(divmod(number, 1 << 16) for number in value(COMMUNITIES, "communities") or ())),
         tuple(
