@@ -11,11 +11,14 @@
 
 A session that a new configuration keeps goes on; changed intervals are negotiated by a Poll Sequence.
 
-Differences from keepalived: packets that wait in a socket are read before a session is declared down, so that
-a busy moment of this process does not look like a failed neighbor. If the sockets cannot be opened, the
-result is Unknown, which changes no server. A new session has three idle intervals to come up before it is
-reported down, so that a restart removes no server. A session that is Up ignores packets without its
-discriminator, which any host can forge.
+Differences from keepalived:
+
+- Packets that wait in a socket are read before a session is declared down, so that a busy moment of this
+  process does not look like a failed neighbor.
+- If the sockets cannot be opened, the result is Unknown, which changes no server.
+- A new session has three idle intervals to come up before it is reported down, so that a restart removes no
+  server.
+- A session that is Up ignores packets without its discriminator, because any host can forge those.
 
 Like keepalived, this implementation neither requests demand mode nor uses the echo function.
 

@@ -20,8 +20,9 @@ class Authenticator:
     """Signs what a session sends and checks what it receives. Without `authentication` in the instance,
     packets pass as they are.
 
-    `sequence` is the first sequence number, which should be random. `sequence_known_until` is when the
-    neighbor's last one is forgotten, so that it may restart with any other.
+    `sequence` is our first sequence number, which should be random. `sequence_known_until` is the time at
+    which the neighbor's last sequence number is forgotten, so that a restarted neighbor may use any other.
+    The speaker advances it with each accepted packet.
     """
 
     __slots__ = ("_method", "_passwords", "_received", "_sent", "_signing_id", "sequence_known_until")
@@ -50,8 +51,10 @@ class Authenticator:
         self._sent, self._received, self.sequence_known_until = saved
 
     def sign(self, packet: bytes) -> bytes:
-        """Return the packet as it is to be sent. Each one gets a number of its own: the meticulous methods
-        require that, and the others allow it."""
+        """Return the packet with its authentication section.
+
+        Each packet gets a new sequence number: the meticulous methods require that, and the others allow it.
+        """
         if self._method is None:
             return packet
         self._sent = (self._sent + 1) % SEQUENCE_NUMBERS
@@ -61,7 +64,8 @@ class Authenticator:
     def check(self, data: bytes, packet: Control, now: float) -> None:
         """Raise WireError unless `data`, which was decoded as `packet`, comes from the neighbor.
 
-        The sequence number is stored last: that of a forged packet would invalidate the neighbor's own.
+        The sequence number is stored only after all checks. Otherwise a forged packet could move the window,
+        and the neighbor's own packets would be rejected.
         """
         if self._method is None:
             if packet.authenticated:

@@ -55,12 +55,15 @@ class BfdChecks(Component):
         self._conflicts: dict[str, str] = {}
         self._instances: Mapping[str, BfdInstance] = {}
         self._condition = Condition()
+        # The stand-in's handle and process. It is a `Predecessor` from the view of the next daemon.
         self._stand_in: Predecessor | None = None
-        self._process: Process | None = None  # of the stand-in
+        self._process: Process | None = None
 
     async def configure(self, config: Config) -> None:
-        """Run the sessions that checks and VRRP depend on. Report known states at once, since a check may be
-        new."""
+        """Run the sessions that checks and VRRP depend on.
+
+        The known states are reported at once, because a new check would otherwise wait for the next change.
+        """
         checks: dict[str, list[CheckerState]] = defaultdict(list)
         for checker in self._checkers():
             if isinstance(checker.config, BfdCheck):
@@ -76,6 +79,7 @@ class BfdChecks(Component):
         self._condition.retain(f"bfd_instance {name}" for name in (used & instances.keys()) - changed)
         used -= self._conflicts.keys()
         self._has_sessions = not used.isdisjoint(instances)
+        # After an upgrade, take over the sessions that the stand-in has kept up.
         stand_in = succession.find("BFD")
         if stand_in is not None:
             self.speaker.resume(stand_in)
@@ -142,6 +146,8 @@ class BfdChecks(Component):
     async def close(self, *, keep_table: bool) -> None:
         self._checks = {}
         if self._stand_in is not None and keep_table:
+            # The daemon is being upgraded: pass the sessions to the stand-in, and leave that to the next
+            # daemon.
             self.speaker.close(self._stand_in.end)
             self._stand_in.leave("BFD")
         else:

@@ -1,7 +1,7 @@
 """Find the sessions whose socket would take the BFD packets of the routing daemon.
 
-The routing daemon listens on all addresses. A socket of ours for one address gets all packets to it, and one
-for all addresses keeps the routing daemon from listening.
+The routing daemon listens on the wildcard address. If a session of ours binds one address, it gets all BFD
+packets to that address. If it binds the wildcard address, the routing daemon cannot listen at all.
 """
 
 from __future__ import annotations

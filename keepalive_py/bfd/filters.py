@@ -30,14 +30,16 @@ JUMP: Final = 0x05
 JUMP_EQUAL: Final = 0x15
 JUMP_GREATER_OR_EQUAL: Final = 0x35
 WORD_SIZE: Final = 4
-# A filter is searched from its start, and its size counts against net.core.optmem_max (20 KiB on older
-# kernels). With more peers only the TTL is checked.
+# A filter is searched linearly, and its size counts against net.core.optmem_max (20 KiB on older kernels). So
+# with more peers than this, the filter checks only the TTL.
 MAX_PEERS: Final = 100
 
 
 class Peer(NamedTuple):
-    """A neighbor whose packets pass. `discriminator` is the Your Discriminator that they must have; 0:
-    any."""
+    """A neighbor whose packets pass.
+
+    They must have `discriminator` in the field Your Discriminator. If it is 0, that field is not checked.
+    """
 
     address: Address
     discriminator: int = 0
@@ -47,8 +49,7 @@ Peers = Mapping[int, Iterable[Peer]]  # by the lowest TTL that their packets may
 
 
 def attach_filter(sock: socket.socket, family: Family, peers: Peers) -> bool:
-    """Replace the filter of the socket atomically. Return False if the kernel refused: the socket then has
-    none."""
+    """Replace the socket's filter atomically. If the kernel refuses, remove it and return False."""
     is_small = sum(1 for _ in chain.from_iterable(peers.values())) <= MAX_PEERS
     ttl_only: Peers = {min(peers): ()}
     programs = [build_filter(family, peers)] if is_small else []
@@ -70,8 +71,10 @@ def _detach(sock: socket.socket) -> None:
 
 
 def build_filter(family: Family, peers: Peers) -> list[Instruction]:
-    """Return a program that passes packets of these peers with at least their TTL. A TTL without peers stands
-    for every peer."""
+    """Return a program that passes the packets of these peers, if they have at least their group's TTL.
+
+    A TTL with an empty group passes the packets of any host.
+    """
     program: list[Instruction] = []
     for ttl, group in peers.items():
         matches: list[Instruction] = []
@@ -81,6 +84,7 @@ def build_filter(family: Family, peers: Peers) -> list[Instruction]:
             matches = [PASS]
         program += [
             (LOAD_BYTE, 0, 0, NETWORK_HEADER + TTL_OFFSETS[family]),
+            # If the TTL is high enough, skip the next instruction, which jumps over this group's matches.
             (JUMP_GREATER_OR_EQUAL, 1, 0, ttl),
             (JUMP, 0, 0, len(matches)),  # conditional jumps reach only 255 instructions
             *matches,
@@ -99,7 +103,8 @@ def _match_peer(family: Family, peer: Peer) -> list[Instruction]:
     if peer.discriminator:
         words.insert(0, (YOUR_DISCRIMINATOR_OFFSET, peer.discriminator))
     program: list[Instruction] = [PASS]
-    # The last word of the address is compared first, since neighbors differ in it.
+    # The program is built back to front, so that each mismatch can jump over the rest. The last word of the
+    # address is therefore compared first, which is where neighbors usually differ.
     for offset, word in words:
         program = [(LOAD_WORD, 0, 0, offset), (JUMP_EQUAL, 0, len(program), word), *program]
     return program

@@ -22,8 +22,7 @@ PLAIN_FIELDS: Final = (
 
 
 def export_instance(instance: BfdInstance) -> dict[str, Any]:
-    """Return an instance as JSON values. They include the passwords, so they must not be written to a
-    file."""
+    """Return an instance as JSON values. They include the passwords, so never write them to a file."""
     return {
         **{name: getattr(instance, name) for name in PLAIN_FIELDS},
         "neighbor": str(instance.neighbor),

@@ -24,7 +24,11 @@ class Loop(Protocol):
 
 
 class Receivers:
-    """Passes datagrams to `on_datagram`, and knows until when each socket was read."""
+    """Owns the receiving sockets, and passes their datagrams to the callback `on_datagram`.
+
+    It notes when each socket was last empty. With `has_unread`, the speaker can thus tell a silent neighbor
+    from one whose packets this process has not read yet.
+    """
 
     def __init__(self, clock: Callable[[], float], on_datagram: Callable[[Local, Datagram], None]) -> None:
         self._clock = clock
@@ -33,7 +37,7 @@ class Receivers:
         self._empty_at: dict[Local, float] = {}  # when a socket was last seen empty
 
     def open(self, loop: Loop, local: Local, inherited: socket.socket | None = None) -> None:
-        """Open the socket unless it exists, or use that of another process. Raise OSError."""
+        """Open the socket unless it exists, or use one `inherited` from another process. Raises OSError."""
         if local not in self._sockets:
             sock = inherited or receiver(local, self._sockets)
             self._sockets[local] = sock

@@ -50,7 +50,11 @@ class Session:
 
     The caller passes packets to `receive`, calls `wake` at `next_deadline`, and after each call sends the
     packets of `to_send`. `discriminator` is ours, unique on this host and not 0. `random` returns a number
-    from 0 to 1. `_held_tx` and `_held_rx` are the old intervals, which stay in effect during a Poll Sequence.
+    from 0 to 1.
+
+    When the intervals change, `_held_tx` and `_held_rx` keep the old ones until the Poll Sequence ends, and
+    the safer of old and new applies. Otherwise they are infinity and 0, which have no effect in `min` and
+    `max`.
     """
 
     __slots__ = (
@@ -91,9 +95,11 @@ class Session:
     def accepts(self, packet: Control) -> bool:
         """Return whether a packet belongs to this session.
 
-        RFC 5880 lets a packet without our discriminator end a session that is Up, so that a neighbor that
-        restarted is noticed at once; any host that knows its address could forge one. While Up, this session
-        requires both discriminators, and the detection time finds a neighbor that restarted."""
+        RFC 5880 lets a packet without our discriminator end a session that is Up, so that a restarted
+        neighbor is noticed at once. But any host that knows the neighbor's address could forge such a packet.
+        So while Up, this session requires both discriminators, and notices a restarted neighbor only after
+        the detection time.
+        """
         if not self.up:
             return packet.your_discriminator in (0, self.discriminator)
         expected = (self.discriminator, self.remote.my_discriminator)
@@ -251,8 +257,9 @@ class Session:
         self._schedule()
 
     def _packet(self, *, final: bool) -> Control:
-        # AdminDown is our last packet. With a multiplier of 1 the neighbor soon forgets us, and with us the
-        # sequence numbers that would make it reject our next session.
+        # The AdminDown packet is our last. It has a multiplier of 1, so that the neighbor soon forgets this
+        # session and its sequence numbers. Until then, the neighbor would reject the packets of our next
+        # session.
         last = self.state is State.ADMIN_DOWN
         return Control(
             state=self.state,

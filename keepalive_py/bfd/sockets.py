@@ -24,7 +24,7 @@ SOURCE_PORTS: Final = 65536 - FIRST_SOURCE_PORT
 MAX_BIND_ATTEMPTS: Final = 100
 INTERNETWORK_CONTROL: Final = 0xC0  # CS6, as routing protocols are sent
 MAX_PACKET_BYTES: Final = 128  # a control packet has 24 bytes, and at most 28 of authentication
-# Room for the neighbors' packets beside a flood. The kernel gives no more than net.core.rmem_max.
+# Large, so that a flood does not crowd out the neighbors' packets. The kernel limits it to net.core.rmem_max.
 RECEIVE_BUFFER_SIZE: Final = 1 << 20
 # Socket options that report and set the TTL (ip(7), ipv6(7)).
 REPORT_TTL: Final = {
@@ -44,6 +44,7 @@ TTL_MESSAGES: Final = {
     (socket.IPPROTO_IPV6, socket.IPV6_HOPLIMIT),
 }
 WILDCARD: Final = {Family.INET: "0.0.0.0", Family.INET6: "::"}
+# Multicast addresses that `receiver` binds only as a test.
 UNUSED_GROUP: Final = {Family.INET: "239.255.255.255", Family.INET6: "ff0e::ffff"}
 
 
@@ -56,6 +57,7 @@ class Local(NamedTuple):
 
     @property
     def anywhere(self) -> Local:
+        """The wildcard address with the same family and port."""
         return self._replace(address=None)
 
 
@@ -73,18 +75,22 @@ def local_of(instance: BfdInstance) -> Local:
 
 
 def receiver(local: Local, own: Mapping[Local, socket.socket]) -> socket.socket:
-    """Open a receiving socket beside the `own` ones. Raise OSError.
+    """Open a receiving socket. `own` are those that this process has already. Raises OSError.
 
-    It is bound to the configured source address if there is one, so that a routing daemon can use BFD on
-    other addresses. A wildcard socket shares its port only with our own sockets, so it has SO_REUSEADDR only
-    while one of them is being bound.
+    The socket is bound to the configured source address if there is one, so that a routing daemon can use BFD
+    on other addresses.
+
+    A wildcard socket and a socket for one address can share a port only if both have SO_REUSEADDR when the
+    second is bound. Our wildcard socket should share its port only with our own sockets. So it has that
+    option only while one of them is being bound.
     """
     sock = _udp(local.family)
     wildcard = sock if local.address is None else own.get(local.anywhere)
     shares_port = local.address is not None or any(other.anywhere == local for other in own)
     try:
         if shares_port and local.address is None:
-            # Fail if another program has the wildcard: a multicast address collides only with that.
+            # With SO_REUSEADDR, the bind below could succeed beside another program's wildcard socket. So
+            # test for such a socket first: a bind to a multicast address collides only with the wildcard.
             with _udp(local.family) as probe:
                 probe.bind((UNUSED_GROUP[local.family], local.port))
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, shares_port)
@@ -147,6 +153,7 @@ def _address(address: Address | None, family: Family, port: int) -> tuple[str, i
 def read(sock: socket.socket) -> Datagram | None:
     """Return the next datagram, or None. Errors of earlier packets (ICMP) are ignored."""
     try:
+        # 64 bytes are room for the ancillary message with the TTL.
         content, ancillary, _flags, address = sock.recvmsg(MAX_PACKET_BYTES, 64)
     except OSError:
         return None

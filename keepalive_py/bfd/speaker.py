@@ -31,13 +31,17 @@ from keepalive_py.wire.bfd import Control, Diagnostic, State, decode
 __all__ = ["Report", "SessionRunner", "Speaker"]
 
 NO_DEADLINE: Final = float("inf")
-MAX_BACKLOG_TIME: Final = 0.2  # seconds that a flood can delay the loss of a neighbor
+# Seconds for which unread packets can postpone the loss of a neighbor. Without a limit, a flood could hide a
+# failure for ever.
+MAX_BACKLOG_TIME: Final = 0.2
 OPEN_RETRY_INTERVAL: Final = 5.0  # seconds
+# The two values of `max_hops` that switch the check of the TTL off.
 NO_HOP_LIMIT: Final = -1
 ANY_HOPS: Final = 255
 
 Report = Callable[[str, Verdict], None]
-MIN_DELAY: Final = 0.02  # s by which a timer is late even on a host that runs
+# Seconds by which a timer can be late in normal operation. Only a longer delay counts as a pause.
+MIN_DELAY: Final = 0.02
 
 
 class SessionRunner:
@@ -81,7 +85,8 @@ class SessionRunner:
         self.timer: Any = None
         self.timer_due = NO_DEADLINE
         self.report_down_at = NO_DEADLINE
-        self.late_until = 0.0  # an end of the session before then is due to our own delay
+        # If the session goes down before this time, a pause of this node is to blame; see `note_delay`.
+        self.late_until = 0.0
         self.reported: Verdict | None = None
         self.sent = self.received = self.discarded = 0
 
@@ -95,8 +100,11 @@ class SessionRunner:
 
     @property
     def rejected_time(self) -> float:
-        """Return how long the neighbor may reject us after a restart of ours: it forgets the old sequence
-        numbers after twice the detection time that our last packet asked for (RFC 5880 section 6.8.1)."""
+        """Return how long the neighbor may reject our authenticated packets after we have restarted.
+
+        It forgets our old sequence numbers after twice the detection time that our last packet asked for (RFC
+        5880 section 6.8.1).
+        """
         if self.instance.authentication is None:
             return 0.0
         return 2 * max(self.instance.idle_tx, self.instance.multiplier * self.instance.min_tx)
@@ -109,8 +117,11 @@ class SessionRunner:
 
     @property
     def peer(self) -> Peer:
-        """Return what the socket filter checks. While the session is up, forged packets without our
-        discriminator, which is random, must neither wake this process nor fill the receive buffer."""
+        """Return what the socket filter checks for this session.
+
+        While the session is up, that includes our random discriminator. So forged packets can neither wake
+        this process nor fill the receive buffer.
+        """
         return Peer(self.instance.neighbor, self.session.discriminator if self.session.up else 0)
 
     def check(self, datagram: Datagram, packet: Control, now: float) -> None:
@@ -132,8 +143,11 @@ class SessionRunner:
         self.authenticator.sequence_known_until = now + 2 * self.session.detection_time
 
     def has_backlog(self, receivers: Receivers, now: float) -> bool:
-        """Return whether packets that arrived in time may be unread, since this process was busy. The loop
-        reads some of them before the timer fires again."""
+        """Return whether to postpone the loss of the neighbor, because its packets may still be unread.
+
+        That happens when this process was busy. The loop reads some of the packets before the timer fires
+        again. The loss is postponed for at most MAX_BACKLOG_TIME.
+        """
         deadline = self.session.detection_deadline
         if deadline > now or not receivers.has_unread(self.local, deadline):
             return False
@@ -143,14 +157,17 @@ class SessionRunner:
         return now - self._backlog_since < MAX_BACKLOG_TIME
 
     def note_delay(self, now: float) -> None:
-        """Notice if this node has sent nothing for so long that the neighbor may have given it up."""
+        """Set `late_until` if this node has paused so long that the neighbor may have ended the session."""
         neighbor_waits = self.instance.multiplier * self.session.interval
+        # The timer was due one interval after our last packet, so the neighbor's remaining patience is
+        # `neighbor_waits` less that interval.
         if self.session.up and now - self.timer_due > max(neighbor_waits - self.session.interval, MIN_DELAY):
-            # Old packets that are read now start the detection time anew.
+            # Packets that have waited in the socket restart the detection time when they are read now. So the
+            # session may go down only some time later.
             self.late_until = now + MAX_BACKLOG_TIME + 2 * self.session.detection_time
 
     def send(self) -> None:
-        """Send what the session has to send. The protocol copes with errors as with lost packets."""
+        """Send the session's queued packets. Errors are ignored: to BFD they are like lost packets."""
         for packet in self.session.to_send():
             if self.socket is not None:
                 self.sent += _sent(self.socket, self.authenticator.sign(packet), self.destination)
@@ -167,6 +184,9 @@ class Speaker:
 
     It calls `report(name, verdict)` with the first state of each session and with every change. A new session
     is reported down only after `initial_intervals` idle intervals; keepalived does that at once.
+
+    Call `attach`, then `resume` if another process hands its sessions over, then `apply` for each
+    configuration, and finally `close`.
     """
 
     def __init__(
@@ -196,7 +216,7 @@ class Speaker:
         self._open_sockets()
 
     def apply(self, instances: Mapping[str, BfdInstance]) -> None:
-        """Run these instances and no others. Sessions between the same addresses go on, by any name."""
+        """Run these instances and no others. A session with the same addresses goes on, even if renamed."""
         names = {(local_of(instance), instance.neighbor): name for name, instance in instances.items()}
         for ends in self._by_neighbor.keys() - names.keys():
             self._remove(self._by_neighbor[ends].instance.name)
@@ -212,8 +232,11 @@ class Speaker:
         return None if runner is None else runner.reported
 
     def export(self) -> tuple[dict[str, Any], list[socket.socket]]:
-        """Return the sessions as JSON values, and their sockets: the source port must stay (RFC 5881 section
-        4), and no packet is lost."""
+        """Return the sessions as JSON values, and their sockets, for another process to `resume`.
+
+        The sockets are passed on because the source port must not change (RFC 5881 section 4), and so that no
+        packet is lost.
+        """
         positions: dict[socket.socket, int] = {}  # the index of each socket in the returned list
         sessions = [
             {
@@ -257,6 +280,7 @@ class Speaker:
         """Tell every neighbor that its session is administratively down, unless another process continues it.
         Close all sockets."""
         for name, runner in list(self.runners.items()):
+            # Without its socket, the session cannot send the AdminDown that `_remove` queues.
             if is_continued:
                 runner.close()
                 runner.socket = None
@@ -342,7 +366,9 @@ class Speaker:
         self._filter_timer = None
         peers: dict[Local, dict[int, list[Peer]]] = {runner.local: {} for runner in self.runners.values()}
         for runner in self.runners.values():
-            for local in peers:  # a session without a source may use that of another one
+            # A session without a source address can also get its packets through the socket of another
+            # session that has one. So its neighbor must pass the filter of that socket too.
+            for local in peers:
                 if runner.local in (local, local.anywhere):
                     peers[local].setdefault(runner.lowest_ttl, []).append(runner.peer)
         self._receivers.filter(peers)
@@ -372,7 +398,9 @@ class Speaker:
         """Return the session of a packet. Raise WireError if there is none.
 
         RFC 5880 section 6.3 lets the address of a neighbor change once it knows our discriminator. This
-        speaker and the socket filter do not, since an attacker would only have to guess that number."""
+        speaker and the socket filter do not allow that, because an attacker would then only have to guess the
+        discriminator.
+        """
         neighbor = ip_address(sender)
         runner = self._by_neighbor.get((local, neighbor)) or self._by_neighbor.get((local.anywhere, neighbor))
         if runner is None or not runner.session.accepts(packet):
@@ -395,19 +423,22 @@ class Speaker:
         self._set_timer(runner)
 
     def _await_return(self, runner: SessionRunner) -> None:
-        """Do not report a session as down that a pause of this node has ended; treat it like a new session.
+        """Treat a session as new, without reporting it down, because a pause of this node has ended it.
 
         Otherwise a healthy server would leave its pool until the session is up again. This does not prevent
         the pause, and concerns only that session. If its neighbor has really failed, that is reported after
-        the initial time.
+        the same time that a new session gets to come up.
         """
         runner.reported = None
         initial_time = self._initial_intervals * runner.instance.idle_tx + runner.rejected_time
         runner.report_down_at = self._clock() + initial_time
 
     def _set_timer(self, runner: SessionRunner) -> None:
-        """Set the timer, but keep one that fires too early: that is cheaper than a new one for each
-        packet."""
+        """Set the timer for the session's next deadline, unless it is set to fire earlier.
+
+        Each received packet moves the deadline. A timer that fires too early is cheaper than a new timer for
+        each packet.
+        """
         due = runner.deadline()
         if self._loop is None or due >= runner.timer_due:
             return

@@ -20,6 +20,11 @@ PRIORITY: Final = 11  # of the real-time class: above VRRP, whose intervals are 
 
 
 async def serve(end: socket.socket) -> None:
+    """Take the sessions from the old daemon over the socket `end`, and run them for the new one.
+
+    A request TAKE gets the state and the sockets, and ends this process. Any other request gets only the
+    state.
+    """
     speaker = Speaker(lambda name, verdict: None)
     speaker.attach(asyncio.get_running_loop())
     with contextlib.suppress(OSError):
@@ -33,7 +38,9 @@ async def serve(end: socket.socket) -> None:
         if request != succession.TAKE:
             succession.answer(end, state)
         elif succession.answer(end, state, sockets):
-            os._exit(0)  # no further packet, and no cleanup at real-time priority
+            # Exit at once. The new daemon has the sessions, so no further packet may be sent, and Python's
+            # cleanup should not run at real-time priority.
+            os._exit(0)
     speaker.close()
 
 

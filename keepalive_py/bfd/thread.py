@@ -1,9 +1,11 @@
 """Run a speaker in a thread of its own.
 
 A neighbor with the default intervals ends a session after 50 ms without packets. The daemon's loop can be
-busy for longer, for example while it reads a large configuration. The thread has to acquire the interpreter
-lock after every system call, several times for each packet, so the default switch interval of 5 ms would use
-up most of the 50. Therefore it is shorter while the thread runs.
+busy for longer, for example while it reads a large configuration.
+
+The thread has to acquire the GIL after every system call, several times for each packet. With Python's
+default switch interval of 5 ms, these waits would use up most of the 50 ms. So the switch interval is shorter
+while the thread runs.
 """
 
 from __future__ import annotations
@@ -26,7 +28,8 @@ from keepalive_py.system.switch_interval import short_switch_interval
 __all__ = ["SpeakerThread"]
 
 STOP_TIMEOUT: Final = 2.0  # seconds
-NICE: Final = -20  # that of a VRRP process that starts, which must not keep this thread waiting
+# The same nice value as a starting VRRP process has, so that such a process cannot keep this thread waiting.
+NICE: Final = -20
 
 
 class SpeakerThread:
@@ -55,7 +58,7 @@ class SpeakerThread:
             self._loop.call_soon_threadsafe(self._speaker.apply, dict(instances))
 
     def resume(self, stand_in: Predecessor) -> None:
-        """Take the sessions of a stand-in, before `apply`."""
+        """Take over the sessions from the process that ran them during an upgrade. Call it before `apply`."""
         self._start()
         assert self._loop is not None
         self._loop.call_soon_threadsafe(self._resume, stand_in)
@@ -79,8 +82,11 @@ class SpeakerThread:
         return dict(self._speaker.discarded)
 
     def close(self, successor: socket.socket | None = None) -> None:
-        """Give the sessions to a successor, or tell every neighbor. Wait for the end of the thread, at most
-        STOP_TIMEOUT."""
+        """Stop the thread, and wait for its end for at most STOP_TIMEOUT.
+
+        The sessions are handed over through the socket `successor`. Without that, every neighbor is told that
+        its session is administratively down.
+        """
         if self._loop is None or self._thread is None:
             return
         self._loop.call_soon_threadsafe(self._stop, successor)
