@@ -7,7 +7,8 @@
 | /metrics | Prometheus's text format |
 | /peer | the address of the client, as this application got it: from accept(2) and getpeername(2) |
 
-It is read-only, so every client may use it. Requests pass the router and the connection limits of the control
+The modules are the kernel modules that give applications the client's address behind FULLNAT. The endpoint is
+read-only, so it needs no authentication. It reuses the HTTP router and the connection limits of the control
 API.
 """
 
@@ -40,7 +41,8 @@ __all__ = ["Agent", "agent_resources"]
 
 WORDS: Final = {Tristate.YES: "ok", Tristate.UNKNOWN: "unknown", Tristate.NO: "failed"}
 PLAIN_TYPE: Final = "text/plain; charset=utf-8"
-NO_HOST: Final[Any] = None  # the resources below need no balancer's daemon
+# `Api` expects the balancer's daemon as its host. The resources below never use it.
+NO_HOST: Final[Any] = None
 FAILURE: Final = Problem("control_not_served", "Cannot listen", remedy="correct `listen` in the block `toa`")
 
 
@@ -57,6 +59,8 @@ class Agent:
         """Listen at these addresses and at no others. An address that fails is tried again."""
         configured = set(addresses)
         if configured:
+            # `Deferred` delays the start while the kernel lacks entropy, and `Condition.keep` retries
+            # `_listen` while that returns problems.
             await self._deferred.run(lambda: self._condition.keep(lambda: self._listen(configured), FAILURE))
         else:
             await self._deferred.cancel()

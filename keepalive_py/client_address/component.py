@@ -1,7 +1,8 @@
-"""Loads and verifies the kernel modules of the `toa` block.
+"""Load and verify the kernel modules of the `toa` block, which give applications the client's address.
 
-All that inspects, loads or verifies modules blocks, and runs in a thread. `states` is replaced as a whole, so
-that the event loop always reads a consistent state. At the end the modules stay loaded.
+To *verify* a module means to test it with a TCP handshake that carries a client address. Inspecting, loading
+and verifying all block, so they run in a thread. `states` is replaced as a whole, so that the event loop
+always reads a consistent state. When the daemon ends, the modules stay loaded.
 """
 
 from __future__ import annotations
@@ -37,14 +38,20 @@ from keepalive_py.system.state_directory import StateDirectory
 __all__ = ["ModuleManager", "block_of"]
 
 T = TypeVar("T")
-# A pause is at least so many times as long as the failed attempt, in which DKMS may have compiled.
+# The pause before a retry is at least so many times as long as the failed attempt, in which DKMS may have
+# compiled.
 PAUSE_FACTOR: Final = 10
+# A sentinel that equals no module's identity. None would not do, because it is the identity of a module that
+# is not loaded.
 NOT_VERIFIED: Final = object()
 
 
 async def run_in_daemon_thread(function: Callable[[], T]) -> T:
-    """Return the result of `function`. The process can end before the thread does: DKMS may compile for
-    minutes."""
+    """Run `function` in a daemon thread, and return its result.
+
+    Unlike with `asyncio.to_thread`, the process can exit before the thread ends. DKMS may compile for
+    minutes.
+    """
     loop = asyncio.get_running_loop()
     future: asyncio.Future[T] = loop.create_future()
 
@@ -95,7 +102,9 @@ class ModuleManager(Component):
         # For each module that failed to load: the last pause, and the time of the next attempt.
         self._failures: dict[str, tuple[float, float]] = {}
         self._programs: dict[str, ToaModule] = {}  # the settings with which we have loaded each module
-        self._verified: dict[str, tuple[object, float]] = {}  # the module that was verified, and when
+        # By name: the identity (versions and parameters) of the module at its last verification, and the
+        # time.
+        self._verified: dict[str, tuple[object, float]] = {}
         self._logged = LogOnce()
         self._task: asyncio.Task[None] | None = None
         self._checked = asyncio.Event()
@@ -159,6 +168,7 @@ class ModuleManager(Component):
                 with log.attempt("the modules"):  # the known state stays
                     work = functools.partial(self._check_modules, block, time.monotonic())
                     states = await run_in_daemon_thread(work)
+                    # Discard the result if a reload has replaced the block meanwhile.
                     if block is self.block:
                         self._replace_states(states)
                 if block is self.block:
@@ -201,7 +211,8 @@ class ModuleManager(Component):
         """Inspect a module, load it if necessary, and verify it."""
         old = self.states.get(module.name)
         state = inspect(module, self._loader.ours)
-        # A program that an earlier process has loaded may be older, or have other settings.
+        # An eBPF program that an earlier process has loaded may be older, or have other settings. So it is
+        # replaced unless this process has loaded it with the present settings.
         is_current = not module.config.is_program or self._programs.get(module.name) == module.config
         needs_load = state.loaded is None or not is_current
         if needs_load and not block.watch_only:
@@ -211,11 +222,13 @@ class ModuleManager(Component):
         verified = self._verify(state, old, block.verify_interval, now)
         if verified.loaded is not None and verified.status is Tristate.NO:
             state = inspect(module, self._loader.ours)
-            if state.loaded is None:  # unloaded during the test, which says nothing about the module then
+            # The module was unloaded during the test, so the failure says nothing about it. Test again.
+            if state.loaded is None:
                 return self._verify(state, None, block.verify_interval, now)
         return verified
 
     def _load(self, module: Wanted, state: ModuleState, now: float) -> ModuleState:
+        """Load a module and return its new state. After a failure, retries back off."""
         pause, next_attempt = self._failures.get(module.name, (0.0, 0.0))
         if now < next_attempt:
             old = self.states.get(module.name)
@@ -234,7 +247,11 @@ class ModuleManager(Component):
     def _verify(
         self, state: ModuleState, old: ModuleState | None, interval: float, now: float
     ) -> ModuleState:
-        """Add the results of a test handshake, or the old ones if the module has not changed since."""
+        """Return the state with the results of a test handshake.
+
+        The results in `old` are reused while the module is unchanged and they are younger than `interval`. An
+        interval of 0 means that they never expire.
+        """
         if not state.wanted.layouts:
             return state
         module = state.loaded

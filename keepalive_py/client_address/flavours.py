@@ -74,8 +74,10 @@ class Wanted:
 
 
 def flavour_of(module: ToaModule) -> Flavour:
-    """Return the configured flavour, else the one for the name. A plain `toa` is taken for the one with the
-    fewest features."""
+    """Return the configured flavour, or else the one for the module's name.
+
+    Several flavours are named `toa`. For that name, the one with the fewest features is assumed.
+    """
     if module.is_program:
         return PROGRAM
     return FLAVOURS[module.flavour or BY_NAME.get(module.name, "other")]
@@ -90,8 +92,10 @@ def wanted(module: ToaModule) -> Wanted:
 
 
 def as_loaded(module: Wanted, parameters: Mapping[str, str | None]) -> Wanted:
-    """Return the module with the option number that its loaded parameters show, unless the configuration sets
-    a number."""
+    """Return the module with the TCP option number from the `parameters` of the loaded kernel module.
+
+    A number in the configuration takes precedence.
+    """
     value = parameters.get(module.flavour.kind_parameter) or ""
     if (
         not value.isdecimal()

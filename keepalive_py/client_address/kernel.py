@@ -24,8 +24,11 @@ TAINTS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class LoadedModule:
-    """One directory of /sys/module. `parameters`: None for one that cannot be read. `built_in`: part of the
-    kernel, cannot be unloaded."""
+    """A loaded module, as its directory in /sys/module shows it.
+
+    A value in `parameters` is None if it cannot be read. A `built_in` module is a part of the kernel, and
+    cannot be unloaded.
+    """
 
     name: str
     version: str = ""
@@ -47,7 +50,10 @@ class LoadedModule:
 
 
 def is_graphics_module(name: str, root: Path = MODULES) -> bool:
-    """Tell whether the loaded module of this name is the memory manager of Linux's graphics drivers."""
+    """Return whether the loaded module of this name is the memory manager of Linux's graphics drivers.
+
+    That module is named `ttm`, like one of the modules for client addresses.
+    """
     signs = ("ttm/parameters/pages_limit", "drm/holders/ttm", "../class/drm/ttm")
     return name == "ttm" and any(os.path.lexists(root / sign) for sign in signs)
 
@@ -67,6 +73,7 @@ def loaded_module(name: str, root: Path = MODULES) -> LoadedModule | None:
         int(_read(directory / "refcnt") or 0),
         tuple(sorted(entry.name for entry in _entries(directory / "holders"))),
         {entry.name: _parameter(entry) for entry in _entries(directory / "parameters")},
+        # Only a loadable module has the file `initstate`.
         built_in=not state,
     )
 
@@ -85,8 +92,8 @@ def host(proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> HostFacts:
 def collect_kernel_log(module: str, path: Path = Path("/dev/kmsg")) -> Iterator[list[str]]:
     """Collect what the kernel logs about `module` or about loading during the block.
 
-    The list is filled at the end of the block. It stays empty if the log must not be read
-    (kernel.dmesg_restrict). See Documentation/ABI/testing/dev-kmsg.
+    The yielded list is filled at the end of the `with` block. It stays empty if this user may not read the
+    log (kernel.dmesg_restrict). See Documentation/ABI/testing/dev-kmsg.
     """
     lines: list[str] = []
     try:

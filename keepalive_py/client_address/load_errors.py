@@ -33,8 +33,11 @@ class ModuleRefused(KeepaliveError):
 
 @dataclass(frozen=True, slots=True)
 class HostFacts:
-    """The settings of this host for loading modules. `lockdown`: "", integrity or confidentiality;
-    `disabled`: kernel.modules_disabled."""
+    """The settings of this host for loading modules.
+
+    `privileged` means that this process has CAP_SYS_MODULE. `lockdown` is "", "integrity" or
+    "confidentiality". `disabled` is the sysctl kernel.modules_disabled.
+    """
 
     release: str
     privileged: bool = True
@@ -125,6 +128,7 @@ def _explain_eperm(host: HostFacts, log: Sequence[str]) -> Reason:
         return _lockdown(host)
     if host.signatures_enforced:
         return "it has no signature, and this kernel wants one", _sign()
+    # None of the host's settings explains it. If the kernel has logged something, `explain` quotes that.
     if log:
         return None
     return "its own start failed with EPERM", "see dmesg; most often a kernel that the module is not for"

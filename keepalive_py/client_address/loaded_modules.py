@@ -13,7 +13,11 @@ FILE: Final = Format("toa.json", 2)
 
 
 class LoadedByUs:
-    """The names of the modules. Without a state directory they are lost with this object."""
+    """The names of the modules that keepalive_py has loaded, saved in the state directory.
+
+    `boot` is the kernel's boot ID; a file from another boot is ignored. Without a state directory, the names
+    last only as long as this object.
+    """
 
     def __init__(self, store: StateDirectory, boot: str) -> None:
         self._store = store

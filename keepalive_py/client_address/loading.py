@@ -106,8 +106,9 @@ class Loader:
             raise ModuleRefused(name, "it is not loaded")
         if name not in self.ours.read():
             raise ModuleRefused(name, "it was not loaded by us", f"`rmmod {name}` unloads it anyway")
+        # Remove the name before the module. A daemon that watches the module may load it and add the name
+        # again right after the deletion, and a later removal would undo that.
         self.ours.remove(name)
-        # A daemon that watches the module may load and add it again right after this.
         number = _delete(name)
         if number:
             self.ours.add(name)
@@ -124,8 +125,11 @@ class Loader:
         self._by_modprobe(module, name)
 
     def _confirm(self, module: ToaModule) -> None:
-        """Check the loaded module: modprobe(8) may have run another command, and the kernel ignores unknown
-        parameters."""
+        """Check that the module is loaded with its parameters. Raises ModuleRefused.
+
+        Success of the loading does not prove that: modprobe(8) may have run another command, and the kernel
+        ignores unknown parameters.
+        """
         present = kernel.loaded_module(module.name)
         if present is None:
             self.ours.remove(module.name)
@@ -161,6 +165,7 @@ class Loader:
     def _by_modprobe(self, module: ToaModule, name: str) -> None:
         info = self._module_info(module.name, name)
         if info is not None:
+            # modprobe has found the graphics module `ttm`, which has the same name as one of ours.
             if "drm" in info.depends:
                 raise _name_is_taken(module.name)
             unknown = unknown_parameter(module.name, info, module.parameters)
@@ -180,6 +185,7 @@ class Loader:
             )  # fmt: skip
         files = INSMOD.findall(result.stdout)
         try:
+            # modprobe lists the dependencies first, and the module itself last.
             return read_module_file(module, files[-1])[1] if files else None
         except ModuleRefused:
             return None
@@ -289,8 +295,11 @@ def _syscall(name: str, *arguments: object) -> int:
 
 
 def _insert(path: str, content: bytes, parameters: str) -> int:
-    """Call finit_module(2) with the file itself, whose origin the kernel may check, or with a copy in
-    memory if it is compressed."""
+    """Call finit_module(2), and return 0 or the errno.
+
+    It gets the file itself, because the kernel may check the file's origin. For a compressed file, it gets
+    the uncompressed `content` in memory.
+    """
     descriptor = _in_memory(content) if Path(path).suffix in COMPRESSED else os.open(path, os.O_RDONLY)
     try:
         return _syscall("finit_module", descriptor, encode_text(parameters), 0)
@@ -302,7 +311,7 @@ def _in_memory(content: bytes) -> int:
     with _anonymous_file() as stream:
         stream.write(content)
         stream.flush()
-        # The kernel refuses a file that is open for writing.
+        # Open the file again read-only, because the kernel refuses a file that is open for writing.
         return os.open(f"/proc/self/fd/{stream.fileno()}", os.O_RDONLY | os.O_CLOEXEC)
 
 

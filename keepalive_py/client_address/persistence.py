@@ -1,7 +1,7 @@
 """Writes the files that load the modules at boot: modules-load.d(5) and modprobe.d(5).
 
-modprobe does not find a module that is loaded from a file. For such a module modprobe.d gets an `install`
-line with insmod(8).
+modprobe cannot find a module that is configured with the path of its file. For such a module, modprobe.d gets
+an `install` line that runs insmod(8).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ HEAD: Final = "# Written by `keepalive-ctl toa persist`, which replaces it whole
 
 
 def files(modules: Iterable[ToaModule]) -> dict[str, str]:
-    """Return the content of both files by name. An empty one is to be removed."""
+    """Return the content of both files, by their path below /etc. Empty content means: remove the file."""
     modules = list(modules)
     load = "".join(f"{_for_modprobe(module)}\n" for module in modules)
     parameters = ""

@@ -41,10 +41,10 @@ class ModuleState:
 
     @property
     def status(self) -> Tristate:
-        """Whether the module works. That is unknown before its test; a module without a test works if it is
-        loaded.
+        """Whether the module works.
 
-        An eBPF program may do the same work, so a missing module does not decide.
+        That is unknown before its test handshake. A module that cannot be tested works if it is loaded. A
+        tested module can work although it is not loaded, because an eBPF program may do the same job.
         """
         if self.results is None and self.wanted.layouts:
             return Tristate.UNKNOWN
@@ -155,6 +155,7 @@ def _inspect_program(wanted: Wanted, ours: LoadedByUs) -> ModuleState:
 def _has_program() -> bool:
     """Return whether the eBPF program is attached; False without the privilege to look."""
     try:
+        # The name only labels the result, which is not used.
         return loaded_program("") is not None
     except (KeepaliveError, OSError):
         return False

@@ -1,9 +1,10 @@
 """Evaluate the test handshakes that `verify` makes with the TOA option. No I/O.
 
-A *trial* is one test connection: which segments had the option, the client address in it, and the address
-that the listener got. FULLNAT kernels put the option into the SYN, the last ACK of the handshake and the
-first data, so the trial with all three decides. Trials with the option in one segment show which segment a
-module reads; for accept(2) it has to be a segment before the data.
+A *trial* is one test connection. It records which segments had the option, the client address in the option,
+and the address that the listener got. FULLNAT kernels put the option into the SYN, the last ACK of the
+handshake and the first data, so the trial with the option in all three decides whether a module works. The
+trials with the option in one segment only show which segment the module reads. For accept(2) to return the
+client's address, that has to be a segment before the data.
 
 The result depends on the address that the listener got, and not on whether a module is loaded, because an
 eBPF program can do the same.
@@ -71,7 +72,7 @@ class Trial:
 
     @property
     def at_accept(self) -> bool:
-        """Whether both calls returned the sent address before the data."""
+        """Whether accept(2) and the first getpeername(2) both returned the sent address."""
         return self.seen is not None and self.seen.accepted == self.sent == self.seen.peer
 
     @property
@@ -103,8 +104,10 @@ class Result:
 
     @property
     def decides(self) -> bool:
-        """Whether the result counts. Not every module supports dual-stack listeners, and not every host has
-        one."""
+        """Whether the result counts for the module's status.
+
+        A dual-stack result does not: not every module supports such listeners, and not every host has one.
+        """
         return self.listener is not Listener.DUAL
 
     def __str__(self) -> str:

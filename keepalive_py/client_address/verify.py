@@ -1,8 +1,9 @@
 """Tests the modules with a handshake that carries the option, in a network namespace of its own.
 
 A socket listens on the loopback of the namespace, and `Client` of wire/tcp.py connects to it over a raw
-socket. accept(2) and getpeername(2) then return what any application on this host would get. The kernel
-removes the namespace with the last socket.
+socket. Its segments carry a made-up client address in a TCP option, in one of the formats that `wire.toa`
+calls *layouts*. accept(2) and getpeername(2) then return what any application on this host would get. The
+kernel removes the namespace with the last socket.
 
 Needs CAP_SYS_ADMIN (for the namespace), CAP_NET_ADMIN (its loopback) and CAP_NET_RAW (the raw socket).
 """
@@ -82,9 +83,11 @@ def _listeners(layout: Layout) -> tuple[Listener, ...]:
 
 
 def _run_trials(combinations: Sequence[tuple[Layout, Listener]]) -> list[list[Trial]]:
-    """Run in the namespace."""
+    """Run a trial for each combination and each position of the option. Call it in the new namespace."""
     loopback_up()
-    if not _has_ipv6():  # then no client has it either
+    # A host without IPv6 has no IPv6 clients, so skip those listeners. If nothing else remains, run them
+    # anyway, so that the results show the error.
+    if not _has_ipv6():
         only_ipv4 = [(layout, listener) for layout, listener in combinations if listener is Listener.V4]
         combinations = only_ipv4 or combinations
     return [
@@ -114,6 +117,7 @@ def _run_trial(layout: Layout, listener: Listener, position: OptionPosition) -> 
     sent = toa.client_for_tests(layout.version, secrets.randbits(128))
     try:
         seen = _connect(listener, toa.encode(layout, sent), SEGMENTS[position])
+    # Missing privileges concern all trials, so `verify` reports them. Any other error fails only this one.
     except PermissionError:
         raise
     except OSError as error:

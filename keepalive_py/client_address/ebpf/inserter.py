@@ -3,9 +3,11 @@
 The order of the daemon's calls keeps the eBPF program in step with IPVS: `prepare` adds the services of a new
 configuration before IPVS has them, and `configure` removes the others after IPVS has lost them.
 
-The program stays in the kernel when the daemon crashes. The next start replaces it atomically; only an
-orderly stop that empties the table removes it, and a configuration without such services. All work with the
-kernel is done in a thread. If it fails, traffic continues without the option, and the daemon tries again.
+The program stays in the kernel when the daemon crashes, and the next start replaces it atomically. It is
+removed only by an orderly stop that empties the IPVS table, or by a configuration without such services.
+
+All work with the kernel is done in a thread. If it fails, traffic continues without the option, and the
+daemon retries.
 """
 
 from __future__ import annotations
@@ -132,7 +134,9 @@ class OptionInserter(Component):
     async def configure(self, config: Config) -> None:
         program = self._program
         if program is None and await asyncio.to_thread(self._was_attached):
-            program = InsertProgram()  # of an earlier process, which had other settings
+            # An earlier process, which had other settings, has left its program attached. This object serves
+            # to remove it.
+            program = InsertProgram()
         if program is None:
             return
         program.configured = fullnat_services(config) if insert_block(config) is not None else set()
@@ -159,10 +163,13 @@ class OptionInserter(Component):
         }
 
     async def _end_task(self) -> None:
-        async with self._lock:  # its thread would go on, and attach the program again
+        # Wait for a running update. Cancelling it would not stop its thread, which could attach the program
+        # again after its removal.
+        async with self._lock:
             await self._condition.end()
 
     async def _keep_attached(self, program: InsertProgram) -> None:
+        # As in `_end_task`, a running update has to finish before it is cancelled.
         async with self._lock:
             await self._condition.pause()
         await self._condition.keep(lambda: self._update(program), FAILURE, every=CHECK_INTERVAL)
@@ -196,8 +203,12 @@ class OptionInserter(Component):
 
 
 class InsertProgram:
-    """The program and its filters in one network namespace. `configured`: the services that it should know,
-    `services`: those that it knows. `update` and `remove` block; one must end before the next begins."""
+    """The eBPF program and its tc filters in one network namespace.
+
+    The caller sets `block`, `has_syn_proxy` and `configured`, the services that the program should know.
+    `update` applies them, and `services` are those that the kernel's map has. `update` and `remove` block,
+    and must not run concurrently.
+    """
 
     def __init__(self) -> None:
         self.block = ToaInsert()
@@ -205,13 +216,17 @@ class InsertProgram:
         self.configured: set[Endpoint] = set()
         self.services: set[Endpoint] = set()
         self.attached: set[filters.Interface] = set()
-        self._at_egress: set[filters.Interface] | None = None  # None: an earlier process may have left some
+        # The interfaces with an egress filter. None until the first update, which removes the filters that an
+        # earlier process may have left.
+        self._at_egress: set[filters.Interface] | None = None
         self.absent: list[str] = []  # configured interfaces that cannot have a filter
         self._loaded: programs.LoadedPrograms | None = None
 
     def update(self) -> list[str]:
-        """Load the program, give it the services and attach it where it is missing. Return the names of these
-        interfaces. Raises KeepaliveError, OSError."""
+        """Load the program, give it the services, and attach it to the interfaces that lack it.
+
+        Returns the names of the newly attached interfaces. Raises KeepaliveError, OSError.
+        """
         loaded = self._load()
         self._set_services(loaded, set(self.configured))
         kind4 = self.block.option_kind
@@ -232,7 +247,7 @@ class InsertProgram:
         return [interface.name for interface in missing]
 
     def _load(self) -> programs.LoadedPrograms:
-        """Load the programs for the egress only when they are needed."""
+        """Load the programs once. Those for the egress are loaded only when the SYN proxy needs them."""
         egress = PROGRAMS[filters.EGRESS]
         if self._loaded is None:
             self._loaded = programs.load("toa_insert", without=egress)
@@ -271,7 +286,10 @@ def _attach(
     attached: set[filters.Interface],
     wanted: set[filters.Interface],
 ) -> list[filters.Interface]:
-    """Make `attached` the wanted interfaces, and return those that lacked the filter."""
+    """Attach and detach filters so that exactly the `wanted` interfaces have one.
+
+    Updates the set `attached` in place, and returns the interfaces that lacked the filter.
+    """
     filters.detach(attached - wanted, direction)
     present = filters.find_attached(attached & wanted, direction)
     attached &= {interface for interface in wanted if interface.ifindex in present}

@@ -1,9 +1,11 @@
 """Prepares listening sockets that are older than the eBPF program of a real server.
 
-The program has the kernel keep the SYN of new connections (TCP_SAVE_SYN) for each socket that begins to
-listen. For older sockets this module does it, with a copy of the descriptor of the other process
-(pidfd_getfd(2)). Only sockets that wait for data (TCP_DEFER_ACCEPT, the default of Apache) need it, when the
-first request fills a whole segment.
+The program reads the client's address from a TCP option, and may need the connection's SYN for that. So it
+sets TCP_SAVE_SYN on each socket that begins to listen. For sockets that were listening before, this module
+sets the option, on a copy of the other process's descriptor (pidfd_getfd(2)).
+
+The SYN is needed only on sockets that wait for data (TCP_DEFER_ACCEPT, the default of Apache), and only if
+the first request fills a whole segment, which then has no room for the option.
 
 Needs CAP_SYS_PTRACE and Linux 5.6. These functions block.
 """

@@ -1,8 +1,8 @@
 """The eBPF program of a real server that gives applications the client's address (`source program`).
 
-It is attached to the root of the control groups: a socket belongs to the group of the process that created
-it, which for socket activation is systemd. It stays when the process ends. Each start loads the current
-version, which takes over the maps of the old one, so connections keep their client address.
+It is attached to the root cgroup, because a socket belongs to the cgroup of the process that created it, and
+with socket activation that is systemd. The program stays attached when this process ends. Each start loads
+the current version, which takes over the maps of the old one, so connections keep their client address.
 
 The functions block. They raise KeepaliveError or OSError.
 """
@@ -31,10 +31,12 @@ Network = IPv4Network | IPv6Network
 
 FILE: Final = "toa_read"
 MOUNTS: Final = Path("/proc/self/mounts")
-KINDS: Final = (254, 253, 200)  # of all known balancers
+# The TCP option numbers that the known balancers use.
+KINDS: Final = (254, 253, 200)
 MAPPED_PREFIX_LENGTH: Final = 96  # the maps have IPv4 networks inside ::ffff:0:0/96
-# A test needs the loopback addresses; an option on them can only come from root.
+# Always trusted, because the test handshake uses these addresses. Only root can send the option from them.
 LOOPBACK: Final = (ip_network("127.0.0.0/8"), ip_network("::1/128"))
+# The networks from which the option is trusted unless `trust` is configured.
 PRIVATE: Final = tuple(
     map(ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )
@@ -56,6 +58,7 @@ def load_program(module: ToaModule) -> bool:
         maps = _maps_of(earlier)
         loaded = programs.load(FILE, maps)
         try:
+            # The map has one entry, under the key 0: the option numbers to read, one byte each. 0 is unused.
             loaded.maps["settings"][bytes(4)] = bytes((*KINDS, module.option_kind))
             _set_trusted(loaded.maps["trusted"], (*LOOPBACK, *(module.trust or PRIVATE)))
             programs.attach_all(loaded, root)
@@ -98,7 +101,10 @@ def program_counters() -> dict[str, Counter]:
 
 @contextlib.contextmanager
 def _attached_maps() -> Iterator[tuple[str, dict[str, Map]]]:
-    """Open the maps of the attached program; none if a part of it is missing."""
+    """Yield the tag (the kernel's hash) and the open maps of the attached program.
+
+    The maps are empty unless all parts of the program are attached.
+    """
     maps: dict[str, Map] = {}
     try:
         with programs.find_attached(FILE, cgroup_root()) as attached:
@@ -112,7 +118,7 @@ def _attached_maps() -> Iterator[tuple[str, dict[str, Map]]]:
 
 
 def _maps_of(attached: Iterable[programs.AttachedProgram]) -> dict[str, Map]:
-    """Open the maps of the program that was attached last."""
+    """Open the maps of the attached programs, by name. Of two with the same name, the later one is kept."""
     maps: dict[str, Map] = {}
     for program in attached:
         for name, bpf_map in program.maps().items():
@@ -132,6 +138,7 @@ def _set_trusted(trusted: Map, networks: Iterable[Network]) -> None:
 
 
 def _key(network: Network) -> bytes:
+    """Return the key of a network in the map `trusted`: the prefix length, and the address as IPv6."""
     length = network.prefixlen + (MAPPED_PREFIX_LENGTH if network.version == 4 else 0)
     return struct.pack("I", length) + packed_ipv6(network.network_address)
 
