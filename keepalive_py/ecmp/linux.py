@@ -3,11 +3,14 @@
 The kernel hashes the addresses of a flow (policy 0), or addresses, ports and protocol (policy 1), with
 SipHash. The key is made from net.ipv4.fib_multipath_hash_seed (since Linux 6.11). If that is 0, and on older
 kernels, the key is random and the next hop cannot be predicted. Both directions of a flow have the same hash,
-since the smaller address and the smaller port come first. The upper 31 bits are compared with the bound of
-each next hop, in the order of the route.
+since the smaller address and the smaller port come first.
 
-IPv6 also hashes the flow label and orders next hops differently: there this hash only distributes simulated
-flows.
+Each next hop gets a part of the range of 31-bit numbers, in the order of the route and in proportion to its
+weight. The upper 31 bits of the 32-bit hash select the part. With the weights 1 and 3, the first next hop
+gets the hashes below 2**29.
+
+For IPv6, the kernel also hashes the flow label and orders next hops differently. So for IPv6 this module
+predicts nothing, and only serves to distribute simulated flows.
 
 The hashed data has the layout of `struct flow_keys` from its field `basic` on (include/net/flow_dissector.h).
 """
@@ -33,11 +36,13 @@ _PORTS: Final = struct.Struct(">HH4x")  # then the ICMP fields, which are 0
 
 def flow_hash(flow: Flow, seed: int, policy: int = LAYER4) -> int:
     """Return the 31 bits that are compared with the bounds."""
+    # As in the kernel, the key is the 32-bit seed four times, and a hash of 0 is replaced by 1.
     value = siphash(_keys(flow, policy), struct.pack("<4I", *(seed,) * 4)) & 0xFFFFFFFF
     return (value or 1) >> 1
 
 
 def _keys(flow: Flow, policy: int) -> bytes:
+    """Return the bytes that the kernel hashes, padded to a multiple of 8."""
     ends = sorted((flow.source.packed, flow.destination.packed), key=_sort_key)
     protocol = 0
     ports = (0, 0)
@@ -49,8 +54,10 @@ def _keys(flow: Flow, policy: int) -> bytes:
 
 
 def _sort_key(packed: bytes) -> int:
-    """The kernel compares IPv4 addresses and ports as numbers in host byte order, IPv6 addresses by
-    memcmp."""
+    """Return the number by which the kernel orders an address or port.
+
+    It compares IPv4 addresses and ports as numbers in host byte order, and IPv6 addresses by memcmp.
+    """
     return int.from_bytes(packed, "big" if len(packed) == 16 else sys.byteorder)
 
 

@@ -20,8 +20,11 @@ METHODS = ("linux-l3", "linux-l4", "modulo", "resilient")
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """The effect of a change of the next hops: the new distribution, the share of flows that `moved` to
-    another next hop, and the share that moved `needlessly`, since its next hop still exists."""
+    """The effect of a change of the next hops. All numbers are fractions of the flows, from 0 to 1.
+
+    `shares` is the new distribution by next hop. `moved` have another next hop than before. `needlessly` have
+    moved although their old next hop still exists.
+    """
 
     shares: dict[str, float]
     moved: float
@@ -29,7 +32,7 @@ class Move:
 
 
 def flows(destination: Address, port: int, count: int) -> list[Flow]:
-    """Return flows of different clients; they are the same in each call."""
+    """Return `count` flows of different clients. They are pseudo-random, and reproducible."""
     generated = []
     for number in range(count):
         value = siphash(number.to_bytes(8, "little"), SEED)
@@ -43,8 +46,11 @@ def flows(destination: Address, port: int, count: int) -> list[Flow]:
 
 
 def chooser(method: str, hops: Sequence[NextHop], before: Sequence[NextHop] = (), *, seed: int = 0) -> Choice:
-    """Return the function by which a router selects a next hop. `before` are the former next hops of a
-    resilient table."""
+    """Return the function by which a router selects the name of a flow's next hop.
+
+    `method` is one of METHODS. `before` are the former next hops. They matter only for a resilient table,
+    which keeps as many of their buckets as it can.
+    """
     if method.startswith("linux"):
         policy = linux.LAYER3 if method == "linux-l3" else linux.LAYER4
         return lambda flow: linux.choose(linux.flow_hash(flow, seed, policy), hops).name
@@ -58,6 +64,7 @@ def chooser(method: str, hops: Sequence[NextHop], before: Sequence[NextHop] = ()
 
 
 def _any_hash(flow: Flow) -> int:
+    """Stand in for a switch's unpublished hash. Any uniform hash gives the same shares."""
     return linux.flow_hash(flow, 1)
 
 

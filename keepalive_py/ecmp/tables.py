@@ -15,6 +15,7 @@ Resilient = tuple[str, ...]  # by bucket
 
 
 def modulo(hops: Sequence[str], flow: int) -> str:
+    """Return the next hop for the hash value `flow`."""
     return hops[flow % len(hops)]
 
 
@@ -26,6 +27,8 @@ def resilient(hops: Sequence[str], buckets: int) -> Resilient:
 def changed(table: Resilient, hops: Sequence[str]) -> Resilient:
     """Return the table for other next hops, with as few changed buckets as possible."""
     quotas = _quotas(table, hops)
+    # First each next hop keeps its buckets up to its quota. The freed buckets (None) then go to the next hops
+    # that are below their quota.
     held = dict.fromkeys(hops, 0)
     after: list[str | None] = []
     for hop in table:
