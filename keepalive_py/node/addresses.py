@@ -53,8 +53,11 @@ class HeldAddress:
     is_exclusive: bool = False  # one node serves it at a time
     # Why this node could not serve it, regardless of drains and delays; "" if it could or that is unknown.
     obstacle: str = ""
-    export: Export | None = None  # set while a routing daemon should not export it
-    is_undecided: bool = False  # it keeps its state only until the first check results of its services
+    # Whether the routing daemon still exports the address. It is set only while the address should not be
+    # exported.
+    export: Export | None = None
+    # Its services have no check results yet, so its state is provisional.
+    is_undecided: bool = False
     # It is announced, but the routing daemon exports it to no peer or does not answer.
     is_unconfirmed: bool = False
 

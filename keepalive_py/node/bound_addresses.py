@@ -35,6 +35,7 @@ from keepalive_py.system.tasks import cancel_and_wait, start_loop
 __all__ = ["BoundAddresses"]
 
 FILE: Final = "bound_addresses.json"
+# The mark that our addresses carry in the kernel, by which they are recognised as ours.
 MARK: Final = Mark(0x4E)
 MIN_INTERVAL: Final = 0.2  # s from one reading of the addresses to the next
 UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask the routing daemon")
@@ -43,7 +44,9 @@ UNASKED: Final = Export(ExportState.NOT_VERIFIED, "`vip_bind_dev` does not ask t
 class BoundAddresses(Component):
     """The daemon's component for `vip_bind_dev`; an AddressHolder.
 
-    `dataplane` is the name of the dataplane, and `directory` is the state directory, or "".
+    An *address holder* is a feature that attracts clients to this node, and reports its addresses to `Node`.
+    `services` returns the daemon's current services, `dataplane` is the name of the dataplane, and
+    `directory` is the state directory, or "".
     """
 
     name: ClassVar[str] = "vip_bind_dev"
@@ -55,13 +58,17 @@ class BoundAddresses(Component):
         self._node = node
         self._placed: set[Address] = set()
         self._dataplane = dataplane
+        # The saved record of the addresses that we have added, and whether it has been read.
         self._ownership = Ownership(directory, FILE)
         self._has_record = False
+        # The services with `vip_bind_dev`. `_placement` and `_task` exist once there is something to place or
+        # to remove.
         self._bound: list[ServiceState] = []
         self._placement: AddressPlacement[str] | None = None
         self._task: asyncio.Task[None] | None = None
         self._changed = asyncio.Event()
         self._condition = Condition()
+        # The places that VRRP has, and the problems about those that `vip_bind_dev` names too.
         self._of_vrrp: set[tuple[Address, str]] = set()
         self._conflicts = Condition()
 
@@ -85,15 +92,17 @@ class BoundAddresses(Component):
         await self._place(self._wanted())
 
     async def _load_ownership(self) -> None:
-        """Read the record once. Without it, the kernel's mark still shows our addresses."""
+        """Read the saved record once. If the disk stalls, go on: MARK still identifies our addresses."""
         if not self._has_record:
             with contextlib.suppress(disk.DiskStalled):
                 await asyncio.to_thread(self._ownership.load)
                 self._has_record = True
 
     def _leave_to_vrrp(self, config: Config) -> None:
-        """Note the addresses that VRRP has on the same interface: two owners would add and remove them in
-        turn."""
+        """Note the places that VRRP has, which `vip_bind_dev` then leaves alone.
+
+        Two owners would keep adding and removing the same address.
+        """
         self._of_vrrp = set()
         for instance in config.vrrp_instances.values():
             for line in (*instance.virtual_addresses, *instance.excluded_addresses):
@@ -171,6 +180,7 @@ class BoundAddresses(Component):
             listener.close()
 
     def _wanted(self) -> dict[Address, str]:
+        """Return the interface for each address that has a quorum, is not drained, and can be forwarded."""
         places = self._own_places(service for service in self._bound if service.is_up)
         return {address: device for address, device in places if not self._node.reason_to_yield((address,))}
 
@@ -181,6 +191,9 @@ class BoundAddresses(Component):
         configured = frozenset(self._own_places(self._bound))
         moves: dict[Address, str] = {}  # a line for the log for each moved address
 
+        # Runs in the thread of `placement.kernel`. AddressPlacement maps positions to interfaces; here each
+        # interface name is its own position. All configured places are adoptable, so they are removed even if
+        # another program has added them.
         def place() -> tuple[list[str], set[Address]]:
             placement.adoptable = configured
             names = {name for _, name in configured} | self._ownership.interfaces()
@@ -205,6 +218,8 @@ class BoundAddresses(Component):
             self._node.on_change()
         what = "cannot change the addresses of `vip_bind_dev`"
         remedy = "correct the name, or create the interface"
+        # Only the first refusal becomes a problem. While there is one, `retry` calls `wake` again after a
+        # pause.
         self._condition.set(
             [Problem("vip_not_bound", what, "", text, remedy, Severity.CRITICAL) for text in refusals[:1]]
         )

@@ -24,8 +24,9 @@ __all__ = ["Node"]
 class Node(Component):
     """The drains of this node, and the addresses that it cannot forward (`fitness`).
 
-    The `holders` (the announcer, VRRP, `vip_bind_dev`) are woken when these change. They call `on_change`
-    when an address changes state.
+    The `holders` are the features that attract clients to this node: the announcer, VRRP and `vip_bind_dev`.
+    They are woken when the drains or the fitness change. They call the callback `on_change` when an address
+    changes state.
     """
 
     name = "node"
@@ -79,7 +80,10 @@ class Node(Component):
             self._wake_holders()
 
     def reason_to_yield(self, addresses: Collection[Address]) -> str:
-        """Return why addresses that move together should be on another node, or ""."""
+        """Return why this node should give up these addresses, which move together, or "".
+
+        The reason is a drain, or that the node cannot forward one of them.
+        """
         return self.drain_of(addresses) or self.obstacle_of(addresses)
 
     def drain_of(self, addresses: Collection[Address]) -> str:

@@ -12,8 +12,11 @@ __all__ = ["Peer", "departure_obstacle"]
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another node, with the addresses that it serves and those that it can take over. For
-    the `unconfirmed` ones among them, its routing daemon shows no route."""
+    """Another node of the cluster.
+
+    `serving` are the addresses that it serves, and `standby` those that it can take over or serves as the
+    last resort. `unconfirmed` are those for which its routing daemon shows no exported route.
+    """
 
     name: str
     serving: frozenset[str] = frozenset()
@@ -22,9 +25,16 @@ class Peer:
 
 
 def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
-    """Return why this node must stay, or "". Each address that it serves needs `minimum` other nodes. A
-    node that is only the last resort can replace another such node, but not a better one. The same holds
-    for a node whose route is unconfirmed, as all are where the routing daemons do not use BGP."""
+    """Return why this node must stay in service, or "".
+
+    Each address that this node serves needs `minimum` other nodes that are at least as good:
+
+    - A peer that serves the address counts.
+    - A peer in standby counts only if the address is exclusive (one node serves it at a time, as with VRRP),
+      or if this node is itself only the last resort.
+    - A peer whose route is unconfirmed counts only if this node's route is unconfirmed too. That is so on all
+      nodes if the routing daemons do not use BGP.
+    """
     for held in addresses:
         if held.state not in (AddressState.SERVING, AddressState.LAST_RESORT):
             continue

@@ -1,11 +1,12 @@
 """The store of the drains of virtual addresses: who ordered them, why, and until when.
 
-They are saved, so that a drained node is still drained after a reboot. The file is in the daemon's state
-directory, or without one in the announcer's. Drains that are found in the other directory, or in the separate
-file that VRRP once had, are moved into it.
+A *drain* is an operator's order to move the clients of an address, or of the whole node, to other nodes.
+Drains are saved, so that a drained node is still drained after a reboot. The file is in the daemon's state
+directory. If the daemon has none, it is in the announcer's state directory. Drains that are found in the
+other of these directories, or in the separate file that VRRP once had, are moved into the file.
 
-An address can have one drain for each reason. The longest *prevails*, and its entry in the file lists the
-others as `covered`.
+An address can have one drain for each reason. The drain that ends last *prevails*, and its entry in the file
+lists the others as `covered`.
 """
 
 from __future__ import annotations
@@ -35,11 +36,13 @@ def _rename_times(content: Json) -> Json:
 FILE: Final = Format("drains.json", 2, {1: _rename_times})
 VRRP_FILE: Final = Format("vrrp-drain.json", 2)  # one drain, or {}
 ALL: Final = "all"  # stands for every address of the node
-# Marks the file in a daemon's own directory, which may be the default of another daemon's announcer.
+# A field that is true if the file is in a daemon's own state directory. That directory may also be the
+# default directory of another daemon's announcer, and that daemon must not take over these drains.
 PRIVATE: Final = "private"
 COVERED: Final = "covered"
-# A stored deadline is a time of day, and has come when the clock first shows it. The clock may step, so no
-# timer waits for longer than these seconds before it looks again.
+# Seconds between two looks at the clock while a drain has a deadline. A deadline is a wall-clock time, and
+# has come when the clock first shows it. That clock can jump, so a single long timer could fire at the wrong
+# moment.
 CLOCK_INTERVAL: Final = 0.25
 
 
@@ -63,25 +66,31 @@ ByName = Mapping[str, Sequence[Drain]]
 
 
 class Drains:
-    """The drains of this node by address, or `all`. `current` has the prevailing one of each.
-    `on_change` is called when one begins or ends."""
+    """The drains of this node, by *name*: an address as text, or ALL.
+
+    `current` has the prevailing drain of each name. `on_change` is called when a drain begins or ends. All
+    changes go through `_use`, which starts the task `_maintain` that saves them and removes expired drains.
+    """
 
     def __init__(self, state: StateDirectory, on_change: Callable[[], None] = lambda: None) -> None:
         self.current: dict[str, Drain] = {}
         self._all: ByName = {}
+        # `directory` is where the file is written: `_state`, or the announcer's if the daemon has none.
         self.directory = state
-        self.has_failed = False  # to save the last change
+        # The last change could not be saved.
+        self.has_failed = False
         self._state = state
         self._on_change = on_change
         self._is_dirty = False
-        self._read: set[str] = set()  # directories
+        # The paths of the directories that `load` has read.
+        self._read: set[str] = set()
         self._superseded: list[tuple[StateDirectory, Format]] = []  # files to remove after the next saving
         self._lock = asyncio.Lock()
         self._task: asyncio.Task[None] | None = None
         self._late_restores: list[asyncio.Task[None]] = []
 
     def of(self, address: Address | None, at: float) -> Drain | None:
-        """Return the drain of an address, or that of the whole node."""
+        """Return the active drain of an address, or else that of the whole node. None asks only for that."""
         drains = (self.current.get(name) for name in (str(address), ALL))
         return next((drain for drain in drains if drain is not None and drain.is_active(at)), None)
 
@@ -104,6 +113,8 @@ class Drains:
         """Add the saved drains of the directories that were not read yet."""
         announcer = StateDirectory(announcer_directory)
         async with self._lock:
+            # The daemon has no state directory, and the announcer's is new or has changed: move the file
+            # there.
             if not self._state and announcer and announcer.path != self.directory.path:
                 if self.current:
                     self._superseded.append((self.directory, FILE))
@@ -113,6 +124,7 @@ class Drains:
                 if directory and directory.path not in self._read:
                     self._read.add(directory.path)
                     reading = disk.start(directory.path, partial(self._read_files, directory))
+                    # If the disk is slow, go on without the saved drains, and merge them when they arrive.
                     if await reading.wait_async():
                         self._restore(reading.result())
                     else:
@@ -160,6 +172,7 @@ class Drains:
         if not self.directory.save(FILE, {**content, PRIVATE: bool(self._state)}):
             return False
         while self._superseded:
+            # Remove the files that the drains came from, except for the one that was just written.
             directory, file = self._superseded.pop()
             if (directory.path, file) != (self.directory.path, FILE):
                 directory.remove(file.name)
