@@ -49,7 +49,7 @@ FIELDS: Final = (
 )  # fmt: skip
 # Fields of the API's requests, with what a key has in their place.
 ONLY_IN_REQUESTS: Final = {"seconds": "`expires_at`", "service": "SERVER@SERVICE as the name of the key"}
-# The three spellings of a service: `[ADDRESS]:PROTOCOL:PORT`, `[GROUP]:PORT` where the name does not look
+# The three spellings of a service: `[ADDRESS]:PROTOCOL:PORT`, `[GROUP]:INDEX` where the name does not look
 # like an address, and `FWM MARK`.
 SERVICE: Final = re.compile(
     r"\[(?P<address>[^\]]+)\]:(tcp|udp|sctp):\d+|\[(?![\d.]+\]|.*:.*\]).+\]:\d+|FWM \d+"
