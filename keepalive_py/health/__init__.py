@@ -22,16 +22,25 @@
 A module that says "Pure" does no input or output. `vs` is the configuration of a virtual server, and `rs`
 that of a real server.
 
-The daemon calls `start`, then `report` with every verdict, `addresses_changed` when addresses of this
-host change, `reload`, `stop`. Each returns events in order. The pool of a virtual server is then
-`decision.decide`, which `plan` turns into a table. The caller of `start`
-owns the state objects; only these functions change them, in one thread.
+The daemon calls:
+
+1. `start`, once. The caller owns the state objects that `start` returns, but only the functions of this
+   package change them, in one thread.
+2. `report` with every verdict, `addresses_changed` when the addresses of this host change, and `reload` with
+   each new configuration.
+3. `stop`, once.
+
+Each of these functions returns its events in order. After a call, `decision.decide` gives the pool of a
+virtual server, and `plan` turns the pools into a table.
 
 The state does not depend on replies of the kernel: a step that failed is retried by the next
 comparison of tables. (keepalived keeps the old state and repeats the transition and its log line at
 each further check.)
 
-Source: keepalived.conf(5); where it is silent, keepalived 2.2.7 and 2.4.3 as observed. Differences on
-purpose: no empty pool while the sorry server is swapped, one quorum update per reload, no weight left
-behind by a check that timed out.
+Source: keepalived.conf(5); where it is silent, keepalived 2.2.7 and 2.4.3 as observed. These differences from
+keepalived are intended:
+
+- The pool is never empty while the sorry server is swapped.
+- A reload updates the quorum only once.
+- A check that has timed out no longer influences the weight.
 """

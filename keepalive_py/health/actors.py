@@ -49,6 +49,7 @@ def reason_to_end(entries: Iterable[Entry], caller: str) -> str:
     """
 
     def rank(entry: Entry) -> tuple[bool, float, float]:
+        # `by` can also have the form "CALLER for NAME", if the caller has acted on behalf of somebody.
         is_own = entry.by == caller or entry.by.startswith(f"{caller} for ")
         return not is_own, end_of(entry), -entry.created_at
 

@@ -1,16 +1,20 @@
 """The state machine of one check: up or down, and the number of failures in a row. Pure.
 
-`RULES` maps state and input to the next state. `retry N`: N failures in a row change nothing, the
-next one takes the check down. `rise N`: the Nth success in a row brings it up. Initial states:
+A verdict is the result of one run of the check. `RULES` maps state and input to the next state. With
+`retry N`, N failures in a row change nothing, and the next failure takes the check down. With `rise N`, the
+Nth success in a row brings the check up. A check can have several parts, such as the urls of HTTP_GET, and
+succeeds when all parts have passed.
 
-- An alpha check starts down, any other starts up.
-- At a fresh start the retries count as used, so the first failure takes the check down. A check added
-  by a reload has all its retries (keepalived 2.4.3, observed); if it starts down and has retries, its
-  first failure is not reported (keepalived 2.2.7, observed).
-- A check whose result is known beforehand (a file, a BFD session) starts with it, without an event.
+Initial states:
 
-`Unknown` verdicts (errors of this host) change no state. `CheckBehaviour` has the differences between
-the kinds of checks; the config classes in `checkers/` name theirs as `BEHAVIOUR`.
+- A check with the keyword `alpha` starts down, and any other starts up.
+- At a fresh start of the daemon the retries count as used, so the first failure takes the check down.
+- A check that a reload adds has all its retries (keepalived 2.4.3, observed). If such a check starts down and
+  has retries, its first failure is not reported (keepalived 2.2.7, observed).
+- A check whose result is known beforehand (a file, a BFD session) starts with that result, without an event.
+
+`Unknown` verdicts (errors of this host) change no state. `CheckBehaviour` has the differences between the
+kinds of checks; the config classes in `checkers/` name theirs as `BEHAVIOUR`.
 """
 
 from __future__ import annotations
@@ -119,7 +123,7 @@ RULES: Final[Rules] = {
     (_DOWN, _DECIDED): Rule(_DOWN, Change.NONE, Count.ZERO, Wait.DOWN),
 }
 
-# SMTP_CHECK: retry + 1 attempts in each cycle while down too.
+# SMTP_CHECK makes retry + 1 attempts in each cycle even while it is down.
 RETRYING_WHILE_DOWN: Final[Rules] = {
     **RULES,
     (_NEW_DOWN, _FAILED): Rule(_NEW_DOWN, Change.NONE, Count.ONE_MORE, Wait.RETRY),
@@ -137,10 +141,11 @@ QUIET_UNTIL_UP: Final[Rules] = {
 class CheckBehaviour(NamedTuple):
     """How a kind of check behaves.
 
-    `retries_used_at_start`: the first failure after a fresh start takes it down.
-    `longer_wait_while_down`: runs at the longer of delay_loop and delay_before_retry.
-    `reports_first_success`: sends a mail for it. `event_driven`: follows a file or a session and is
-    never run.
+    - `retries_used_at_start`: the first failure after a fresh start takes the check down.
+    - `longer_wait_while_down`: a check that is down waits for the longer of delay_loop and
+      delay_before_retry.
+    - `reports_first_success`: the first success causes a mail, even if the check has started up.
+    - `event_driven`: the check follows a file or a BFD session, and is never run.
     """
 
     rules: Rules = RULES
@@ -154,8 +159,11 @@ DEFAULT_BEHAVIOUR: Final = CheckBehaviour()
 
 
 class Transition(NamedTuple):
-    """The effect of a verdict on a check. `delay`: seconds until the next run; `was_up`, `had_run` and
-    `attempt` (failures in a row): before the verdict."""
+    """The effect of a verdict on a check.
+
+    `delay` is the seconds until the next run. `was_up`, `had_run` and `attempt` (the number of failures in a
+    row) describe the check before the verdict.
+    """
 
     change: Change
     delay: float
@@ -167,10 +175,13 @@ class Transition(NamedTuple):
 class CheckerState:
     """One check of one real server; the same object across reloads.
 
-    `failures` in a row have not taken it down yet (`retry`), `successes` in a row have not brought it
-    up yet (`rise`). `requested_weight` is the effective weight requested by a dynamic check (None:
-    the configured one). `last` (verdict) and `history` are for status output. `server` is None after
-    a reload removed the check; later verdicts are ignored.
+    - `failures` counts the failures in a row that have not taken the check down yet (`retry`).
+    - `successes` counts the successes in a row that have not brought the check up yet (`rise`).
+    - `requested_weight` is the weight that a dynamic check asks for. None means the configured weight.
+    - `last`, the latest verdict, and `history` are shown in the status.
+    - `server` is None after a reload has removed the check. Later verdicts are then ignored.
+
+    The constructor's `fresh` is true at a start of the daemon, and false in a reload.
     """
 
     __slots__ = (

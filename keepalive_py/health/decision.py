@@ -1,12 +1,16 @@
 """Decide who serves: the weight of each server in the table, and the reason. Pure.
 
-1. Exclusions. A server can serve unless one of these excludes it: its access list, an override, its removal
-   from a dynamic pool, its checks, damping, an ejection, or a weight of 0. Each cause is one attribute, which
-   one module sets.
-2. The minimum. depool_threshold keeps some failed primary servers in the pool (`ServerState.held`).
-3. The tier, which is the group of servers that gets new connections: first the primaries, then the backups,
-   then the failed primaries that were kept, then the sorry server.
-4. The weight: that of an override, or that of the file and the agent check, reduced during a slow start.
+The decision has four stages:
+
+1. Exclusions. A server can serve unless one of these excludes it: an access list of its service that cannot
+   be installed, an operator's override, its removal from a dynamic pool, its checks, flap damping, an
+   ejection (its clients fail), or a weight of 0. Each cause is one attribute, which one module sets.
+2. The minimum. depool_threshold keeps some failed primary servers in the pool. Such a server is called *held*
+   (`ServerState.held`) or *kept* (`State.KEPT`, `ServiceState.kept`).
+3. The tier, which is the group of servers that gets new connections. In order of preference: the primaries,
+   the backups, the failed primaries that were kept, and the sorry server.
+4. The weight. An override's weight takes precedence. Otherwise it is the configured weight as changed by
+   dynamic checks, reduced during a slow start.
 
 A weight of 0 leaves a server in the kernel's table with its connections; a weight of None removes it. The
 table and every display use these functions. They take constant time for a server, because `ServiceState`
@@ -63,7 +67,16 @@ class Decision(NamedTuple):
 
 
 def tier_of(service: ServiceState) -> Tier:
-    """Return which servers get the new connections."""
+    """Return which servers get the new connections.
+
+    The first rule that matches applies:
+
+    1. BACKUP: a backup is usable, and at least failover_threshold percent of the primaries are not healthy
+       and usable. With 4 primaries and a threshold of 50, the second failure causes the failover.
+    2. BOTH: a backup is usable, and otherwise kept servers or the sorry server would have to serve.
+    3. SORRY: there is a sorry server, and the quorum is lost or no primary is usable.
+    4. PRIMARY.
+    """
     vs = service.vs
     lacks_primaries = not service.quorum_up or service.primaries + service.kept == 0
     wants_sorry = lacks_primaries and _has_sorry_server(service)
@@ -108,6 +121,7 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     """Return the state and the weight that a server has by its health."""
     rs = server.rs
     if server.failed and not (server.held and tier is Tier.PRIMARY):
+        # A failed member of a dynamic pool may be shutting down, so it keeps its connections.
         if server.finishing_since is not None:
             return State.DOWN, _idle_weight(service, inhibits=True)
         state = State.DOWN
@@ -116,7 +130,8 @@ def before_override(service: ServiceState, server: ServerState, tier: Tier) -> S
     elif server.suppressed and not server.failed:
         state = State.SUPPRESSED
     elif tier is Tier.SORRY and service.quorum_up:
-        return State.WAITING, 0  # it is drained, and keeps its connections
+        # The quorum is up, but no primary is usable, as when all are drained. Weight 0 keeps the connections.
+        return State.WAITING, 0
     elif tier is Tier.SORRY:
         state = State.WAITING
     elif server.ejection is not None:
@@ -150,6 +165,9 @@ def decide(service: ServiceState) -> Decision:
         state, weight = state_and_weight(service, server, tier)
         weights.append(weight)
         if not weight:
+            # Persistent clients must leave a server that is drained, on standby or leaving its pool. They
+            # must also leave a server with weight 0 that is a backup, that backups replace, or that has
+            # failed and only finishes its connections.
             ends_persistence |= state in (State.DRAINED, State.STANDBY, State.LEAVING)
             ends_persistence |= weight == 0 and (tier.has_backups or server.rs.is_backup)
             ends_persistence |= weight == 0 and server.finishing_since is not None
@@ -162,7 +180,11 @@ def decide(service: ServiceState) -> Decision:
 
 
 def shown(service: ServiceState, server: ServerState) -> StateAndWeight:
-    """Return the state and the weight to display. A real server can also be the sorry server."""
+    """Return the state and the weight to display.
+
+    If the real server is also the sorry server and has no weight of its own, its weight as the sorry server
+    is shown, because the table has only one entry for both.
+    """
     state, weight = state_and_weight(service, server, tier_of(service))
     if server is service.sorry_twin and not weight and sorry_weight(service) is not None:
         return state, sorry_weight(service)
@@ -170,6 +192,7 @@ def shown(service: ServiceState, server: ServerState) -> StateAndWeight:
 
 
 def sorry_weight(service: ServiceState) -> int | None:
+    """Return the weight of the sorry server, or None if it is not in the table."""
     sorry = service.vs.sorry_server
     if sorry is None or service.closed or not _has_sorry_server(service):
         return None
@@ -183,7 +206,8 @@ def loses_clients(service: ServiceState, server: ServerState) -> bool:
     """
     if server.rs.departure is Departure.ENDED:
         return True
-    # A server that shuts down fails its checks while it still finishes its connections by TCP.
+    # A leaving server may fail its checks while it shuts down and finishes its TCP connections. So a failed
+    # check ends only UDP flows.
     if server.rs.is_leaving and server.failed and service.is_udp:
         return True
     if server.override is None or server.override.action is Action.WEIGHT:

@@ -1,7 +1,9 @@
 """Eject a server because the connections of its clients fail (observe_clients), and readmit it. Pure.
 
-An ejected server has weight 0, so it keeps its connections. It still counts for the quorum, and no script
-runs. If backups serve in its place, that is reported as a failover only when the fault lasts.
+An ejected server has weight 0, so it keeps its connections. It still counts for the quorum, and no notify
+script runs. If backups serve in its place, the failover is reported only after `confirm`, which
+`observer.detector` calls when the fault has lasted. Each change ends with `settle`, which updates the guards,
+the quorum and the tier (the group of servers that gets new connections).
 """
 
 from __future__ import annotations
@@ -17,18 +19,25 @@ from keepalive_py.health.verdict import Failed, Reason
 def may_eject(service: ServiceState, server: ServerState, *, by_clients: bool = False) -> bool:
     """Return whether enough servers would remain without this one.
 
-    Another usable server must remain, and also a backup or the share of depool_threshold. `by_clients` means
-    that failed clients are the only evidence: then at most half of the pool may be ejected.
+    - Another usable server must remain in any case.
+    - If `by_clients`, the server passes our probes and failed clients are the only evidence. Then at most
+      half of the pool may be ejected.
+    - A backup may be ejected if the quorum is up or another backup remains. Otherwise the virtual address
+      would be withdrawn.
+    - A primary may be ejected if a backup is usable, or if the share of depool_threshold remains.
     """
     if service.usable < 2 or (by_clients and 2 * (service.ejected + 1) > len(service.servers)):
         return False
     if server.rs.is_backup:
-        return service.quorum_up or service.backups > 1  # without a quorum, the address needs a backup
+        return service.quorum_up or service.backups > 1
     return service.backups > 0 or depool.serving_count(service) > depool.needed(service.vs)
 
 
 def must_wait(service: ServiceState, server: ServerState) -> bool:
-    """Return whether another tier would serve without this server, and none of its checks has failed yet."""
+    """Return whether an ejection would switch to another tier although no check of the server has failed.
+
+    The detector postpones such an ejection while the only evidence is a brief silence.
+    """
     server.count(-1)  # subtract the server from the counts for a moment
     tier_without_server = tier_of(service)
     server.count(1)

@@ -1,8 +1,8 @@
 """Decide whether a virtual address may be announced: yes, no, or unknown. Pure.
 
-A service is unknown until all its checks have run, and while the kernel's table is being written. Unknown
-changes nothing: an announced address stays announced, any other stays withdrawn. So before the first round
-of checks a start announces nothing and a restart withdraws nothing.
+The answer for a service is unknown until all its checks have run, and while the kernel's table is being
+written. The answer "unknown" changes nothing: an announced address stays announced, and any other stays
+withdrawn. So before the first round of checks, a start announces nothing and a restart withdraws nothing.
 """
 
 from __future__ import annotations
@@ -37,8 +37,13 @@ class EligibilityReason(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class ServiceStatus:
-    """One service. `all_checked`: all its checks have run. `in_table`: the kernel's table is as desired;
-    None while it is being written. `owner` is the `name` of its virtual server, if it has one."""
+    """The facts about one service of an address.
+
+    - `quorum`: the service is up.
+    - `all_checked`: all its checks have run.
+    - `in_table`: whether the kernel's table is as desired; None while the table is being written.
+    - `owner`: the `name` of its virtual server, or "" if the virtual server has no name.
+    """
 
     name: str
     quorum: bool
@@ -103,6 +108,7 @@ def eligibility(status: VipStatus) -> Eligibility:
         for result in results:
             if result.answer is answer:
                 return result
+    # All answers are YES. The result for the services is the one with a detail.
     return results[0]
 
 
@@ -113,6 +119,7 @@ def _services(status: VipStatus) -> Eligibility:
         return Eligibility(Tristate.NO, EligibilityReason.NO_SERVICE)
     if status.at_least is not None:
         return _at_least(services, status.at_least or len(services))
+    # No number is given, so one owner whose services are all up is enough.
     by_owner: dict[str, list[ServiceStatus]] = {}
     for service in services:
         by_owner.setdefault(service.owner, []).append(service)
@@ -121,6 +128,7 @@ def _services(status: VipStatus) -> Eligibility:
     unknown = [result for result in results if result.answer is Tristate.UNKNOWN]
     if unknown and not is_any_served:
         return unknown[0]
+    # The answer is decided. This call only words it, with the counts and names of all services.
     return _at_least(services, 1 if is_any_served else len(services))
 
 

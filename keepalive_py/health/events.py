@@ -99,8 +99,11 @@ class CheckFailed(CheckEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckReported(CheckEvent):
-    """A mail is due. `server_up` is the real server's new state, `server_changed` whether this check
-    changed it (if not, `no_checker_emails` suppresses the mail)."""
+    """A mail about a check is due.
+
+    `server_up` is the real server's new state. `server_changed` says whether this check has changed that
+    state; if it has not, `no_checker_emails` suppresses the mail.
+    """
 
     verdict: Passed | Failed
     server_up: bool
@@ -109,9 +112,9 @@ class CheckReported(CheckEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CheckArmed(CheckEvent):
-    """A check was activated or deactivated.
+    """A check was activated, or deactivated because of ha_suspend (`active` is False).
 
-    `active` False: suspended. `reason`: START, RELOAD or SUSPENDED.
+    `reason` is START, RELOAD or SUSPENDED.
     """
 
     active: bool
@@ -140,6 +143,8 @@ class ServerDown(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WeightChanged(ServerEvent):
+    """A check or a reload has changed the weight of a server. `active`: the server is in the pool."""
+
     before: int
     after: int
     active: bool
@@ -193,8 +198,11 @@ class ServerRemoved(ServerEvent):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServerWithdrawn(ServerEvent):
-    """Removed from the kernel by a reload or stop. `inhibited`: it was down and had weight 0 there.
-    `notify`: scripts, FIFO and mail are due."""
+    """A reload or a stop removes a server from the kernel's table.
+
+    `inhibited`: the server was down, and was in the table with weight 0. `notify`: scripts, FIFO lines and
+    mails are due.
+    """
 
     inhibited: bool
     notify: bool
@@ -204,7 +212,8 @@ class ServerWithdrawn(ServerEvent):
 class QuorumGained(Event):
     """A virtual server has gained its quorum.
 
-    `weight` is the alive weight; `initial`: found at a start or reload.
+    `weight` is the total weight of the primaries that are in the pool. `initial`: the quorum was found at a
+    start or reload.
     """
 
     weight: int
@@ -272,5 +281,8 @@ class ServiceWithdrawn(Event):
 
 
 def is_health_of_leaver(event: Event) -> bool:
-    """Return whether the event is about the health of a server that has left its pool, and may stop."""
+    """Return whether the event is about the health of a server that has left its dynamic pool.
+
+    Such a server may be shut down at any time, so its failures are expected.
+    """
     return isinstance(event, (CheckEvent, ServerUp, ServerDown)) and event.rs.is_leaving

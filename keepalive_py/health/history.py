@@ -29,6 +29,8 @@ class History:
     """The latest runs of one check, packed into bytes.
 
     The sign of a record's duration stores the verdict: positive passed, negative failed, NaN unknown.
+
+    The duration can be 0, so the code uses `copysign`, which tells -0.0 from 0.0.
     """
 
     __slots__ = ("_records",)

@@ -46,8 +46,12 @@ def nothing_recalled(service: ServiceState, now: float) -> None:
 
 @dataclass(frozen=True, slots=True)
 class StartContext:
-    """Arguments common to start and reload: see `start`. `fresh`: not a reload. `is_pool_change`: only the
-    servers of pools have changed."""
+    """The arguments that a start and a reload pass down to each new object. `start` explains most of them.
+
+    - `fresh`: the daemon starts; this is not a reload.
+    - `twins`: the existing checks of virtual servers that are defined more than once (see `twins`).
+    - `is_pool_change`: only the servers of dynamic pools have changed.
+    """
 
     config: Config
     now: float
@@ -70,9 +74,12 @@ def start(
 ) -> tuple[list[ServiceState], list[Event]]:
     """Return the initial state of every virtual server, in file order, and its events.
 
-    Servers without alpha start alive. `present` are the addresses of this host, for ha_suspend.
-    `known` returns the verdict of a check if it is known already (a file, a BFD session). `recall`
-    restores the state from before a restart (`SavedState.restore`). `assign` gives servers their overrides.
+    Servers without the keyword `alpha` start alive.
+
+    - `present` are the addresses of this host, for ha_suspend.
+    - `known` returns the verdict of a check if it is known already (a file, a BFD session).
+    - `recall` restores the state from before a restart (`SavedState.restore`).
+    - `assign` gives servers their overrides.
     """
     context = StartContext(config, now, present, known, fresh=True, recall=recall, assign=assign)
     services: list[ServiceState] = []
@@ -85,8 +92,11 @@ def start(
 
 
 def stop(services: Iterable[ServiceState], defs: GlobalDefs, now: float) -> list[Event]:
-    """Return the events of removing everything from the kernel, in file order. Only omega notifies; with
-    lvs_flush_on_stop there are none for real servers."""
+    """Return the events of removing everything from the kernel, in file order.
+
+    Only a virtual server with the keyword `omega` sends notifications. With lvs_flush_on_stop there are no
+    events for real servers.
+    """
     one_by_one = defs.lvs_flush_on_stop is LvsFlushOnStop.NO
     return [event for service in services for event in _stop(service, now, one_by_one=one_by_one)]
 
@@ -94,8 +104,9 @@ def stop(services: Iterable[ServiceState], defs: GlobalDefs, now: float) -> list
 def new_service(vs: VirtualServer, context: StartContext) -> ServiceState:
     """Return the state of a virtual server that was not configured before."""
     service = ServiceState(vs, members_of(vs, context.config), context.now)
-    # Servers that had registered before the reload begin as those of the file do. A new virtual server
-    # without a quorum would withdraw the address that it shares with others.
+    # Servers that had registered before the reload are trusted: they start up, like servers in the file. If
+    # they had to pass their checks first, the new virtual server would start without a quorum, and that would
+    # withdraw the address which it shares with other virtual servers.
     service.put(
         new_server(service, rs, context, is_trusted=rs.is_registered and not context.is_pool_change)
         for rs in vs.real_servers
@@ -110,8 +121,8 @@ def new_server(
     service: ServiceState, rs: RealServer, context: StartContext, *, is_trusted: bool = False
 ) -> ServerState:
     server = ServerState(service, rs, context.now)
-    # A server that joins a dynamic pool has to pass its checks first, unless they are suspended. At a start
-    # no server counts as joining.
+    # A server that joins a dynamic pool (it has a `source`) starts down, and has to pass its checks first.
+    # The exceptions are a trusted server, a start of the daemon, and a service whose checks are suspended.
     is_joining = bool(rs.source) and not (is_trusted or context.fresh or service.suspended)
     checkers = [new_checker(rs, check, context, up=not check.alpha and not is_joining) for check in rs.checks]
     if context.twins:

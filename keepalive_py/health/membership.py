@@ -1,13 +1,15 @@
 """Move servers into and out of the pool, as their state and the guards decide. Pure.
 
-Without guards a server serves exactly while it is alive. With them
+A server is *alive* if none of its checks is down. Without guards (see `guards`), a server serves exactly
+while it is alive. With guards:
 
-- a server that is down may be *held* in the pool (depool_threshold),
-- a server that is alive may be *suppressed* (damping_half_life),
-- a server that comes back may start with a part of its weight (slow_start).
+- A server that is down may be *held*: it stays in the pool (depool_threshold).
+- A server that is alive may be *suppressed*: it stays out because it flaps (damping_half_life).
+- A server that comes back may start with a part of its weight (slow_start).
 
-No guard empties a pool: when a server leaves and too few remain, suppressed servers are taken back
-first, and only then is a server held that is down. The caller updates the quorum afterwards.
+No guard empties a pool. When a server leaves and too few remain, suppressed servers are taken back first.
+Only if that is not enough is the failed server held. `settle` and `tick` update the quorum; after the other
+functions, the caller does.
 """
 
 from __future__ import annotations
@@ -54,7 +56,8 @@ def begin_finishing(service: ServiceState, server: ServerState, now: float) -> N
 def has_fallen_silent(server: ServerState) -> bool:
     """Return whether the host of a failed server no longer answers at all, so that its clients would hang.
 
-    One lost packet must not end connections, so this takes two runs even without retries.
+    One lost packet must not end connections, so each failing check needs at least two unanswered runs in a
+    row, even with `retry 0`.
     """
     failing = [checker for checker in server.checkers if not checker.up]
     return bool(failing) and all(checker.silent_runs > max(1, checker.config.retry) for checker in failing)
@@ -62,7 +65,8 @@ def has_fallen_silent(server: ServerState) -> bool:
 
 def leave_pool(service: ServiceState, server: ServerState, now: float, reason: Reason) -> list[Event]:
     """Handle a server that stops serving: use suppressed servers instead, or else hold it in the pool."""
-    server.set_ejection(None)  # its checks decide from here on
+    # A failed check supersedes an ejection: from now on the checks decide when the server returns.
+    server.set_ejection(None)
     events = unsuppress_spares(service, now)
     if depool.must_hold(service, server):
         server.change(held=True)
@@ -108,7 +112,10 @@ def unsuppress_spares(service: ServiceState, now: float) -> list[Event]:
 
 
 def assign_overrides(service: ServiceState, overrides: Overrides, wall: float) -> None:
-    """Give each server its override, as of the Unix time `wall`. `settle` follows in a running service."""
+    """Give each server its override, as of the Unix time `wall`.
+
+    If the service is running, the caller has to call `settle` afterwards.
+    """
     for server in service.servers:
         override = overrides.of(service.vs, server.rs.endpoint)
         if override is not None or server.override is not None:
@@ -148,9 +155,11 @@ def is_moving(service: ServiceState) -> bool:
 
 
 def reapply_guards(service: ServiceState, now: float) -> list[Event]:
-    """Release the servers that the current configuration does not hold, suppress or slow down any
-    more. The caller updates the quorum. After a restart the events are dropped: the changes before it
-    were not reported to anyone either."""
+    """Release the servers that the current configuration no longer holds, suppresses or slows down.
+
+    This runs after a reload and after saved state is restored. The caller updates the quorum. After a restart
+    the caller drops the events, because the changes before the restart were not reported to anyone either.
+    """
     events = unsuppress_spares(service, now)
     for server in service.servers:
         has_advanced = server.ramp_since is not None and slow_start.advance(service, server, now)
@@ -214,8 +223,11 @@ def _slow_start_event(service: ServiceState, server: ServerState, now: float) ->
 
 
 def _is_needed(service: ServiceState, spare: ServerState) -> bool:
-    """Return whether a suppressed server has to serve: without held servers the pool is empty or below its
-    depool_threshold, and no backups serve."""
+    """Return whether a suppressed server has to serve after all.
+
+    It has to if no backups serve and too few healthy primaries remain: none, or fewer than depool_threshold
+    demands. A suppressed backup is needed only if no healthy primary remains.
+    """
     if not spare.permitted_weight or tier_of(service).has_backups:
         return False
     needed = 1 if spare.rs.is_backup else max(1, depool.needed(service.vs))

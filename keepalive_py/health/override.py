@@ -9,14 +9,20 @@
 Overrides do not change health: checks continue, the quorum counts the server as before, and it causes
 no notifications. An override never adds a server to the pool that is down.
 
-An override is for one virtual server or all of them, and for one port or every port. Of several, the
-strictest applies: DISABLE, DRAIN, weight 0, another weight. Among equals it is the most specific: virtual
-server and port, virtual server, port, address alone. A more specific override that is set later is an
-exception to a broader one, and applies even if it is less strict. But a team (a token that is limited to some
-services) cannot make an exception to an operator's override, nor a drain to an override with another reason.
+The *target* of an override is one virtual server or all of them, and one port of a server or all its ports. A
+target can have one override for each reason; see `actors`. The strictest of them applies, and the others wait
+until it ends.
 
-A target (service and server) can have one override for each reason; see `actors`. The strictest of them
-applies, and the others wait until it ends.
+If the overrides of several targets match a server:
+
+1. The strictest applies: DISABLE, DRAIN, weight 0, another weight.
+2. Among equally strict overrides the most specific applies: virtual server and port, virtual server, port,
+   address alone.
+3. A more specific override that is set later is an *exception* to a broader one, and applies even if it is
+   less strict. If 10.0.0.1 is drained, and 10.0.0.1:80 then gets weight 5, port 80 serves again. In the
+   opposite order, all ports are drained.
+4. A team (a token that is limited to some services) cannot make an exception to an operator's override. A
+   drain cannot make an exception to an override with another reason.
 """
 
 from __future__ import annotations
@@ -52,10 +58,11 @@ MAX_TIME: Final = 253402300800.0  # the year 10000, which strftime(3) cannot for
 class Override:
     """One drain, disable or weight that a person or program has set.
 
-    `service` is a virtual server's name, "" for all; `server` an address or ADDRESS:PORT. Times are seconds
-    since the epoch; `expires_at` 0: never. `cluster`: it applies on all nodes of the cluster. `by_team`: a
-    token that is limited to some services has set it. `keep_others`: it replaces only an override with the
-    same reason.
+    - `service` is a virtual server's name, or "" for all. `server` is an address or ADDRESS:PORT.
+    - `created_at` and `expires_at` are seconds since the epoch. An `expires_at` of 0 means never.
+    - `cluster`: the override applies on all nodes of the cluster.
+    - `by_team`: a token that is limited to some services has set the override.
+    - `keep_others`: the override replaces only an override with the same reason.
     """
 
     action: Action
@@ -100,6 +107,7 @@ class Override:
             return False
         if (self.action is Action.DRAIN or broader.keep_others) and not self.replaces(broader):
             return False
+        # A `created_at` of 0 is the default for an unknown time, so it does not prove which came first.
         return 0 < broader.created_at < self.created_at
 
     def is_active(self, at: float) -> bool:
@@ -234,18 +242,24 @@ class Overrides:
         address = str(endpoint.address)
         applying = None
         narrower: list[Override] = []
+        # Go from the most specific target to the broadest, so that the more specific override wins a tie.
         for key in ((service_name, server), (service_name, address), ("", server), ("", address)):
             overrides = self.all_of(key)
-            for override in overrides:  # if the first has an exception, the next may apply
+            # If an exception cancels the first override of this target, the next override may still apply.
+            for override in overrides:
                 is_stricter = applying is None or override.strictness > applying.strictness
                 if is_stricter and not any(other.is_exception_to(override) for other in narrower):
                     applying = override
+            # Only the prevailing override of a target, the first, can be an exception to broader ones.
             narrower += overrides[:1]
         return applying
 
     def next_timestamp(self, now: float) -> float:
-        """Return `created_at` for a new override. Their order decides which prevails, so two of the same
-        millisecond get different ones."""
+        """Return a unique `created_at` for a new override.
+
+        The order of these times decides which override prevails, so two overrides must not share a
+        millisecond.
+        """
         taken = {override.created_at for override in self}
         timestamp = round(now, 3)
         while timestamp in taken:
@@ -262,7 +276,7 @@ class Overrides:
         return [override for override in self if not override.is_active(at)]
 
     def next_end(self) -> float | None:
-        """Return the time at which the next one expires."""
+        """Return the time at which the next override expires, or None if none ever does."""
         times = (override.expires_at for override in self)
         return min((time for time in times if time), default=None)
 

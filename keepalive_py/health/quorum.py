@@ -5,8 +5,12 @@
 | down | S ≥ quorum + hysteresis, and S > 0 | gained |
 | up | S = 0 or S < quorum - hysteresis | lost |
 
-A virtual server whose weights are all 0 never has quorum. keepalived.conf(5), `quorum` and
-`hysteresis`; the order of the events is that of keepalived 2.2.7 and 2.4.3, as observed.
+The alive weight is the total weight of the primaries in the pool. A virtual server whose weights are all 0
+never has quorum. The tier is the group of servers that gets new connections: primaries, backups or the sorry
+server.
+
+Source: keepalived.conf(5), `quorum` and `hysteresis`. The order of the events is that of keepalived 2.2.7 and
+2.4.3, as observed.
 """
 
 from __future__ import annotations
@@ -45,8 +49,11 @@ def still_has(service: ServiceState) -> bool:
 
 
 def update_quorum(service: ServiceState, now: float, reason: Reason, *, initial: bool = False) -> list[Event]:
-    """Compare the alive weight with the quorum, and the tier with the one that was reported. `initial`: after
-    a start or reload. If the sorry server starts to serve then, that is reported as a lost quorum."""
+    """Gain or lose the quorum as the alive weight demands, and report a change of tier.
+
+    `initial` is true after a start or reload. A service starts without a quorum, so normally nothing reports
+    that it has none. But if the sorry server begins to serve at that point, `QuorumLost` is reported.
+    """
     events: list[Event] = []
     starts_sorry = initial and tier_of(service) is Tier.SORRY and service.reported_tier is not Tier.SORRY
     if has_gained(service) or has_lost(service) or (starts_sorry and not service.quorum_up):
@@ -81,7 +88,10 @@ def _report_tier(service: ServiceState, now: float, reason: Reason) -> list[Even
 
 
 def _may_be_brief(service: ServiceState) -> bool:
-    """Return whether a brief ejection may have caused the present tier, which is then not reported yet."""
+    """Return whether the present tier may be due to an ejection whose fault has only just begun.
+
+    The change of tier is then not reported yet, so that a short fault runs no failover script.
+    """
     if not service.ejected or not service.quorum_up:
         return False
     return any(server.ejection is not None and server.ejection.is_brief for server in service.servers)

@@ -1,12 +1,20 @@
 """Carry the health state over to a new configuration. Pure.
 
-Two passes, as in keepalived: first over the old virtual servers in old order (removed, or losing
-something), then over the new ones in new order (new, or gaining something). The quorum is updated
-once, at the end of the second pass, so replacing one server by another loses no quorum.
+There are two passes, as in keepalived:
 
-Identity: a virtual server by address, port and protocol, or fwmark and family, or group name, index
-and protocol; a real server by address and port; a check by its `reload_identity()`. What is kept is the same
-object before and after. keepalived 2.4.3 matches in the same way, except for the protocol of a group.
+1. Over the old virtual servers, in the old order. This pass updates the state of those that are kept, and
+   reports what is removed.
+2. Over the new virtual servers, in the new order. This pass reports what is added or has a new weight.
+
+The quorum is updated once, at the end of the second pass, so replacing one server by another loses no quorum.
+
+The state of whatever is kept is the same object before and after. Old and new are matched by:
+
+- virtual server: address, port and protocol; or fwmark and family; or group name, index and protocol;
+- real server: address and port;
+- check: its `reload_identity()`.
+
+keepalived 2.4.3 matches in the same way, except for the protocol of a group.
 """
 
 from __future__ import annotations
@@ -116,8 +124,13 @@ def paired(old: Iterable[T], key: Callable[[T], Hashable], keys: Iterable[Hashab
 
 
 class _Gains(NamedTuple):
-    """Input of the second pass from the first: kept servers with their weight before, new servers,
-    servers that went down, and new lines of the group."""
+    """What the first pass leaves for the second pass to report.
+
+    - `kept`: the servers that are kept, each with its weight before the reload.
+    - `added`: the new servers.
+    - `down`: the servers that went down, and that depool_threshold may still keep in the pool.
+    - `members`: the new lines of the group.
+    """
 
     kept: list[tuple[ServerState, int]]
     added: list[ServerState]
@@ -143,6 +156,8 @@ def _lose_and_keep(
     events += _keep_and_add(service, kept_servers, gains, context)
     context.assign(service)
     if sorry_out is not None:
+        # The old sorry server is reported as out here. If a new one serves, `update_quorum` then sees a
+        # change of tier and reports it as in.
         service.reported_tier = Tier.PRIMARY
         events.append(SorryServerOut(at=now, reason=Reason.RELOAD, vs=vs, sorry=sorry_out))
     return events, gains
@@ -181,7 +196,10 @@ def _gain(service: ServiceState, gains: _Gains, config: Config, now: float) -> l
 def _compare_members(
     service: ServiceState, members: tuple[GroupMember, ...], now: float
 ) -> tuple[list[Event], list[GroupMember]]:
-    """Return the events of removed group lines, and the new lines; only for the group's first user."""
+    """Return the events for the removed lines of the group, and the new lines.
+
+    Several virtual servers can use one group. Only the first reports, so that each line is reported once.
+    """
     if service.vs.group_index > 0:
         return [], []
     before = set(service.members)
@@ -260,7 +278,9 @@ def _keep(
         return []
     if server.serving:
         return [ServerUp(at=now, reason=reason, vs=vs, rs=rs, weight=server.weight)]
-    if service.vs.depool_threshold:  # depool counts the other servers: see _gain
+    # Whether depool_threshold keeps the server depends on the other servers, which are not all counted yet.
+    # So `_gain` decides.
+    if service.vs.depool_threshold:
         gains.down.append(server)
         return []
     return [ServerDown(at=now, reason=reason, vs=vs, rs=rs)]
@@ -277,6 +297,7 @@ def _adopt(server: ServerState, rs: RealServer, context: StartContext) -> None:
     if rs.checks != server.rs.checks:
         kept_checkers = paired(server.checkers, _identity, (check.reload_identity() for check in rs.checks))
     is_failing_gone = any(not old.up and old not in kept_checkers for old in server.checkers)
+    # Detach all old checks, so that late verdicts are ignored. `server.put` attaches the kept ones again.
     for checker in server.checkers:
         checker.server = None
     checkers: list[CheckerState] = []

@@ -1,7 +1,7 @@
 """Apply one verdict to its check, its real server and its virtual server. Pure.
 
-The events have keepalived's order: the check's own line, the real server's change, the quorum, and
-last the mail about the check.
+A verdict is the result of one run of a check. The events have keepalived's order: the check's own line, the
+real server's change, the quorum, and last the mail about the check.
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ NO_EVENTS: Final[tuple[Event, ...]] = ()
 def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, Sequence[Event]]:
     """Apply the verdict of a check that has run. Return the seconds until its next run, and the events.
 
-    The first condition is the fast path: up, passed again, same weight. Verdicts of probes that are
-    suspended, and of checks that were removed by a reload, are ignored.
+    The first condition is the fast path: the check is up, has passed again, and asks for the same weight.
+    Verdicts are ignored if a reload has removed the check, or if ha_suspend has suspended it.
     """
     if (
         type(verdict) is Passed
@@ -44,12 +44,15 @@ def report(checker: CheckerState, verdict: Verdict, now: float) -> tuple[float, 
         return checker.config.delay_loop, NO_EVENTS
     server = checker.server
     service = server.service if server is not None else None
-    is_probed = not behaviour_of(checker.config).event_driven  # a file or a session does not report again
+    # A file or a BFD session reports each change only once, so its verdicts count even during a suspension.
+    is_probed = not behaviour_of(checker.config).event_driven
     if server is None or service is None or (service.suspended and is_probed):
         return checker.config.delay_loop, NO_EVENTS
     checker.last = verdict
     if isinstance(verdict, Unknown):
-        if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):  # see `Unknown.ends_alpha`
+        # An error of this host changes nothing, with one exception: with `ends_alpha`, it counts as a success
+        # for a check that has started down and is waiting for its first result.
+        if not (verdict.ends_alpha and checker.state is CheckState.NEW_DOWN):
             return checker.config.delay_loop, NO_EVENTS
         verdict = Passed(verdict.detail)
     consequences = _Consequences(service, server, checker, now)
@@ -125,7 +128,8 @@ class _Consequences:
         if self.was_alive:
             server.since = self.now
             self.events += on_down(self.service, server, self.now, reason)
-        # A check that is down requests no weight. No event: the server is out of the pool or held.
+        # A check that is down requests no weight. The change causes no event, because the server is out of
+        # the pool, or is only held there by depool_threshold.
         if self.checker.requested_weight is not None:
             self.checker.requested_weight = None
             server.change(weight=server.effective_weight())
@@ -146,7 +150,7 @@ class _Consequences:
         self.events.append(
             WeightChanged(before=before, after=server.weight, active=server.serving, **event_fields)
         )
-        # A weight of 0 or above 0 changes how many servers are usable, which is what the guards count.
+        # A change to or from weight 0 changes the number of usable servers, on which the guards depend.
         self.events += settle(self.service, self.now, Reason.WEIGHT)
 
     def _mail(self, verdict: Passed | Failed, reason: Reason) -> None:

@@ -3,8 +3,9 @@
 `remembered` returns the values of one virtual server, `SavedState` restores them. Virtual servers, real
 servers and checks are matched as at a reload (see `reload`); those without saved values start as usual.
 
-Times are saved as seconds since the epoch, because the monotonic clock is not comparable between
-boots: `wall` is the time of day at `now`.
+Times are saved as seconds since the epoch, because the monotonic clock is not comparable between boots. `now`
+is the monotonic time, and `wall` is the Unix time of the same moment. Restored times of past events are
+capped at `now`, so that a change of the system clock cannot move them into the future.
 """
 
 from __future__ import annotations
@@ -116,13 +117,17 @@ def _digest(identity: tuple[object, ...]) -> str:
 
 
 def _canonical(value: object) -> str:
-    """Return a text that is the same in every process; the order of sets is not."""
+    """Return a text for `value` that is the same in every process.
+
+    `repr` would not do, because the order of a set differs between processes.
+    """
     if isinstance(value, (tuple, list)):
         items = [repr(item) if type(item) in SCALARS else _canonical(item) for item in value]
         return f"({','.join(items)})"
     if isinstance(value, (frozenset, set)):
         return "{" + ",".join(sorted(map(_canonical, value))) + "}"
-    if type(value) is Endpoint:  # as below; nearly every check has one
+    # A shortcut for the dataclass case below, because nearly every check has an endpoint.
+    if type(value) is Endpoint:
         return f"Endpoint({value.address!r},{value.port})"
     if isinstance(value, enum.Enum):
         return value.name or str(value.value)
@@ -177,13 +182,17 @@ class _SavedService:
 
 
 class SavedState:
-    """The state saved by a former process; each part is restored once.
+    """The state that a former process has saved.
 
-    `servers` and `down` count the restored real servers. `due` maps checks to the time of their next
-    run, on the clock of `now`.
+    Pass `restore` to `lifecycle.start`, which calls it for each virtual server. After an upgrade in place,
+    filter the events of the start with `without_repetitions`. Each saved part is used at most once.
 
-    If the host `has_booted` since, its network may not work yet, so no saved result counts as a check that
-    has run. Servers that were out of their pool stay out, and all others start as usual.
+    `servers` counts the restored real servers, and `down` those of them that are down. `due` maps checks to
+    the time of their next run, on the clock of `now`.
+
+    If the host `has_booted` since the state was saved, its network may not work yet, so no saved result
+    counts as a check that has run. Servers that were out of their pool stay out, and all others start as
+    usual.
     """
 
     def __init__(
@@ -223,8 +232,9 @@ class SavedState:
         service.put(service.servers)  # counts the servers again
         reapply_guards(service, now)
         service.since = min(now, saved.since)
-        # If the weight is enough to gain the quorum, `update_quorum` reports it as at any start.
-        # Between the bounds of the hysteresis the saved state decides.
+        # If the weight is enough to gain the quorum, `quorum_up` stays False here, so that `update_quorum`
+        # gains the quorum and reports it as at any start. Only between the bounds of the hysteresis does the
+        # saved state decide.
         service.quorum_up = saved.quorum_up and still_has(service) and not has_gained(service)
 
     def _restore_server(self, server: ServerState, saved: _SavedServer, now: float) -> None:
@@ -235,7 +245,8 @@ class SavedState:
         for checker, saved_check in pairs:
             if saved_check is not None:
                 self._restore_check(checker, saved_check)
-            elif is_failing_gone:  # as in a reload
+            # The new check may be the edited form of the failing one, so it starts down, as in a reload.
+            elif is_failing_gone:
                 checker.replace_failing()
         server.put(server.checkers)
         server.since = min(now, saved.since)
@@ -259,7 +270,8 @@ class SavedState:
         if saved.due is not None:
             self.due[checker] = saved.due
         if checker.last is not None:
-            return  # its result is known: a file, a BFD session
+            # A file or a BFD session has given a current result, which is better than the saved one.
+            return
         checker.state = saved.state
         checker.failures = min(saved.failures, checker.config.retry)
         checker.successes = min(saved.successes, checker.config.rise - 1)

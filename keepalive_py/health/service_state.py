@@ -1,9 +1,11 @@
 """The state of one virtual server and its real servers: the inputs of `decision`. Pure.
 
-- A real server is alive if none of its checks is down. An alpha check that cannot run on this host
-  counts as down (`unproven`): it never passed.
-- A real server is `serving` if it is alive, unless a guard decides otherwise (`membership`). Notifications
-  and the quorum follow this; whether it gets connections depends on more.
+- A real server is `alive` if none of its checks is down. An alpha check that cannot run on this host counts
+  as down (`RealServer.unproven`), because it has never passed.
+- A real server is `serving` if it is alive, unless a guard decides otherwise (see `membership`).
+  Notifications and the quorum follow `serving`.
+- A serving server `is_usable` if it is not ejected and has a weight above 0 under its override.
+- A usable server gets new connections while its `Tier` is the one that serves.
 """
 
 from __future__ import annotations
@@ -55,23 +57,30 @@ class Ejection(NamedTuple):
 class ServerState:
     """One real server of one virtual server.
 
-    `failed` counts its checks that are down, `weight` is the effective weight (the configured one
-    plus the changes by dynamic checks), `since` the time of the last change. `service` is None after
-    a reload removed the server.
+    - `failed` counts its checks that are down, and `since` is the time at which it last went up or down.
+    - `weight` is the effective weight: the configured one plus the changes by dynamic checks.
+    - `service` is None after a reload has removed the server.
 
-    Set by the guards: `held`: in the pool although down. `suppressed`: out of the pool although
-    alive. `share`: percentage of its weight, below 100 during a slow start, which began at
-    `ramp_since`. `penalty`: the damping penalty as of `penalty_at`.
+    Set by the guards:
 
-    `override` is the operator's drain, disable or weight. `is_grace_over`: the override is old enough to end
-    UDP flows, if it is a drain. `ejection` is set while the server is out because its clients fail.
+    - `held`: the server is in the pool although it is down (depool_threshold).
+    - `suppressed`: the server is out of the pool although it is alive (flap damping).
+    - `penalty`: the damping penalty as of `penalty_at`.
+    - `share`: the percentage of its weight that it gets; below 100 during a slow start, which began at
+      `ramp_since`.
+
+    Set from outside:
+
+    - `override`: the operator's drain, disable or weight.
+    - `is_grace_over`: the override is old enough to end UDP flows, if it is a drain.
+    - `ejection`: set while the server is out because its clients fail.
 
     For members of dynamic pools:
 
     - `finishing_since`: when the server failed. It stays in the table with weight 0 until the pool finds that
       its connections have ended.
     - `last_down_at`: when it last went down or recovered; None if it has not failed since it was first up.
-    - `starts_full_until`: it needs no slow start if it is up by then.
+    - `starts_full_until`: the server skips its slow start if it comes up before this time.
 
     While the server belongs to a service, only the methods may assign `failed`, `weight`, `held`,
     `suppressed`, `override` and `ejection`: they update the counts in `ServiceState`.
@@ -134,7 +143,7 @@ class ServerState:
 
     @property
     def permitted_weight(self) -> int:
-        """Return the weight that file, source, agent and operator allow."""
+        """Return the effective weight after the override; 0 if the server is leaving its dynamic pool."""
         if self.rs.is_leaving:
             return 0
         return permitted_weight(self.override, self.weight)
@@ -145,7 +154,10 @@ class ServerState:
         return self.serving and self.ejection is None and self.permitted_weight > 0
 
     def count(self, sign: int) -> None:
-        """Add the server to the sums of its virtual server, or with -1 subtract it."""
+        """Add the server to the sums of its virtual server, or with -1 subtract it.
+
+        Each change of a counted attribute is wrapped in `count(-1)` and `count(1)`.
+        """
         service = self.service
         if service is None or not self.serving:
             return
@@ -202,7 +214,10 @@ class ServerState:
         self.weight = self.effective_weight()
 
     def effective_weight(self) -> int:
-        """Add every dynamic check's difference to the configured weight, within the kernel's range."""
+        """Add every dynamic check's difference to the configured weight, within the kernel's range.
+
+        With a configured weight of 10, two checks that request 8 and 13 give 10 - 2 + 3 = 11.
+        """
         configured = self.rs.weight
         requested = [
             checker.requested_weight for checker in self.checkers if checker.requested_weight is not None
@@ -221,13 +236,14 @@ class ServiceState:
     - `closed`: its access list cannot be installed.
     - `reported_tier`: the tier that the last events have reported.
     - `sorry_twin`: the real server that is also the sorry server.
-    - `was_in_use`: a check that had passed has failed since the start, or a server worked before a reload or
-      a change of the pool.
-    - `removes_idle`: its dataplane would lock out the clients of a server with weight 0, so such a server
+    - `was_in_use`: the service is known to have worked. Either a check that had passed has failed since the
+      start, or a server had passed all its checks before a reload or a change of the pool.
+    - `had_servers`: the service has had a real server at some time.
+    - `removes_idle`: the dataplane would lock out the clients of a server with weight 0, so such a server
       leaves the table.
 
-    Each server updates the following counts when it changes, since adding up 10,000 servers takes 1 ms at
-    each event.
+    The following counts are maintained incrementally by `ServerState.count`, because adding up 10,000 servers
+    would take 1 ms at each event.
 
     - `alive_weight`: the total weight of the serving primaries.
     - `primaries`, `kept`, `backups`: the usable servers that are healthy primaries, held primaries and

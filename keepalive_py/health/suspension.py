@@ -1,8 +1,8 @@
 """Arm checks at a start or reload, and suspend them under ha_suspend. Pure.
 
-With `ha_suspend` a virtual server is checked only while one of its addresses is on this host (on the
-VRRP master); otherwise its state is frozen. keepalived never resumes the checks of a virtual server
-that is a group; here any address of the group resumes them.
+To *arm* a check is to activate it, which is logged. With `ha_suspend` a virtual server is checked only while
+one of its addresses is on this host (on the VRRP master); otherwise its state is frozen. keepalived never
+resumes the checks of a virtual server that is a group; here any address of the group resumes them.
 """
 
 from __future__ import annotations

@@ -23,6 +23,7 @@ Twins = Mapping[tuple[Hashable, Endpoint], Sequence[CheckerState]]  # by `twin_k
 def find_twins(services: Sequence[ServiceState], config: Config) -> Twins:
     """Return the present checks of the virtual servers that are, or will be, defined more than once."""
     counts = Counter(twin_key(service.vs) for service in services)
+    # The union of two Counters takes the larger count of each key, and not the sum.
     counts |= Counter(map(twin_key, config.virtual_servers))
     twins: dict[tuple[Hashable, Endpoint], Sequence[CheckerState]] = {}
     for service in services:
@@ -42,4 +43,5 @@ def inherit(checker: CheckerState, others: Sequence[CheckerState]) -> None:
             checker.failures = other.failures
             checker.successes = other.successes
             checker.requested_weight = other.requested_weight
+            # Limit the copied counters to the `retry` and `rise` of this check, which can differ.
             checker.adopt(checker.config)

@@ -57,6 +57,7 @@ class Reason(enum.Enum):
     BUG = "bug"
 
 
+# The failures in which the server's host has not answered at all, as opposed to answering badly.
 HOST_IS_GONE = (Reason.TIMEOUT, Reason.UNREACHABLE, Reason.PEER_DOWN)
 
 
@@ -75,9 +76,9 @@ class _Detailed:
 class Passed(_Detailed):
     """The check has passed.
 
-    `weight` is the effective weight requested by a dynamic checker (None: the configured one). `partial`: one
-    of several parts passed, not yet all (the urls of HTTP_GET); `detail` is then the criterion and `part` the
-    url, as in "MD5 digest" and "/index.html".
+    - `weight` is the effective weight that a dynamic check requests. None means the configured weight.
+    - `partial`: one of several parts (the urls of HTTP_GET) has passed, and more are to come.
+    - For a part, `detail` is the criterion and `part` is the url, as in "MD5 digest" and "/index.html".
     """
 
     detail: str = ""

@@ -22,7 +22,7 @@ MAX_PENALTY: Final = 6.0
 
 
 def decayed(penalty: float, since: float, half_life: float) -> float:
-    """Return the penalty after `since` seconds."""
+    """Return what is left of the penalty after a time. `since` is a duration in seconds."""
     return penalty * math.exp2(-max(0.0, since) / half_life)
 
 
@@ -47,6 +47,7 @@ def charge(server: ServerState, half_life: float, now: float) -> None:
 
 def must_suppress(server: ServerState, half_life: float, now: float) -> bool:
     """Return whether `server`, which came up, has to stay out of the pool."""
+    # Hysteresis: a server that is suppressed already has to get below the lower limit.
     return penalty(server, half_life, now) >= (REUSE if server.suppressed else SUPPRESS)
 
 

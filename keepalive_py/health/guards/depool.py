@@ -4,9 +4,9 @@ If a server goes down and too few would remain, it is *held*: it stays in the po
 counts for the quorum. So a broken check, a full firewall table or a spreading overload removes only a
 part of the servers.
 
-The pool is the primaries with a weight in the file; the number that has to stay is rounded up. Only servers
-that get connections count as staying, and only they can be held.
-When others recover, the servers held longest are released first.
+The percentage refers to the primaries that have a weight in the file, and the result is rounded up: 50% of 5
+servers means that 3 have to stay. Only servers that get connections count as staying, and only they can be
+held. When other servers recover, the servers held longest are released first.
 """
 
 from __future__ import annotations
@@ -46,6 +46,7 @@ def releasable(service: ServiceState) -> list[ServerState]:
     spare = serving_count(service) - needed(service.vs)
     leaving: list[ServerState] = []
     for server in sorted(held, key=lambda server: server.since):
+        # A held server that does not count as staying is of no use, so it is always released.
         if not server.is_usable or server.rs.is_backup:
             leaving.append(server)
         elif spare > 0:

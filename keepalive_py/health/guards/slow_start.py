@@ -1,9 +1,14 @@
 """slow_start: raise the weight of a server that comes back in steps. Pure.
 
-Ten equal steps over `slow_start` seconds, from a tenth of the weight to all of it; fewer for a weight
-below 10. The quorum counts the full weight from the start. A server that comes back to an empty pool
-gets the full weight at once, since no other server can take the remaining load. The members of a pool that
-come up with it start alike, or else the first would get most of the clients.
+The weight rises in ten equal steps over `slow_start` seconds, from a tenth to all of it. A weight below 10
+has fewer distinct steps. The quorum counts the full weight from the start.
+
+There are two exceptions:
+
+- A server that comes back to an empty pool gets its full weight at once, since no other server can take the
+  remaining load.
+- Members of a dynamic pool that come up shortly after such a server get their full weight too. Otherwise the
+  first server would get most of the clients.
 """
 
 from __future__ import annotations
@@ -13,7 +18,9 @@ from typing import Final
 from keepalive_py.health.service_state import FULL, ServerState, ServiceState
 
 STEPS: Final = 10
-MIN_BATCH_TIME: Final = 5.0  # s in which servers count as coming up together, unless one step takes longer
+# Servers that come up within so many seconds, or within one step if that is longer, count as coming up
+# together.
+MIN_BATCH_TIME: Final = 5.0
 
 
 def begin(service: ServiceState, server: ServerState, now: float) -> bool:

@@ -1,7 +1,8 @@
 """Log lines and mails about checks. Pure.
 
-`CheckMessages` has the texts of a check that keepalived does not have. Kinds with texts of their own
-subclass it beside their config class in `checkers/`, which names the subclass as `MESSAGES`.
+`CheckMessages` has the default texts, which are used for the kinds of checks that keepalived does not have. A
+kind with texts of its own has a subclass beside its config class in `checkers/`, and the config class refers
+to it as `MESSAGES`.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ def server_name(event: CheckEvent) -> str:
 
 
 def after_retries(event: CheckFailed) -> str:
-    """Return nothing for a first run: there were no retries."""
+    """Return " after N retries", or "" if no retries were made, as on the first run of a check."""
     return f" after {event.check.retry} retries" if event.check.retry and not event.first_run else ""
 
 

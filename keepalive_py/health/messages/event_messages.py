@@ -186,7 +186,7 @@ def _quorum_gained(event: QuorumGained) -> Line:
 def _quorum_lost(event: QuorumLost) -> Line:
     quorum = event.vs.quorum
     hysteresis = event.vs.hysteresis
-    # At a start keepalived prints a minus and the sum.
+    # At a start keepalived prints a minus sign, but the sum. The wrong equation is kept for log parsers.
     if event.initial:
         words = "Starting with quorum down"
         total = quorum + hysteresis
@@ -257,7 +257,7 @@ def _member_gone(event: GroupMemberRemoved) -> Line:
 
 
 def _member(event: GroupMemberAdded | GroupMemberRemoved) -> str:
-    """`[FIRST]:tcp:PORT`, with `-LAST` for a range; empty for a mark."""
+    """Return `[FIRST]:tcp:PORT`, with `-LAST` for a range; "" if the group's line is a firewall mark."""
     span = event.member.addresses
     if span is None:
         return ""

@@ -16,6 +16,8 @@ from keepalive_py.net import Endpoint, Family, parse_address
 
 PROTOCOL: Final = r"(?i:tcp|udp|sctp|none)"
 KEYWORD: Final = re.compile(r"^(virtual_server|real_server|sorry_server|VS|RS) ")
+# An address with an optional port. The protocol can stand in three places: `TCP 192.0.2.1:80`,
+# `[192.0.2.1]:tcp:80` or `192.0.2.1:80/tcp`.
 ENDPOINT: Final = re.compile(
     rf"(?:(?P<protocol_first>{PROTOCOL}) )?"
     r"(?:\[(?P<bracketed>\S+)\]|(?P<address>[\d.]+|\S+(?= |$)))"
@@ -47,7 +49,10 @@ def canonical(name: object) -> str:
 
 
 def spellings(name: str) -> set[str]:
-    """Return a canonical name, and the shorter ones that also select it."""
+    """Return a canonical name, and the shorter names that also select it.
+
+    For `TCP 192.0.2.1:80` these are `192.0.2.1:80` and `192.0.2.1`.
+    """
     if name.startswith("FWM "):
         return {name, name.removesuffix(" IPv6")}
     endpoint = name.rpartition(" ")[2]  # without the protocol
