@@ -1,8 +1,9 @@
 """Compute the desired table from the configuration and the pools. Pure.
 
-A virtual server with an address or firewall mark is one service; a group is one service per address
-and one per mark. A `Slot` is one such service. Its destinations are the real servers of the pool, then the
-sorry server. The pool (a `Decision` of `health`) says which servers are in the table, and with which weight.
+A virtual server with an address or firewall mark is one service; a group is one service per address and one
+per mark. A `Slot` is one such service. Its destinations are the real servers of the pool, then the sorry
+server. The pool (a `Decision` of `health`) says which servers are in the table, and with which weight. The
+port of a destination depends on the kind of service:
 
 | virtual server | forwarding | destination port |
 |---|---|---|
@@ -12,14 +13,16 @@ sorry server. The pool (a `Decision` of `health`) says which servers are in the 
 
 With `nftables_ipvs` the addresses of a group are one service by mark: see `plan.fwmarks`.
 
-Several virtual servers can have the same service (a group used twice, duplicates). The first one
-determines its settings. A destination is in the table if it is in the pool of any of them. It gets its
-settings from the first virtual server that gives it a weight above 0, or else from the first that has it.
-The same rule applies to a sorry server that is also a real server.
+Several virtual servers can have the same service (a group used twice, duplicates). They are merged:
 
-IPVS refuses a client whose hash leads to a server with weight 0. So while a pool `diverts` such clients,
-`sh` and `mh` get their fallback flag. `dh` has no such flag and is replaced by `lblc`, which also keeps each
-destination address on one server.
+- The first virtual server determines the settings of the service.
+- A destination is in the table if it is in the pool of any of the virtual servers.
+- A destination gets its settings from the first virtual server that gives it a weight above 0, or else from
+  the first that has it. The same rule applies to a sorry server that is also a real server.
+
+With a hashing scheduler, IPVS refuses a client whose hash leads to a server with weight 0. So while a pool
+asks for such clients to be sent elsewhere (`Decision.diverts`), `sh` and `mh` get their fallback flag. `dh`
+has no such flag and is replaced by `lblc`, which also keeps each destination address on one server.
 
 Left out, since the kernel or dataplane would refuse them at every comparison:
 - destinations of another family than the service, unless tunnelled (ip_vs since Linux 3.18), or
@@ -105,10 +108,12 @@ def desired(
 ) -> Table:
     """Return the desired table.
 
-    `only` limits it to the virtual servers with these indexes. Take them from `sharing`, so that each service
-    is complete. `pools` has one pool for each selected virtual server. `dataplane` is the name of the
-    dataplane, and `holds` are the `service_options` that it supports. `marks` are the firewall marks of
-    groups.
+    - `only` limits the table to the virtual servers with these indexes. Take them from `sharing`, so that
+      each service is complete.
+    - `pools` has one pool for each selected virtual server.
+    - `dataplane` is the name of the dataplane.
+    - `holds` are the names of the `ServiceOptions` that the dataplane supports (its `service_options`).
+    - `marks` are the firewall marks of groups.
     """
     table: Table = {}
     rerouted = set[ServiceKey]()  # the services whose pool diverts clients from servers with weight 0
@@ -118,7 +123,8 @@ def desired(
         destinations = list(_destinations(vs, pool))
         local = local_addresses(vs, config)
         if dataplane == DPVS and not vs.real_servers and vs.forwarding is Forwarding.FNAT:
-            # The agent of DPVS cannot remove the local addresses when the pool becomes empty.
+            # The agent of DPVS cannot remove the local addresses when the pool becomes empty. So they stay in
+            # the desired table, which could otherwise never be reached.
             local = _group_addresses(vs, config)
         options = _options(vs, holds)
         for configured_slot in slots(vs, config, marks):
@@ -138,12 +144,15 @@ def desired(
 def removes_idle_servers(vs: VirtualServer, dataplane: str) -> bool:
     """Return whether a server is removed from the table instead of getting weight 0.
 
-    In a persistent service, DPVS resets the connections of such a server either way. But at weight 0 it also
-    drops the new connections of that server's clients, for as long as they try."""
+    This applies to a persistent service on DPVS. DPVS resets the server's connections whether the server is
+    removed or gets weight 0. But at weight 0 it also drops the new connections of that server's clients, for
+    as long as they try.
+    """
     return dataplane == DPVS and vs.persistence_timeout > 0
 
 
 def _with_fallback(entry: ServiceEntry) -> ServiceEntry:
+    """Make a hashing scheduler avoid servers with weight 0. SCHED1 is the fallback flag of `sh` and `mh`."""
     service = entry.service
     if service.scheduler in ("sh", MAGLEV):
         return replace(entry, service=replace(service, flags=service.flags | SchedulerFlag.SCHED1))
@@ -184,8 +193,11 @@ def slots(vs: VirtualServer, config: Config, marks: FwmarkAllocation = NO_MARKS)
 
 @lru_cache(maxsize=8192)
 def _single_slot(protocol: Protocol, endpoint: Endpoint, scheduling: Scheduling, is_nat64: bool) -> Slot:
-    """Cached, because a reload asks twenty times for each virtual server. Lookups in tables are also quicker
-    if the keys are the same objects."""
+    """Return the service of a virtual server that has one address.
+
+    The result is cached, because a reload asks twenty times for each virtual server. Lookups in tables are
+    also quicker if the keys are the same objects.
+    """
     return Slot(_service(scheduling, ServiceKey(endpoint.family, protocol, endpoint)), None, is_nat64)
 
 
@@ -253,6 +265,7 @@ def _placed(destinations: Iterable[Destination], slot: Slot) -> Iterator[Destina
     """Yield the destinations that the service can have, with the port that they have in it."""
     own_class = IPv4Address if slot.service.key.family is Family.INET else IPv6Address
     for destination in destinations:
+        # The fast path for the usual case, in which `place_in` would return the endpoint unchanged.
         if slot.port is None and isinstance(destination.endpoint.address, own_class):
             yield destination
             continue

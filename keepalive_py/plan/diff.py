@@ -1,10 +1,16 @@
 """Compute the steps from the present table to the desired one, in a safe order. Pure.
 
-For each service: the service itself, its local addresses, new destinations, changed ones with a weight,
-changed ones with weight 0, deletions, and last the address ranges that get its firewall mark. Removed
-services come at the end; the kernel deletes their destinations with them.
+The steps for each service have this order:
 
-So a pool that has a usable server (weight > 0) in both tables has one after every step.
+1. The service itself, and its new local addresses.
+2. New destinations, then changed ones with a weight above 0, then changed ones with weight 0.
+3. Deletions of destinations, then of local addresses.
+4. The address ranges that get the service's firewall mark.
+
+Removed services come at the end; the kernel deletes their destinations with them.
+
+Servers are enabled before others are taken out. So a pool that has a usable server (weight > 0) in both
+tables has one after every step.
 """
 
 from __future__ import annotations
@@ -115,7 +121,10 @@ def _destinations(
 
 
 def _is_same(one: Destination, other: Destination) -> bool:
-    """Compare all settings, but not the method if the kernel does not report it."""
+    """Compare all settings of two destinations.
+
+    For a `local` destination the kernel does not report the forwarding method, so the method is ignored.
+    """
     if one == other:
         return True
     return (one.local or other.local) and replace(one, forwarding=other.forwarding) == other

@@ -2,7 +2,8 @@
 
 With `nftables_ipvs` a virtual_server_group is one IPVS service per family instead of one per address.
 The service has a firewall mark, which an nf_tables table sets on packets to the addresses of the group.
-So persistence holds across the addresses of a group, and a /16 is one service.
+So persistence holds across the addresses of a group, and a /16 is one service. A *line* is one entry of a
+group, and a *use* (`GroupUse`) is a group with one protocol and family, which gets one mark.
 
 As in keepalived 2.2.7 (observed):
 - each group, protocol and family has a mark, counted from `nftables_ipvs_start_fwmark` in the order of
@@ -168,7 +169,11 @@ class _Piece(NamedTuple):
 def _disjoint(
     uses: Mapping[GroupUse, Sequence[tuple[AddressRange, int]]],
 ) -> dict[GroupUse, tuple[FwmarkRange, ...]]:
-    """Return disjoint ranges for each use, because nf_tables accepts no overlapping ones."""
+    """Return disjoint ranges for each use, because nf_tables accepts no overlapping ones.
+
+    For example, if use A has `10.0.0.1 80` and use B has `10.0.0.1` without a port, then A gets port 80, and
+    B gets the ports 0-79 and 81-65535.
+    """
     # For each port, keep only the addresses that no earlier line has. Port 0 stands for every port.
     by_port: dict[tuple[Family, Protocol], dict[int, list[_Piece]]] = {}
     for use, lines in uses.items():
@@ -271,7 +276,9 @@ def _gaps(busy: Sequence[int]) -> Iterator[tuple[int, int]]:
 class Coverage:
     """An index of the ranges of one family, for finding overlaps.
 
-    Ranges whose addresses overlap form a group, and a binary search finds the groups."""
+    Ranges whose addresses overlap are merged into a group, which is unrelated to a virtual_server_group. The
+    groups are disjoint and sorted, so a binary search finds them.
+    """
 
     def __init__(self, ranges: Iterable[FwmarkRange]) -> None:
         self._starts: list[int] = []

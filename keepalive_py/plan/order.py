@@ -16,7 +16,11 @@ HASHING: Final = ("sh", "dh", "mh")
 
 
 def misplaced(want: ServiceEntry, have: ServiceEntry) -> list[Destination]:
-    """Return the servers that have to move to the end, one after the other."""
+    """Return the servers that have to move to the end, one after the other, to get the wanted order.
+
+    If the wanted order is A B C D and the table has A C B D, then A and B stay, and C and D move. Nothing
+    moves while the two entries have different servers.
+    """
     if want.destinations.keys() != have.destinations.keys():
         return []
     servers = list(want.destinations.values())

@@ -27,7 +27,10 @@ def round_of(weights: tuple[int, ...]) -> tuple[int, ...]:
     if total <= limit * divisor:
         turns = [weight // divisor for weight in weights]
     else:
+        # Scale the weights down. One turn for each server is reserved, so that rounding up cannot exceed the
+        # limit.
         turns = [max(1, round(weight * (limit - len(weights)) / total)) for weight in weights]
+    # Starting at 0.5 puts each turn in the middle of its interval, so the servers do not all begin at time 0.
     return tuple(islice(_take_turns(turns, 0.5), sum(turns)))
 
 
@@ -35,7 +38,9 @@ def round_of(weights: tuple[int, ...]) -> tuple[int, ...]:
 def spread(turns: tuple[int, ...], size: int) -> tuple[tuple[int, int], ...]:
     """Repeat a round as often as it fits into `size` slots, and return (slot, server) pairs.
 
-    No two empty slots are neighbours, so the next slot after a miss has a server."""
+    The remaining slots stay empty, and are spread evenly. No two empty slots are neighbours, so after a
+    lookup that hits an empty slot, the next slot has a server.
+    """
     filled = turns * (size // len(turns)) if turns else ()
     return tuple((turn * size // len(filled), server) for turn, server in enumerate(filled))
 
@@ -67,7 +72,11 @@ def _first_turns(weights: tuple[int, ...], count: int) -> tuple[int, ...]:
 
 
 def _take_turns(weights: Sequence[int], first: float) -> Iterator[int]:
-    """Yield servers without end: turn n of a server is at the time (first + n) / weight."""
+    """Yield server indexes without end, each with a frequency that is proportional to its weight.
+
+    Turn n of a server is at the time (first + n) / weight, and the turns are yielded in the order of their
+    times. The weights (2, 1) with `first` 0.5 give the times 0.25, 0.5 and 0.75 to the servers 0, 1 and 0.
+    """
     # A heap of (time of the next turn, server, first + number of the turn after it). A sorted list is a heap.
     due = sorted((first / weight, server, first + 1) for server, weight in enumerate(weights))
     while due:

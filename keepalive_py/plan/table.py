@@ -37,7 +37,8 @@ class ServiceKey:
         return self._hash
 
     def __reduce__(self) -> tuple[type[ServiceKey], tuple[object, ...]]:
-        return ServiceKey, (self.family, self.protocol, self.endpoint, self.fwmark)  # see Endpoint
+        # The cached hash is not pickled, because hashes can differ between processes. See `Endpoint`.
+        return ServiceKey, (self.family, self.protocol, self.endpoint, self.fwmark)
 
     def __str__(self) -> str:
         if self.endpoint is None or self.protocol is None:
@@ -94,8 +95,8 @@ class Service:
 class Destination:
     """A real server in one service, identified by `endpoint`.
 
-    `local`: the kernel delivers its packets to this node and does not report the configured method, so
-    `forwarding` is a guess (see `plan.diff`).
+    `local`: the server's address belongs to this node. The kernel then does not report the configured method,
+    so `forwarding` is a guess, and `plan.diff` does not compare it.
 
     `hash_weight`: the weight with which a server of weight 0 gets its hash slots in the scheduler `mh` (see
     `plan.diff.add_steps`).
