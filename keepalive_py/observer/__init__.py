@@ -1,16 +1,24 @@
 """Watch what the clients of each server get: observe_clients, redispatch and check_via_service.
 
-The table `keepalive_py_clients` counts handshakes, and keeps a set of the servers with an unanswered SYN. The
-daemon polls only that set, 20 times a second. It reads all counters every 2 s or less often, for the
+These terms are used throughout:
+
+- A *probe* is a TCP handshake that the daemon tries itself. It is not a health check.
+- To *eject* a server is to give it weight 0 because its clients fail.
+- A *refusal* is a server's reset or ICMP error in answer to a SYN. With `redispatch` the kernel *holds it
+  back* (drops it), so that the client repeats its SYN and can get another server.
+
+The nftables table `keepalive_py_clients` counts handshakes, and keeps a set of the servers with an unanswered
+SYN. The daemon polls only that set, 20 times a second. It reads all counters every 2 s or less often, for the
 displays. To move the waiting clients of an ejected server, it deletes their conntrack entries, and has IPVS
-schedule their next SYN anew. The kernel drops a server's refusals only while the daemon's heartbeat arrives
-on loopback. A reload that changes an observed service or a global setting ends all probes.
+schedule their next SYN anew. The kernel holds refusals back only while the daemon's heartbeat arrives on
+loopback, so that clients get them again if the daemon dies. A reload that changes an observed service or a
+global setting ends all probes.
 
 The table `keepalive_py_relay` queues the packets of checks and probes of DR and TUN servers to the daemon.
-The daemon gives them the virtual address and the tunnel's header, and restores the answers. The rules
-recognize these packets by the priority of their socket, because any user may set that. Before a check
-connects, it sends its port and a digest of its `service_path` through the same queue. The relay reviews each
-result: a run of which no packet has passed the relay is `Unknown`.
+The daemon's *relay* gives them the virtual address and the tunnel's header, and changes the answers back. The
+rules recognize these packets by the priority of their socket, because setting it needs no privilege. Before a
+check connects, it sends its port and a digest of its `service_path` through the same queue. The relay reviews
+each result: a run of which no packet has passed the relay is `Unknown`.
 
 | module | content |
 |---|---|

@@ -44,8 +44,12 @@ class HostAnswers:
     def estimate_round_trip(self, host: bytes, server: ServerState, *, has_served: bool) -> float:
         """Return the round trip time of a host, also before it has passed a probe.
 
-        A slow server is examined before it has served its first client, because that client waits. So until
-        then, its health checks give the estimate. One that has served without being examined is fast."""
+        If no probe has measured the time yet, there are two cases:
+
+        - The host has served a client (`has_served`) without being probed. It must be fast, because the
+          detector probes a server for which a client waits. The estimate is 0.
+        - The host has not served a client yet, and may be slow. Its health checks give the estimate.
+        """
         if host not in self._round_trips:
             self._round_trips[host] = 0.0 if has_served else _fastest_check(server)
         return self._round_trips[host]

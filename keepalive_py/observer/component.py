@@ -1,9 +1,13 @@
 """The daemon's component for `observe_clients` and `redispatch`.
 
-It runs three loops: one keeps the rules in the kernel, one polls for the detector (`watch`), and one reads
-all counters (`totals`). With `redispatch` the rules hold a server's refusals back, so that its clients try
-again and get another server. A server is *released* if its refusals pass at once, and *alone* if there is no
-other server for its clients.
+It runs three loops, each in a `Condition`, which repeats a function and reports the problems that it returns.
+`_rules` keeps the rules in the kernel, `_polls` polls for the detector (`watch`), and `_readings` reads all
+counters (`totals`).
+
+With `redispatch` the rules hold back (drop) a server's refusals of connections, so that its clients try again
+and get another server. A server is *alone* if there is no other server for its clients, and *stuck* if its
+clients fail but it cannot be ejected. Holding back would be of no use in both cases, so such a server is
+*released*: its refusals reach the clients at once.
 """
 
 from __future__ import annotations
@@ -78,10 +82,12 @@ class Observer(Component):
         self._readings = Condition()
         self._watch = Watch(self._source, pools, self._rules.wake)
         self._config = Config()
-        self._blocks: dict[ServiceState, VirtualServer] = {}  # from which the members were made
+        # The configuration of each observed service at the time when the current `Members` were built.
+        self._blocks: dict[ServiceState, VirtualServer] = {}
         self.totals = Totals(self._config, Members())
         self._released: set[tuple[Way, bytes]] = set()
-        self._alone: set[ServerState] | None = None  # from which `_released` was computed
+        # The servers from which `_released` was computed. None forces `_keep_rules` to compute it again.
+        self._alone: set[ServerState] | None = None
         self._unobservable: list[Problem] = []
         self._read_pace = Pace(ROUTINE, share=READ_SHARE, interval=READ_INTERVAL)
 
@@ -98,15 +104,20 @@ class Observer(Component):
             self._watch = Watch(self._source, self._pools, self._rules.wake)
         await self._readings.pause()
         unchanged = self._find_unchanged(config, services)
+        # Build the index of the observed servers: incrementally if only pools have changed, else from
+        # scratch.
         if services == self._watch.members.services and PoolChange.between(self._config, config):
             former = {service: vs for service, vs in self._blocks.items() if service not in unchanged}
             members = await asyncio.to_thread(self._watch.members.after_change, former)
         else:
             members = await asyncio.to_thread(Members, services)
+        # If no observed service has changed, running probes go on. Otherwise `Watch.configure` ends them.
         if len(unchanged) == len(services) == len(self._watch.members.services):
             self._watch.change_members(members)
             self.totals.change_members(members, ())
         else:
+            # With session replication, a server's answer can pass another node, where our rules do not see
+            # it.
             sees_all_answers = session_replication_of(config.extensions) is None
             self._watch.configure(members, sees_all_answers=sees_all_answers, unchanged=unchanged)
             self.totals = self.totals.after_reload(config, members)
@@ -117,7 +128,8 @@ class Observer(Component):
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)
-        is_due = self._read_pause() == READ_INTERVAL  # a reload does not end the long pause of a large node
+        # Read at once, unless the pause is longer than usual because reading is expensive on this node.
+        is_due = self._read_pause() == READ_INTERVAL
         self._readings.start(self._read, UNOBSERVED, every=self._read_pause, is_due=is_due)
 
     def _read_pause(self) -> float:
@@ -129,7 +141,11 @@ class Observer(Component):
         return {service for service in services if self._blocks.get(service) == service.vs}
 
     async def follow_pools(self, change: PoolChange) -> None:
-        """A service that is not observed matters too: it may share a server with one that is."""
+        """Update the observed servers after a change of dynamic pools.
+
+        A change of a service that is not observed matters too, because that service may share a server with
+        an observed one.
+        """
         if not self._watch.members.services:
             return
         services = self._pools.services()
@@ -172,7 +188,10 @@ class Observer(Component):
                     )
 
     def _find_alone(self) -> set[ServerState]:
-        """Return the servers with redispatch for whose clients there is no other, and none may return."""
+        """Return each server that is the only usable one of a service with `redispatch`.
+
+        A service with an ejected server is left out, because that server may return and take the clients.
+        """
         alone: set[ServerState] = set()
         for service in self._watch.members.services:
             if service.usable == 1 and service.vs.redispatch and not service.ejected:
@@ -195,6 +214,8 @@ class Observer(Component):
 
     async def _read(self) -> list[Problem]:
         totals = self.totals
+        # Reading all counters is expensive and only feeds displays, so it is skipped while the daemon is
+        # busy.
         if registry.current().busy_period.is_on:
             return list(self._lost_syns(totals))
         denied = await self._denied()
@@ -237,9 +258,14 @@ def _location(service: ServiceState, server: ServerState) -> str:
 
 
 def _released(members: Members, alone: set[ServerState]) -> set[tuple[Way, bytes]]:
-    """Return the servers for which no service wants its refusals held back."""
+    """Return the servers whose refusals are to reach the clients at once, as the rules name them.
+
+    The rules have one name for a server, even if several services use it. So a server is released only if, in
+    each of its services, it is in `alone` or the service has no `redispatch`.
+    """
     plain = [service for service in members.services if not service.vs.redispatch]
     if len(plain) == len(members.services):
+        # Without any `redispatch` the rules hold nothing back.
         return set()
     passing = alone.union(*(service.servers for service in plain))
     released = set()

@@ -1,8 +1,9 @@
 """The observer's source where rules cannot see the handshakes: the counters of IPVS.
 
-The kernel updates a server's active and inactive connections at once, and its other counters every 2 s. A
-failed handshake looks like an open or an ended connection, depending on the kernel and the fault. So each
-server that gets new connections is a suspect, and the probe decides.
+The kernel updates a server's active and inactive connections at once, and its other counters (the *slow*
+counters) every 2 s. A failed handshake looks like an open or an ended connection, depending on the kernel and
+the fault. So the counters cannot show a failure. Instead, each server that gets new connections is reported
+to the detector as a suspect, and the detector's probe (a handshake of our own) decides.
 """
 
 from __future__ import annotations
@@ -28,21 +29,31 @@ from keepalive_py.system.pacing import Budget, Pace
 from keepalive_py.system.switch_interval import TimeSlice
 
 POLL_INTERVAL: Final = 0.1  # s
-POLLING: Final = Budget(0.05)  # of its own, because clients wait for the polls
-PROBE_INTERVAL: Final = 0.35  # s; the poll after it probes a suspect again
-SUSPECT_TIME: Final = 2.5  # s, until the slow counters show new connections that expiries have hidden
-RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
+# The polls have their own budget of processor time, because clients wait for them.
+POLLING: Final = Budget(0.05)
+# Reported as the age of each suspect's last SYN. The detector probes again only if a SYN is newer than its
+# last probe, so a suspect is probed at this interval, in seconds.
+PROBE_INTERVAL: Final = 0.35
+# Seconds for which a server stays a suspect. Expiring connections can hide new ones in the active and
+# inactive counts, and the slow counters need this long to show the new ones.
+SUSPECT_TIME: Final = 2.5
+# The size of a TCP reset, by IP version. A SYN-ACK is larger, because it has options.
+RESET_BYTES: Final = {4: 40, 6: 60}
 
 
 @dataclass(slots=True)
 class Activity:
-    """What the counters of IPVS have shown of one target."""
+    """What the counters of IPVS have shown of one target, which is an address and port of a real server."""
 
-    doubtful: int = 0  # its new connections since it has passed a probe
-    doubted_at: float = -math.inf  # when the last of them came
-    served: int = 0  # rises while it is presumed to serve
-    admits_probes: bool = False  # it has passed one
-    is_mute: bool = False  # by the slow counters, its last clients got resets or nothing
+    # The new connections since the target last passed a probe, and the time of the latest one.
+    doubtful: int = 0
+    doubted_at: float = -math.inf
+    # A substitute for the count of completed handshakes. See `CounterSource.connect`.
+    served: int = 0
+    # The target has passed a probe at least once.
+    admits_probes: bool = False
+    # By the slow counters, the latest clients got only resets or no answer.
+    is_mute: bool = False
 
     def update(self, target: Target, before: Counters, after: Counters, now: float) -> None:
         old = before.active_connections + before.inactive_connections
@@ -60,7 +71,9 @@ class Activity:
 class CounterSource(Sockets):
     """Finds suspects by the counters of IPVS. It is a `Source`.
 
-    `reschedule` has IPVS choose again for a SYN whose server has weight 0, if it can."""
+    `reschedule` makes IPVS choose another server for a repeated SYN whose server has weight 0. It is None if
+    that is not possible.
+    """
 
     def __init__(self, reschedule: Callable[[float], None] | None) -> None:
         super().__init__(relay=None)
@@ -102,7 +115,9 @@ class CounterSource(Sockets):
                     self._activity.setdefault(target, Activity()).update(target, before, after, now)
             await time_slice.checkpoint()
         cost = time.thread_time() - began
-        self._pace.after(min(cost, self._last_cost))  # one poll alone may include the work of other tasks
+        # The measured time includes other tasks that ran during the awaits. So one expensive poll alone does
+        # not lengthen the pause.
+        self._pace.after(min(cost, self._last_cost))
         self._last_cost = cost
         recent = (
             target for target, activity in self._activity.items() if now - activity.doubted_at < SUSPECT_TIME
@@ -110,6 +125,7 @@ class CounterSource(Sockets):
         return dict.fromkeys(recent, PROBE_INTERVAL)
 
     def _targets(self, key: ServiceKey, server: Endpoint) -> Iterator[Target]:
+        """Yield the observed targets that correspond to one server of one IPVS service."""
         if key.protocol not in (Protocol.TCP, None):
             return
         for way in self._members.by_way:
@@ -125,12 +141,17 @@ class CounterSource(Sockets):
         return Counts(activity.doubtful, activity.served)
 
     def read_all(self) -> Reading:
-        """IPVS does not count handshakes."""
+        """Return an empty reading, because IPVS does not count handshakes."""
         return Reading({}, {}, {})
 
     async def connect(self, target: Target, rs: RealServer) -> Verdict:
-        """A server that has never passed a probe may deny only this node, and no count of handshakes can
-        clear it. So it is presumed to serve, unless the counters show the opposite."""
+        """Probe a target.
+
+        A server that has never passed a probe may be healthy, and only deny connections from this node.
+        Normally a completed handshake of a client would prove that, but IPVS counts no handshakes. So
+        `served` is raised to simulate one, which makes the detector drop its suspicion. That is not done if
+        the counters show that clients get no answers either.
+        """
         activity = self._activity.setdefault(target, Activity())
         if not (activity.admits_probes or activity.is_mute):
             activity.served += 1

@@ -63,16 +63,18 @@ from keepalive_py.observer.targets import Members, Target
 # A probe of an examination is a burst of SYNs, enough that packet loss alone cannot fail it.
 SYNS_PER_PROBE: Final = 12
 # The time over which the SYNs of a probe are spread. All probes of an examination must end before a client
-# repeats its SYN, which it does after a second. With DR and TUN we are quicker, because each client fails
-# until the ejection. A slow server counts as silent if it takes twice this time more than three of its last
-# round trips.
+# repeats its SYN, which it does after a second. With DR and TUN we are quicker (DIRECT_PROBE_TIME), because
+# each client fails until the ejection. Each probe also waits for the server's measured round trip time, once
+# in the first probe and twice in the second. So a slow server counts as silent only if it takes longer than 2
+# * PROBE_TIME plus three round trips.
 PROBE_TIME: Final = 0.225
 DIRECT_PROBE_TIME: Final = 0.1
 # For how long we wait for another server to pass, beyond two of its round trips.
 OTHER_SERVERS_TIMEOUT: Final = 0.45
 # A target that has completed a handshake so recently is not examined.
 MIN_IDLE_TIME: Final = 0.05
-# With so many examinations the polls become rare, so a SYN of this age need not show in a second one.
+# Normally a target is suspected only if a client waits for it in two polls in a row. With BUSY_EXAMINATIONS
+# or more, the polls become rare, so one poll is enough if the SYN is at least MIN_SYN_AGE old.
 BUSY_EXAMINATIONS: Final = 10
 MIN_SYN_AGE: Final = 0.05
 
@@ -110,7 +112,9 @@ SAMPLE_SIZE: Final = 20  # other servers, other ports or new suspects that are p
 MAX_EXAMINATIONS: Final = 64
 MAX_EXAMINATIONS_PER_HOST: Final = 12
 MAX_RECOVERY_PROBES: Final = 64  # in one poll
-MIN_RECOVERY_PROBES: Final = 8  # while examinations need the time: clients wait for those, and not for these
+# The limit shrinks to this while examinations are running: clients wait for examinations, but not for the
+# probes that test whether a server has recovered.
+MIN_RECOVERY_PROBES: Final = 8
 
 
 class Stage(enum.Enum):
@@ -172,7 +176,9 @@ class Probe(NamedTuple):
     rs: RealServer
     attempts: int = 1  # SYNs; the first answer ends the probe
     seconds: float = 0.0  # over which they are spread
-    grace: float | None = None  # the wait after the last SYN; without one, silence has no result
+    # The wait after the last SYN, after which the probe fails with a timeout. None: the probe never times
+    # out, so it has a result only if the target answers.
+    grace: float | None = None
 
 
 @dataclass(slots=True)
@@ -199,14 +205,16 @@ class TargetState:
     """What we know about one target."""
 
     baseline: Counts  # its counters when it was last cleared, or first seen
-    # Since when it may have been failing: the time of the baseline, until it fails a probe; then of that one.
+    # Since when the target may have been failing. This is the time of the baseline until the target fails a
+    # probe, and then the start of that probe.
     failing_since: float
     stage: Stage = Stage.NORMAL
     fault: Reason | None = None  # how it seems to fail
     # When we last began to probe it. In PROBING_OTHERS, when it failed and we began to probe the others.
     probed_at: float = -math.inf
     ejection_ends_at: float = math.inf  # the end of a pause or of PROBE_ONLY_EJECTION_TIME, or never
-    last_pause: float = 0.0  # its length; 0 after a served client
+    # The length of the last pause, in seconds. It is reset to 0 when the target serves a client.
+    last_pause: float = 0.0
     ignore_refusals_until: float = -math.inf
 
     def advance(self, trigger: Trigger) -> None:
@@ -233,7 +241,8 @@ class FailureDetector:
         self.sees_all_answers = True  # False if a server's answer can pass another node of the cluster
         self.stuck: dict[Target, Stuck] = {}
         self._states: dict[Target, TargetState] = {}
-        # All targets whose stage is not NORMAL. Each has the other servers that have yet to pass for it.
+        # All targets whose stage is not NORMAL. The value is the set of other servers that are being probed
+        # for comparison with this target, and have not passed yet.
         self._active: dict[Target, set[Target]] = {}
         self._answers = HostAnswers()
         self._all_silent_at: dict[ServiceState, float] = {}  # when no server of a pool answered a probe
@@ -246,8 +255,10 @@ class FailureDetector:
     ) -> None:
         """Continue with these servers. The caller has ended all probes.
 
-        If the detector `resumes`, a failed first probe still counts, but another server has to pass anew.
-        The servers of `unchanged` services keep their pauses."""
+        If `resumes`, a failed first probe still counts, but another server has to pass a probe again.
+        Otherwise all examinations end. Ejections stay in both cases. A pause is cut to FIRST_PAUSE, unless
+        all services of its target are `unchanged`.
+        """
         self.members = members
         self._forget_removed_servers(step.now)
         self._active = {}
@@ -268,7 +279,8 @@ class FailureDetector:
 
     def change_members(self, step: Step, members: Members) -> None:
         """Continue after servers have joined or left. The others keep their stages, probes and pauses."""
-        # A target that has moved to another pool may have missed the result of a probe in between.
+        # This filter uses the old members on purpose. A target that has left one pool and now joins another
+        # may have missed the result of a probe in between, so it starts with a fresh state.
         self._states = {target: state for target, state in self._states.items() if self.members.of(target)}
         self.members = members
         self._forget_removed_servers(step.now)
@@ -330,7 +342,7 @@ class FailureDetector:
         }
 
     def _readmit_unobserved_servers(self, step: Step) -> None:
-        """An ejection needs an active target, or nothing would ever end it."""
+        """Readmit the ejected servers that have no active target. Nothing else would end their ejection."""
         followed = {server for target in self._active for _, server in self.members.of(target)}
         for service in self.members.services:
             if not service.ejected:
@@ -427,7 +439,9 @@ class FailureDetector:
             all_silent_at = self._all_silent_at.get(service, -math.inf)
             if fault is Reason.REFUSED or step.now - all_silent_at > NODE_FAULT_TIME:
                 self._on_second_probe_failed(step, target, fault)
-            else:  # after a fault of this node the servers return one by one, as ARP finds them
+            # All servers of the pool were silent lately, so this node may have had a fault. After such a
+            # fault the servers return one by one, as ARP finds them, and a timeout proves nothing.
+            else:
                 self._clear(step, target)
         elif state.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
             state.fault = fault
@@ -445,6 +459,8 @@ class FailureDetector:
 
     def _on_other_server_passed(self, step: Step, target: Target, other: Target, took: float) -> None:
         state = self._states[target]
+        # A probe that began before the target failed does not prove that this node's network still worked
+        # afterwards. So the other server is probed again.
         began_before_the_failure = step.now < state.probed_at + took
         if state.stage is Stage.PROBING_OTHERS and began_before_the_failure:
             step.probes.append(self._make_probe(other, SYNS_PER_PROBE))
@@ -531,7 +547,8 @@ class FailureDetector:
     def _update_from_counters(self, step: Step, target: Target) -> Counts:
         """Return its counters, create its state if it is new, and clear it if it has served a client.
 
-        That does not clear an ejected target, because the client can be a late one from before."""
+        An ejected target is not cleared, because the handshake can be a late one from before the ejection.
+        """
         counts = step.counts(target)
         state = self._states.setdefault(target, TargetState(counts, step.now))
         if counts.completed != state.baseline.completed and not self._is_ejected(target):
@@ -559,7 +576,9 @@ class FailureDetector:
                     self._states[port].ejection_ends_at = step.now + PROBE_ONLY_EJECTION_TIME
                     self._eject_failed(step, port, fault, since)
 
-        if fault is not Reason.TIMEOUT:  # its other ports answer at once, so they skip the queue
+        # The host answers at once, so probing its other ports is quick. Those with a waiting client are
+        # examined now, without the limits that `on_poll` applies.
+        if fault is not Reason.TIMEOUT:
             unanswered |= {other for other in self._waiting if other.host == target.host}
         for other in sorted(unanswered - self._active.keys(), key=_in_order):
             if other not in self._waiting and self._count_examinations() >= MAX_EXAMINATIONS:
@@ -652,7 +671,10 @@ class FailureDetector:
         return max(self.members.of(target), key=lambda member: member[0].usable + member[0].ejected)
 
     def _is_ejected(self, target: Target) -> bool:
-        """Return whether a pool has ejected it. One that is `stuck` in all pools is not, in any stage."""
+        """Return whether a pool has ejected the target.
+
+        This is false for a target that is `stuck` in all its pools, even if its stage is FAILED or PAUSED.
+        """
         return target in self._active and any(server.ejection for _, server in self.members.of(target))
 
     def _has_served_nobody(self, step: Step, target: Target, since: float) -> bool:
@@ -666,7 +688,11 @@ class FailureDetector:
         return self._answers.estimate_round_trip(target.host, server, has_served=has_served)
 
     def _sample(self, targets: list[Target], count: int = SAMPLE_SIZE) -> list[Target]:
-        """Choose at random. The order of the file must not matter, since it follows the racks."""
+        """Choose targets at random.
+
+        The order of the file often follows the racks, so neighbouring servers may fail together. The targets
+        are sorted first, so that the choice is reproducible.
+        """
         return self._draw(sorted(targets, key=_in_order), min(count, len(targets)))
 
     def _sample_other_servers(self, target: Target) -> list[Target]:

@@ -1,4 +1,11 @@
-"""The observer's source on Linux: an nf_tables table, sockets, and conntrack."""
+"""The observer's source on Linux: an nf_tables table, sockets, and conntrack.
+
+`source.Source` documents the methods, and `rules` the sets of the table. `keep` comes first, and is repeated
+every second; then the other methods can be called until `close`.
+
+With `redispatch`, the rules drop a server's refusals of connections, unless the server is *released*. They do
+so only while they see the daemon's *heartbeat*, a datagram on loopback.
+"""
 
 from __future__ import annotations
 
@@ -33,11 +40,12 @@ from keepalive_py.system.switch_interval import short_switch_interval
 
 POLL_INTERVAL: Final = 0.05  # s
 MAX_POLL_INTERVAL: Final = 0.25  # s
-POLLING: Final = Budget(0.02)  # of its own, because clients wait for the polls
+# The polls have their own budget of processor time, because clients wait for them.
+POLLING: Final = Budget(0.02)
 
 
 class Shape(NamedTuple):
-    """All that the table follows from, apart from the names of the servers."""
+    """The inputs of the table's rules. While they stay equal, only the sets of servers have to change."""
 
     ways: set[Way]
     observed: list[ServiceKey]
@@ -48,7 +56,8 @@ class Shape(NamedTuple):
 class KernelSource(Sockets):
     """Observes handshakes by nftables rules. It is a `Source`.
 
-    `reschedule` has IPVS choose again for a SYN whose server has weight 0."""
+    `reschedule` makes IPVS choose another server for a repeated SYN whose server has weight 0.
+    """
 
     def __init__(
         self, dataplane: str, relay: Relay, keeper: TableKeeper, reschedule: Callable[[float], None]
@@ -57,6 +66,9 @@ class KernelSource(Sockets):
         self._dataplane = dataplane
         self._keeper = keeper
         self._reschedule = reschedule
+        # The inputs of the table, and the table itself: `_base` has no server released, and `_wanted` is
+        # `_base` with the `_released` servers. None in `_released` means that `_wanted` has to be built
+        # again.
         self._config = Config()
         self._members = Members()
         self._base = Objects()
@@ -65,9 +77,11 @@ class KernelSource(Sockets):
         self._observed: list[ServiceKey] = []
         self._table = KeptTable(keeper, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
-        self._reader: NamedTable | None = None  # for the event loop: its requests take microseconds
+        # A second socket for the same table. The polls use it directly in the event loop, because each
+        # request takes only microseconds.
+        self._reader: NamedTable | None = None
         self._heartbeat: Heartbeat | None = None
-        self._mark = 0  # of its packets
+        self._mark = 0
         self._poll_pace = Pace(
             POLLING, share=POLLING.share, interval=POLL_INTERVAL, max_pause=MAX_POLL_INTERVAL
         )
@@ -95,7 +109,8 @@ class KernelSource(Sockets):
         if self._reader is None and self._table.kernel is not None:
             self._reader = NamedTable(CLIENTS_TABLE, self._namespace)
             self._reader.codec = self._table.kernel.codec
-        # Only now: the old heartbeat has to go on while the table is written, which can take seconds.
+        # The heartbeat is replaced only after the write. The old rules need the old heartbeat until then, and
+        # the write can take seconds.
         mark = 1 << config.global_defs.mark_bit
         redispatches = any(service.vs.redispatch for service in members.services)
         if self._heartbeat is not None and (mark != self._mark or not redispatches):
@@ -104,9 +119,12 @@ class KernelSource(Sockets):
         if redispatches:
             self._mark = mark
             self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
-            if self._keeper.is_restoring_services:  # the test would repair this table before them
+            # Skip the test of the heartbeat. It can repair this table, which would delay the repair of the
+            # services after another program's change.
+            if self._keeper.is_restoring_services:
                 return
             is_heard = await self._table.use(partial(_hears, self._heartbeat))
+            # A full conntrack table also drops the heartbeat, and is reported elsewhere.
             if not (is_heard or is_conntrack_full() or registry.current().overload.is_table_full):
                 raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
@@ -140,7 +158,10 @@ class KernelSource(Sockets):
             self._heartbeat.send()
         began = time.thread_time()
         ages = {}
-        answered_ms = 2000 * rules.ANSWERED_TIME  # a completed handshake leaves an element less than this
+        # A SYN sets its server's element to expire after WAIT_TIME, and a completed handshake cuts that to
+        # ANSWERED_TIME. An element with more than twice ANSWERED_TIME left, in ms, belongs to an unanswered
+        # SYN.
+        answered_ms = 2000 * rules.ANSWERED_TIME
         for way in self._members.by_way:
             for key, left_ms in self._reader.expirations(f"waiting_{way.name}"):
                 if left_ms > answered_ms:
@@ -210,7 +231,10 @@ class KernelSource(Sockets):
         return keys
 
     def _delete_entries(self, services: waiting_clients.Services, exempt: Collection[ServiceKey]) -> None:
-        """It has a socket of its own, because the kept table may be busy with a long write."""
+        """Delete the conntrack entries of the waiting clients.
+
+        This opens its own socket, because the socket of `_table` may be busy with a long write.
+        """
         reader = self._reader
         with contextlib.closing(NamedTable(CLIENTS_TABLE)) as table:
             if reader is not None:
@@ -230,7 +254,10 @@ class KernelSource(Sockets):
 
 
 def _hears(heartbeat: Heartbeat, table: NamedTable) -> bool:
-    """Send a heartbeat, and return whether the rules have seen it. Also return True if the table needed a
-    repair: one that another program has just changed proves nothing."""
+    """Send a heartbeat, and return whether the rules have seen it.
+
+    Also return True if the table needed a repair: another program has then just changed the rules, so a
+    missed heartbeat does not prove that loopback is filtered.
+    """
     heartbeat.send()
     return any(table.expirations("running")) or table.repair()

@@ -25,20 +25,29 @@ Attempt = asyncio.Future[Verdict]
 
 
 class Prober:
-    """Runs the detector's probes. The first answer of a target ends all attempts at it. `on_result` also
-    gets the seconds that the answer took."""
+    """Runs the detector's probes.
+
+    The first answer of a target ends all attempts at that target. `on_result` gets the target, the result,
+    and the seconds that the answer took.
+    """
 
     def __init__(self, source: Source, on_result: Callable[[Target, Verdict, float], None]) -> None:
         self._source = source
         self._on_result = on_result
         self._timers: dict[Target, asyncio.TimerHandle] = {}  # for the next attempt, or the timeout
         self._attempts: dict[Target, set[Attempt]] = {}
-        # With the end of each attempt. One timer serves all: there can be a thousand a second.
+        # The attempts in the order of their deadlines. One timer, `_expiry`, serves all of them, because
+        # there can be a thousand attempts a second.
         self._deadlines = deque[tuple[float, Attempt]]()
         self._expiry: asyncio.TimerHandle | None = None
 
     def start(self, probe: Probe) -> None:
-        """A probe that is under way yields only to one that can time out."""
+        """Start a probe.
+
+        If a probe of the same target is under way, the new probe replaces it only if the new probe can time
+        out (it has a `grace`), because the detector needs a result from such a probe. Otherwise the new probe
+        is ignored.
+        """
         if probe.target in self._timers:
             if probe.grace is None:
                 return
@@ -55,8 +64,10 @@ class Prober:
     def _send(self, probe: Probe, left: int, due_at: float) -> None:
         """Send the next of the attempts that are `left`, or report the timeout.
 
-        Each step takes a turn of the event loop, so a stall of this process is no timeout. But a late step
-        sends several attempts, or the clients would wait for dozens of turns just when those are long."""
+        Each call schedules the next, so a stall of this process delays the timeout and cannot cause one. A
+        call that comes late catches up with up to MAX_BURST attempts. Otherwise a probe would need a dozen
+        turns of the event loop just when the turns are slow, and the clients would wait that long.
+        """
         target = probe.target
         loop = asyncio.get_running_loop()
         self._timers.pop(target, None)

@@ -1,13 +1,20 @@
 """Takes checks and probes to the virtual address of a DR or TUN server.
 
-A socket connects to the server's own address. So routing, conntrack and the firewall see an ordinary check,
-and the node may or may not have the virtual address. The relay gets each packet from a queue as it leaves,
-and each answer as it arrives, and changes the address. It knows a connection by its ends, which the check has
-announced with its *ticket*, a digest of its path: see `probing.sockets.ask_for_relay`.
+A check or probe connects its socket to the server's own address. So routing, conntrack and the firewall see
+an ordinary connection, whether or not this node has the virtual address. Then:
 
-The kernel finds the neighbour by the destination in the packet, unless the route names it. That of a raw
-socket does, so a packet of DR is sent once more from there. A rule at the egress hook could do without, but
-it names an interface, and a saved ruleset with it fails where that is missing.
+1. Before it connects, a check *announces* itself with a datagram on loopback. The datagram has the check's
+   port and its *ticket*, which is a digest of its path: see `probing.sockets.ask_for_relay`. A probe calls
+   `Relay.carrying` instead.
+2. The rules queue each outgoing packet of the connection to the relay, which gives it the virtual address as
+   its destination, and for TUN the tunnel's header.
+3. The rules queue each answer too, and the relay changes its source back to the server's address.
+
+DR needs one more step. The kernel chooses the next hop by the destination in the packet, which would be the
+virtual address, unless the route names the next hop. The route of a raw socket does. So the relay drops the
+packet and sends it again, unchanged, from a raw socket; only this *resent* copy gets the virtual address. A
+rule at the egress hook would avoid that step. But such a rule names an interface, and a saved ruleset with it
+fails to load where the interface is missing.
 """
 
 from __future__ import annotations
@@ -80,14 +87,17 @@ class Relay(Component):
         self, dataplane: str, capabilities: Capabilities, keeper: TableKeeper, engine: Engine
     ) -> None:
         self._clock = engine.clock
+        # The engine passes the result of each network check through `_review` from now on.
         engine.review = self._review
         self._capabilities = capabilities
         self._is_active = dataplane in (IPVS, DPVS)
         self._condition = Condition()
         self._gaps = Condition()  # the problems of checks that cannot take the clients' path
         self._routes: dict[bytes, Route] = {}  # of checks, by their ticket
-        self._missed: dict[bytes, Problem] = {}  # likewise
-        self._announced: dict[bytes, Route] = {}  # by their server and our port
+        # The problems of checks whose packets have not passed the relay, by their ticket.
+        self._missed: dict[bytes, Problem] = {}
+        # The connections whose SYN is expected, by the server's address and our port.
+        self._announced: dict[bytes, Route] = {}
         self._flows = Flows()
         self._opened = contextlib.ExitStack()
         self._queue: PacketQueue | None = None
@@ -98,7 +108,7 @@ class Relay(Component):
         self._has_own_namespace = False  # IPVS has a network namespace of its own
 
     async def prepare(self, config: Config) -> None:
-        """The checks of both configurations run during a reload."""
+        """Add the routes of `config` and keep the old ones, because checks of both run during a reload."""
         await self._follow(config, self._routes, self._servers)
 
     async def configure(self, config: Config) -> None:
@@ -153,8 +163,13 @@ class Relay(Component):
     def _review(self, check: NetworkCheckConfig, verdict: Verdict, started: float) -> Verdict:
         """Return the verdict that counts for a run of a check.
 
-        A check that has missed its path removes no server, which may listen on the virtual address alone.
-        It adds one only at its second miss: the first may come from a reload of the firewall."""
+        A run has *missed* its path if none of its packets has passed the relay. It has then tested the
+        server's own address, and not the virtual address.
+
+        - A failure becomes `Unknown`, because a healthy server may listen on the virtual address alone.
+        - A success counts only from the second miss in a row, because a single miss may come from a reload of
+          the firewall.
+        """
         ticket = check.ticket()
         route = self._routes.get(ticket)
         if route is None or self._queue is None or self._condition.problems or isinstance(verdict, Unknown):
@@ -206,7 +221,7 @@ class Relay(Component):
         await self._table.write(_table(self._servers, self._mark, self._queue.number))
 
     def _relay(self, queued: Queued) -> bytes | None:
-        """Return the packet that goes on, or None."""
+        """Handle one queued packet. Return the packet that replaces it, or None to drop it."""
         segment = Segment.decode(queued.packet)
         now = self._clock()
         self._flows.expire(now)
@@ -225,8 +240,10 @@ class Relay(Component):
         if route.path.tunnel is not None or is_resent:
             route.sent_at = now
             return on_the_wire(segment, route.path)
+        # The first pass of a DR packet: resend it from the raw socket, which fixes its next hop.
         server = ip_address(segment.destination)
-        with contextlib.suppress(OSError):  # TCP repeats it
+        # If the send fails, TCP retransmits the packet.
+        with contextlib.suppress(OSError):
             self._senders[family_of(server)].sendto(queued.packet, (str(server), 0))
         return None
 
@@ -248,6 +265,8 @@ def _table(servers: Collection[Address], mark: int, number: int) -> Objects:
     """Return the table that sends tickets, relayed packets and their answers to the queue `number`."""
     built = Objects()
     queue = rule.queue_to(number)
+    # A socket asks for the relay by its priority. The set `asking` then remembers the connection, so that its
+    # resent packets, its reset and its answers are recognized without that priority.
     asks = rule.has_number(rule.PRIORITY, RELAYED_PRIORITY)
     is_resent = rule.has_bits(rule.MARK, mark)
     is_ticket = rule.only(Family.INET) + asks + rule.on_loopback(rule.OUTPUT_INTERFACE, DISCARD_PORT)

@@ -78,10 +78,14 @@ class Flow(NamedTuple):
 
 
 class Flows:
-    """The relayed connections, by our address and both ports, and then by server: the kernel may use one port
-    for several servers.
+    """The relayed connections.
 
-    They are kept in two generations. A connection without a request for a whole generation is forgotten."""
+    They are indexed by our address and both ports, and then by server, because the kernel may use one local
+    port for several servers.
+
+    Entries expire in two generations. Every FLOW_TIME, `_recent` becomes `_older`, and the former `_older` is
+    dropped. Each packet that we send moves its connection back into `_recent`.
+    """
 
     def __init__(self) -> None:
         self._recent: dict[bytes, dict[bytes, Flow]] = {}
@@ -95,10 +99,15 @@ class Flows:
             self._rotated_at = now
 
     def route_of(self, request: Segment, new: Route | None) -> Route | None:
-        """Return the route of a packet of ours. A SYN with a `new` one begins a connection."""
+        """Return the route of an outgoing packet, or None if its connection is not relayed.
+
+        `new` is given for a SYN, and is recorded as the route of a new connection.
+        """
         ends = request.source + request.body[BOTH_PORTS]
         flows = self._recent.setdefault(ends, self._older.pop(ends, {}))
         if new is not None:
+            # Remove first, so that the newest connection comes last. `restore` takes the last one for an
+            # answer that has no acknowledgement number.
             flows.pop(request.destination, None)
             flows[request.destination] = Flow(new, int.from_bytes(request.body[SEQUENCE]))
         flow = flows.get(request.destination)

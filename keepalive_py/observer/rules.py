@@ -1,18 +1,22 @@
 """The table that counts the handshakes of each server, and holds its refusals back. Pure.
 
-A SYN puts its server into the set `waiting` for WAIT_TIME, and a completed handshake shortens that to
-ANSWERED_TIME. So the set has little but the servers that owe an answer, and only it is polled. Deleting the
-element instead would leave one for each connection in the same hash chain, until the kernel sweeps.
+A *refusal* is a server's reset or ICMP error in answer to a SYN. To *hold it back* is to drop it, so that the
+client repeats its SYN and can get another server (`redispatch`).
 
-With NAT the server's first SYN-ACK completes a handshake. With DR and TUN we see only the client's first ACK.
-A connection is `pending` until then, so that a repeated packet does not count.
+- A SYN puts its server into the set `waiting` for WAIT_TIME, and a completed handshake shortens that to
+  ANSWERED_TIME. So the set has little but the servers that owe an answer, and the daemon polls only this set.
+  The element is not deleted, because a deleted element stays in its hash chain until the kernel's garbage
+  collection, and each connection would add another one to the same chain.
+- With NAT the server's first SYN-ACK completes a handshake. With DR and TUN we see only the client's first
+  ACK. A connection is `pending` until then, so that a repeated packet does not count twice.
+- A connection's refusals are dropped for HOLD_TIME, and pass afterwards. They are dropped only while the
+  daemon's heartbeat (a datagram on loopback) arrives, because only the daemon can move the client.
 
-A connection's refusals are dropped for HOLD_TIME and pass afterwards, and only while the daemon's heartbeat
-arrives.
+At the hooks that the table uses, a packet has the addresses of client and server, also with FULLNAT. Each
+base chain costs a packet some 350 instructions, so the hooks are chosen such that a packet passes only one:
+IPVS sends requests through `output`, and chains of the type `nat` see only the first packet of a connection.
 
-At its hooks a packet has the addresses of client and server, also with FULLNAT. Each chain costs a packet
-some 350 instructions, so it passes only one: IPVS sends requests through `output`, and chains of the type
-`nat` see only the first packet.
+A rule is a byte string of encoded expressions, which `+` joins. It stops at the first condition that fails.
 
 Each `Way` (a forwarding method with its families) has its own sets. A *target* is a server's address and
 port, and a *connection* is that together with the client's.
@@ -171,8 +175,11 @@ def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objec
 def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list[bytes]:
     """Return the rules that note the clients of these services, so that their refusals can pass.
 
-    A refusal names the server and not the service, and IPVS works without conntrack. For ICMP the address
-    must do, since nft(8) gives the quoted port another type."""
+    These services have no `redispatch`, but share a server with a service that has it. A refusal names only
+    the server and the client, and IPVS works without conntrack, so the service is recognized by its client.
+    For ICMP errors the key is the client's address alone, because nft(8) gives the port in the quoted packet
+    another type.
+    """
     rules = []
     for kind, name in add_service_sets(built, "exempt", services):
         note = b""
@@ -224,11 +231,17 @@ class _Rules:
         self._names = _by_suffix(way, names)
 
     def requests(self, step: str, *, waits: bool, counts: bool) -> Iterator[bytes]:
-        """Yield the rules for packets to a server. The `step` "begin" is at the hook `output`, which also has
-        our checks and the SYNs of the SYN proxy. With the nftables dataplane, "wait" is at the hook
-        `forward`, and "count" where the SYN leaves.
+        """Yield the rules for packets to a server.
 
-        With `waits`, a SYN puts its server into `waiting`. With `counts`, it is counted."""
+        `step` names the hook for which the rules are meant:
+
+        - "begin": `output`, which IPVS sends requests through. Our checks and the SYNs of the SYN proxy pass
+          it too.
+        - "wait": `forward`, with the nftables dataplane.
+        - "count": where the SYN leaves the node, with the nftables dataplane.
+
+        With `waits`, a SYN puts its server into `waiting`. With `counts`, the SYN is counted.
+        """
         way = self._way
         packet = _request(self._way)
         target = packet.target
@@ -236,20 +249,25 @@ class _Rules:
         before = []
         actions = [self._wait(target, WAIT_TIME)] if waits else []
         if step != "wait" and way.method is not Forwarding.TUN:
-            before.append(rule.FROM_THIS_HOST + ACCEPT)  # its answer is not forwarded
+            # Skip this node's own connections: their answers are not forwarded, so the rules would never see
+            # them.
+            before.append(rule.FROM_THIS_HOST + ACCEPT)
         if waits:
             pending = self._set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
             before.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
         if counts:
             known = b""
-            if way.sees_answers:  # the answer to one that has found no room would not count
+            # Count a SYN as `known` only if it has got into `pending`. If that set was full, the answer to
+            # the SYN could not be counted, and the server would seem to ignore it.
+            if way.sees_answers:
                 known = self._is_answered(packet.client[0]) + self._has("pending", connection)
                 known += self._count("known", target)
             actions.append(self._count("begun", target) + known)
         if not way.sees_answers:
             yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete(packet)) + ACCEPT
         elif step == "begin" and self._options.has_syn_proxy and self._options.redispatches:
-            # The proxy's SYN has the cookie as its acknowledgement, and is not repeated.
+            # The SYN proxy never repeats its SYN, so a refusal of that SYN must pass. Such a SYN is
+            # recognized by its acknowledgement number, which has the cookie and is not 0.
             is_proxied = load(rule.ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
             actions.append(is_proxied + self._keep("passing", connection, PASS_TIME))
         for suffix, is_ours, _ in self._servers(packet):
@@ -286,17 +304,23 @@ class _Rules:
         if family is Family.INET:
             is_error += load(ICMP_CODE) + rule.compare(bytes([NEEDS_FRAGMENTS]), equal=False)
         for suffix, is_ours, name in self._servers(quoted, "icmp_"):
-            # An error may quote too little for the flags.
+            # Let the error pass if the quoted segment is not a SYN. An error may quote too little to show the
+            # flags; this rule then does not match, and the error counts as a refusal.
             is_later = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
             rules = [is_later, *self._refusal(quoted, "icmp_", suffix, name)]
             yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
 
     def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:
-        """Yield the rules that count a refusal, unless the server may deny that client, and hold it back."""
+        """Yield the rules that count a refusal and hold it back.
+
+        A refusal counts only if a server has answered this client lately; otherwise the server may just deny
+        that client.
+        """
         count = self._count(f"{prefix}refused", packet.target)
         client = rule.DESTINATION[self._way.family]
         yield self._is_answered(client) + count
         if self._options.has_fullnat:
+            # With source NAT the server cannot see who the client is, so every refusal counts.
             yield self._lacks("clients", (client,)) + rule.has_bits(rule.STATUS, rule.STATUS_SNAT) + count
         if self._options.redispatches:
             released = self._name(f"{prefix}released{suffix}")
@@ -310,13 +334,19 @@ class _Rules:
                 client_key = (client,) if prefix else packet.client
                 yield load(*client_key) + rule.is_in(exempt) + ACCEPT
             yield CONSTANT + rule.is_not_in("running") + ACCEPT
+            # The first refusal of a connection enters it into both sets. `held` expires first. `passing`
+            # stays longer and keeps the connection from being entered again, so the later refusals get
+            # through.
             note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
             yield self._lacks(passing, connection) + note
             yield self._has(held, connection) + rule.DROP
 
     def _servers(self, packet: Packet, prefix: str = "") -> Iterator[tuple[str, bytes, tuple[Field, ...]]]:
-        """Yield for the servers with and without a port: a suffix, their match, and the fields of their
-        names."""
+        """Yield one tuple for the servers with a fixed port, and one for those whose clients choose the port.
+
+        A tuple has the suffix of the sets, the expressions that match these servers, and the fields of a
+        server's name.
+        """
         for suffix in sorted(self._names):
             name = self._name(f"{prefix}servers{suffix}")
             fields = packet.target[:1] if suffix else (packet.target[0], packet.target[-1])
@@ -330,9 +360,12 @@ class _Rules:
         yield self._has("pending", packet.connection)
         yield load(*packet.connection) + rule.delete_from(self._name("pending"))
         yield self._count("completed", target)
-        # An element keeps its first timeout, and nft(8) cannot load one that expires later than that.
+        # An element keeps the timeout with which it was added, and nft(8) cannot load a saved element that
+        # expires later than its timeout. So add the element with the long time, and only then shorten it.
         yield self._wait(target, WAIT_TIME) + self._wait(target, ANSWERED_TIME)
-        if "_any" in self._names:  # to look a target up in `completed` would count it
+        # `completed` cannot serve as the set of served targets, because a lookup in it would raise its
+        # counter.
+        if "_any" in self._names:
             yield self._keep("served", target, COUNT_TIME)
 
     def _wait(self, target: tuple[Field, ...], seconds: float) -> bytes:
@@ -366,7 +399,10 @@ class _Rules:
         return self._name(word)
 
     def _chain(self, word: str, packet: Packet, rules: Iterable[bytes]) -> bytes:
-        """Add a chain, and return the jump to it. Each rule tells nft(8) which headers it reads."""
+        """Add a chain, and return the jump to it.
+
+        Each rule repeats `packet.match`, because nft(8) needs it to tell which headers the rule reads.
+        """
         self._built.chains[self._name(word)] = Chain((*(packet.match + rest for rest in rules), ACCEPT))
         return rule.jump(self._name(word))
 

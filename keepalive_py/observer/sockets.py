@@ -38,6 +38,10 @@ class Sockets:
         self._namespace: str | None = None
 
     def is_local(self, rs: RealServer) -> bool:
+        """Return whether the server is this node.
+
+        For a local address, the kernel picks it as the source too.
+        """
         address = rs.endpoint.address
         with contextlib.suppress(OSError), self._open(family_of(address), socket.SOCK_DGRAM) as router:
             router.connect((str(address), DISCARD_PORT))  # this sends nothing
@@ -45,7 +49,11 @@ class Sockets:
         return False
 
     def connect(self, target: Target, rs: RealServer) -> Awaitable[Verdict]:
-        """Try a handshake. It returns a future, because a task would cost more than the handshake."""
+        """Try a TCP handshake with a target, and return a future for the result.
+
+        This is not a coroutine, because a task would cost more than the handshake. Cancelling the future
+        closes the socket.
+        """
         loop = asyncio.get_running_loop()
         result: asyncio.Future[Verdict] = loop.create_future()
         opened = contextlib.ExitStack()
@@ -70,10 +78,12 @@ class Sockets:
 def _prepare(probe: socket.socket, rs: RealServer) -> None:
     try:
         probe.bind((str(_source_of(rs) or ""), 0))
-    except OSError:  # the checks report that
+    # The source address is missing. The health checks report that, so just use the default source.
+    except OSError:
         probe.bind(("", 0))
-    # A reset takes the place of the handshake's last ACK, so the application gets no connection.
-    # sshd and MySQL block an address whose connections say nothing.
+    # Delay the handshake's last ACK, and close with a reset. The reset then takes the place of that ACK, so
+    # the server's application never sees a connection. That matters because sshd and MySQL block an address
+    # whose connections send nothing.
     probe.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     probe.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 

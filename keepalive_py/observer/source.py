@@ -1,4 +1,8 @@
-"""What the observer needs from its host."""
+"""What the observer needs from its host.
+
+A *target* is an address and port of a real server, as the kernel counts it (see `targets`). A *refusal* is a
+server's reset or ICMP error in answer to a SYN.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,11 @@ class Source(Protocol):
     """The observer's access to the kernel and the network. The methods raise KeepaliveError and OSError."""
 
     async def keep(self, config: Config, members: Members, released: Collection[tuple[Way, bytes]]) -> None:
-        """Observe these servers, and hold back the refusals of those that are not `released`."""
+        """Observe these servers. The observer calls this first, and repeats it every second.
+
+        For services with `redispatch`, drop the refusals of the servers that are not `released`, so that
+        their clients try again.
+        """
 
     async def waiting(self) -> Mapping[Target, float]:
         """Wait for the next poll. Return the targets that owe an answer, with the age of their last SYN."""
@@ -52,6 +60,9 @@ class Source(Protocol):
         """Connect as a client would, without a timeout. Raises nothing."""
 
     async def move_clients(self, targets: Collection[Target], waited: float) -> None:
-        """Let the next SYN of each unanswered client be scheduled anew. The first has `waited` so long."""
+        """Let the next SYN of each client that waits for these targets be scheduled anew.
+
+        `waited` is the seconds for which the earliest of these clients has waited.
+        """
 
     async def close(self) -> None: ...

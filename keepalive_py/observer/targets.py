@@ -31,8 +31,12 @@ BEYOND_PORTS: Final = b"\xff" * 4  # a port has two bytes, and two zeros after t
 
 
 class Way(NamedTuple):
-    """How packets leave for a server. `method` is NAT for FULLNAT too. `inner` is the family of the clients.
-    The `tunnel` has no port."""
+    """How packets leave for a server. Each way has its own rules and sets.
+
+    - `method` is NAT for FULLNAT too.
+    - `family` is that of the server, and `inner` that of the clients. They can differ only in a tunnel.
+    - `tunnel` has only what decides the layout of a packet, so its port is left out.
+    """
 
     method: Forwarding
     family: Family
@@ -50,6 +54,7 @@ class Way(NamedTuple):
 
     @property
     def sees_answers(self) -> bool:
+        """Whether the server's answers pass this node. With DR and TUN they go directly to the client."""
         return self.method is Forwarding.NAT
 
 
@@ -62,7 +67,8 @@ class Target(NamedTuple):
     key: bytes
 
     def __hash__(self) -> int:
-        return hash(self.key)  # that of the way takes ten times as long
+        # The way is left out, because hashing it takes ten times as long as hashing the key.
+        return hash(self.key)
 
     @property
     def host(self) -> bytes:
@@ -82,8 +88,11 @@ class Target(NamedTuple):
         return int.from_bytes(self.key[-4:-2])
 
     def at(self, rs: RealServer, fallback: Address | None) -> Target | None:
-        """Return where another server of the pool gets the same clients. `fallback` is its virtual
-        address."""
+        """Return the target at which another server of the pool, `rs`, would get the same clients.
+
+        A DR or TUN target needs a virtual address. If this target has none, `fallback` is used; without
+        either, the result is None.
+        """
         way = way_of(rs, self.way.inner)
         virtual = self.virtual or fallback
         if way.sees_answers:
@@ -105,7 +114,10 @@ def _way(method: Forwarding, family: Family, clients: Family, tunnel: Tunnel) ->
 
 
 def is_observable(rs: RealServer) -> bool:
-    """With remote checksums, the header of GUE has no fixed length."""
+    """Return False for a tunnel with remote checksums.
+
+    Its GUE header has no fixed length, so the rules cannot find the client's packet inside.
+    """
     return rs.forwarding is not Forwarding.TUN or not rs.tunnel.checksum & TunnelChecksum.REMCSUM
 
 
@@ -124,7 +136,10 @@ def names_of(service: ServiceState, rs: RealServer) -> Iterator[tuple[Way, bytes
 
 
 class Members:
-    """The servers of the observed services, by way and name. Several services can have the same."""
+    """An index of the servers of the observed services, by way and name.
+
+    A name leads to several `ServerState` objects if several services use the same server.
+    """
 
     def __init__(self, services: Iterable[ServiceState] = ()) -> None:
         self.services = [service for service in services if service.vs.observe_clients]
@@ -141,8 +156,11 @@ class Members:
                 names[name] = (*names.get(name, ()), server)
 
     def after_change(self, former: Mapping[ServiceState, VirtualServer]) -> Members:
-        """Return the members after these services have replaced the servers of their `former` blocks. It is a
-        copy, because threads read this one."""
+        """Return the index after some services have got other servers.
+
+        `former` has the previous configuration of each of these services. The result is a copy, because other
+        threads may be reading this index.
+        """
         members = Members()
         members.services = self.services
         members.by_way = {way: names.copy() for way, names in self.by_way.items()}
@@ -209,7 +227,10 @@ def _serves(service: ServiceState, address: Address) -> bool:
 
 
 def exempt_services(config: Config) -> Iterator[VirtualServer]:
-    """Yield the virtual servers without `redispatch` that share a server's port with one that has it."""
+    """Yield the virtual servers without `redispatch` that share a server's port with one that has it.
+
+    The rules drop refusals by server, so the clients of these virtual servers need an exemption.
+    """
     ports: dict[Address, set[int]] = {}
     plain = [vs for vs in config.virtual_servers if not vs.redispatch]
     if not plain:

@@ -15,9 +15,12 @@ from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.system.switch_interval import TimeSlice
 
-MAX_KEYS: Final = 256  # of a group whose SYNs are counted on arrival
-MIN_SYNS: Final = 3  # of one comparison
-MAX_IDLE_READINGS: Final = 10  # after which a finding ends for lack of clients
+# SYNs are counted on arrival for at most so many services of one group.
+MAX_KEYS: Final = 256
+# A comparison waits until at least so many SYNs have arrived.
+MIN_SYNS: Final = 3
+# After so many readings with too few SYNs, a service is no longer suspected or reported.
+MAX_IDLE_READINGS: Final = 10
 
 
 def service_keys(vs: VirtualServer, config: Config) -> Iterator[ServiceKey]:
@@ -27,8 +30,10 @@ def service_keys(vs: VirtualServer, config: Config) -> Iterator[ServiceKey]:
 class Totals:
     """Sums the handshakes of each server, and compares the SYNs that arrive with those that leave.
 
-    `lost` has the services of which most SYNs reached no server in two comparisons in a row, with the SYNs
-    that arrived and that left."""
+    Each `update` compares the SYNs of each service since its last comparison. If fewer than half of them have
+    left for a server, the service is a suspect. If that happens twice in a row, the service is put into
+    `lost`, with the numbers of the SYNs that arrived and that left.
+    """
 
     def __init__(self, config: Config, members: Members) -> None:
         self._config = config
@@ -36,11 +41,16 @@ class Totals:
         self.begun = Counter[ServerState]()
         self.completed = Counter[ServerState]()
         self.lost: dict[ServiceState, tuple[int, int]] = {}
+        # The totals of arrived and sent SYNs at the last comparison of each service.
         self._compared: dict[ServiceState, tuple[int, int]] = {}
         self._suspects: dict[ServiceState, int] = {}  # with the readings since their last comparison
 
     def after_reload(self, config: Config, members: Members) -> Totals:
-        """Return totals whose comparisons begin anew. The sums and the findings stay until then."""
+        """Return the totals for a new configuration.
+
+        The comparisons begin anew. The sums and `lost` are carried over, and stay until new readings replace
+        them.
+        """
         totals = Totals(config, members)
         totals.begun = self.begun
         totals.completed = self.completed
@@ -48,13 +58,16 @@ class Totals:
         return totals
 
     def change_members(self, members: Members, changed: Iterable[ServiceState]) -> None:
-        """The sums of the `changed` services have other servers, so their comparison begins anew."""
+        """Continue after a change of pools.
+
+        The totals of the `changed` services now cover other servers, so their comparison begins anew.
+        """
         self._members = members
         for service in changed:
             self._compared.pop(service, None)
 
     async def update(self, reading: Reading, denied: Mapping[str, int]) -> None:
-        """`denied` are the packets that access lists have dropped, by service."""
+        """Take a new reading. `denied` has the packets that access lists have dropped, by service."""
         begun = Counter[ServerState]()
         completed = Counter[ServerState]()
         sent = Counter[ServiceState]()
@@ -83,6 +96,7 @@ class Totals:
         arrived = total_arrived - arrived_before
         sent = total_sent - sent_before
         is_open = service.usable and not service.closed and service.reported_tier is not Tier.SORRY
+        # A negative difference means that the kernel's counters were reset. It only sets a new baseline.
         if is_open and 0 <= arrived < MIN_SYNS and self._suspects.get(service, 0) < MAX_IDLE_READINGS:
             # Too few SYNs: wait for more.
             if service in self._suspects:

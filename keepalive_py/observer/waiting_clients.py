@@ -1,8 +1,9 @@
 """Delete the conntrack entries of the clients that wait for a server, so that their next SYN gets another.
 
-The observer's set `pending` has those clients, and the kernel finds each entry by its hash. A search of
-conntrack stops the packets of one processor for a time that grows with all flows. So it is left for the cases
-in which the clients or their virtual addresses are not known, or are too many.
+The observer's set `pending` lists those clients, so normally each entry is looked up directly by its
+addresses and ports. The fallback is a search of the whole conntrack table, which stops the packets of one
+processor for a time that grows with the number of flows. It is used only if the clients or their virtual
+addresses are not known, or are too many.
 """
 
 from __future__ import annotations
@@ -18,17 +19,22 @@ from keepalive_py.observer.targets import Target
 from keepalive_py.plan.table import ServiceKey
 
 MAX_LOOKUPS: Final = 20_000
-# Deleted elements take room until the kernel sweeps, so a set with so many may have refused a client.
+# Deleted elements take room until the kernel's garbage collection. So a set with this many elements may have
+# been full, and may lack a client.
 MAX_PENDING: Final = rules.MAX_CONNECTIONS // 2
 
 AddressAndPort = tuple[bytes, int]
-Services = Mapping[Target, Collection[ServiceKey] | None]  # those with redispatch; None: too many to list
+# For each target, its services with `redispatch`; None if they are too many to list.
+Services = Mapping[Target, Collection[ServiceKey] | None]
 
 
 def delete_entries(
     table: NamedTable, services: Services, exempt: Collection[ServiceKey], *, in_ipvs: bool
 ) -> None:
-    """Blocks. Raises KeepaliveError, OSError."""
+    """Delete the entries of the unanswered SYNs to the targets in `services`.
+
+    A search spares the connections of the `exempt` services. Blocks. Raises KeepaliveError, OSError.
+    """
     servers = {(target.host, target.port) for target in services}
     attempts = find_attempts(table, services)
     if attempts is None:
@@ -57,6 +63,7 @@ def find_attempts(table: NamedTable, services: Services) -> set[flows.Attempt] |
 def _pending_clients(
     table: NamedTable, targets: Collection[Target]
 ) -> defaultdict[Target, list[AddressAndPort]] | None:
+    """Return the clients with an open handshake, by target; None if a set may be incomplete."""
     clients: defaultdict[Target, list[AddressAndPort]] = defaultdict(list)
     for way in {target.way for target in targets}:
         elements = table.keys(f"pending_{way.name}")

@@ -24,7 +24,8 @@ from keepalive_py.system.conditions import Condition, evidence_of
 from keepalive_py.system.tasks import cancel_and_wait
 
 PROBLEM_TIME: Final = 10.0  # s
-BUSY_TARGETS: Final = 10  # failing at once, from which routine work yields
+# If clients wait for so many failing targets at once, a busy period begins: routine jobs skip their runs.
+BUSY_TARGETS: Final = 10
 UNEXAMINED: Final = Problem(
     "clients_unobserved",
     "cannot examine a server whose clients may fail",
@@ -45,13 +46,15 @@ class Pools(NamedTuple):
 class Watch:
     """Connects the detector with the kernel, the prober and the pools.
 
-    `on_stuck` is called when the result of `find_stuck` changes."""
+    Call `configure` first and after each reload, `poll` in a loop, and `close` last. `on_stuck` is called
+    when the result of `find_stuck` changes.
+    """
 
     def __init__(self, source: Source, pools: Pools, on_stuck: Callable[[], None]) -> None:
         self._source = source
         self._pools = pools
         self._on_stuck = on_stuck
-        # With a fixed seed, a test with the kit has the same events each time.
+        # The fixed seed makes the detector's choices reproducible in tests.
         self._detector = FailureDetector(random.Random(0).sample)
         self._prober = Prober(source, self._on_result)
         self._probes = Condition()
@@ -83,6 +86,8 @@ class Watch:
 
     async def poll(self) -> None:
         waiting = await self._source.waiting()
+        # Where this node itself drops SYNs, for lack of conntrack entries or ports, the server is not to
+        # blame.
         overload = registry.current().overload
         waiting = {
             target: value
@@ -119,13 +124,17 @@ class Watch:
                     self._detector.on_result(step, target, verdict, took)
             except (KeepaliveError, OSError) as error:
                 self._probes.report(replace(UNEXAMINED, evidence=evidence_of(error)), lasts=PROBLEM_TIME)
-                # Its examination would wait for this result, and a resumed one would meet the error at once.
+                # The detector has lost this result, and its examination would wait for it for ever. So end
+                # all examinations. They are not resumed, because they would meet the same error at once.
                 self._begin_again(self.members, resumes=False)
 
     @contextlib.contextmanager
     def _step(self) -> Iterator[Step]:
-        """Yield a `Step` for one call of the detector, and carry out its decisions afterwards. That happens
-        also if the call fails because a later counter cannot be read."""
+        """Yield a `Step` for one call of the detector, and carry out its decisions afterwards.
+
+        The decisions are carried out even if the call raises, as when a counter cannot be read: the detector
+        has already changed the state of the servers that it has decided on.
+        """
         step = Step(asyncio.get_running_loop().time(), functools.cache(self._source.counts))
         stuck = set(self._detector.stuck)
         try:
@@ -142,14 +151,15 @@ class Watch:
                 if any(service.vs.redispatch for service, _ in self.members.of(target)):
                     self._moves[target] = step.now - waited
                     self._mover.wake()
-            # A pool that is wholly dead has waiting clients for ever, but no haste helps them.
+            # Prolong the busy period only while clients are being moved. A pool that is wholly dead has
+            # waiting clients for ever, and skipping routine jobs would not help them.
             if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
                 registry.current().busy_period.prolong()
             if stuck != self._detector.stuck.keys():
                 self._on_stuck()
 
     async def _move_clients(self) -> None:
-        """One reading of the waiting clients serves all targets that wait for it."""
+        """Move the waiting clients of all queued targets at once, after the ejections are in the table."""
         moves = self._moves
         self._moves = {}
         if moves:
