@@ -52,7 +52,7 @@ from keepalive_py.system.log import NO_RESOURCES
 from keepalive_py.system.state_directory import StateDirectory
 
 NAMES = tuple(DataplaneName)
-# SIGTERM has no effect meanwhile, and the systemd unit waits 30 s for it.
+# SIGTERM has no effect during this wait, and the systemd unit allows 30 s for a stop.
 RANDOM_NUMBERS_TIMEOUT: Final = 20.0  # seconds
 
 # Arguments: the network namespace (None: that of this process), and the agent of DPVS (None: the default).
@@ -87,8 +87,11 @@ def _dpvs(agent: DpvsAgent | None) -> Dataplane:
 
 
 def agent_of(config: Config) -> DpvsAgent | None:
-    """Return the last `dpvs { }` of a configuration. With VRRP it has `manual_vips`: DPVS would answer ARP
-    for the virtual addresses on the backup too."""
+    """Return the last `dpvs { }` of a configuration.
+
+    If the configuration has VRRP, `manual_vips` is forced on. Otherwise the virtual addresses would be added
+    to DPVS on the backup too, which would then answer ARP for them.
+    """
     blocks = config.extensions.get("dpvs", ())
     agent = next((block for block in reversed(blocks) if isinstance(block, DpvsAgent)), None)
     return replace(agent, manual_vips=True) if agent and config.vrrp_instances else agent
@@ -103,12 +106,16 @@ async def choose(
     marks: FwmarkSettings | None = None,
     state: StateDirectory | None = None,
 ) -> Dataplane:
-    """Return the open dataplane `name`; with `marks` one that serves groups by fwmark, if it can. DPVS keeps
-    in `state` what it cannot read back.
+    """Open and return the dataplane `name`.
 
-    `auto` is IPVS, or nftables if the kernel has none; an IPVS that we may not use is an error. Without both
-    it is `memory`, and `warn` says that no traffic is balanced. Raises FeatureMissing, KernelError, and
-    ConfigError for an unknown name.
+    With `marks`, the dataplane serves groups by fwmark if it can. DPVS saves in `state` the settings that it
+    cannot read back. For the name `auto`:
+
+    1. IPVS is tried first. If the kernel has IPVS but we may not use it, that is an error.
+    2. If the kernel has no IPVS, nftables is used.
+    3. If it has neither, `memory` is used, and `warn` says that no traffic is balanced.
+
+    Raises FeatureMissing, KernelError, and ConfigError for an unknown name.
     """
     if name == DPVS and state:
         dataplane = await _open(name, namespace, agent)
@@ -126,7 +133,8 @@ async def choose(
     try:
         dataplane = await _open(NFTABLES, namespace, agent)
     except (FeatureMissing, KernelError) as error:
-        if getattr(error.__cause__ or error, "errno", None) in NO_RESOURCES:  # says nothing about the kernel
+        # A lack of resources does not prove that the kernel has no nftables, so do not fall back to `memory`.
+        if getattr(error.__cause__ or error, "errno", None) in NO_RESOURCES:
             raise
         warn(f"{no_ipvs}; {error}; services are kept in memory only, NO TRAFFIC IS BALANCED")
         stand_in = MemoryDataplane()

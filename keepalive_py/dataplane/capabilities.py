@@ -1,10 +1,12 @@
 """What this kernel and dataplane can do. Reloads and components ask here.
 
-A reload that adds something impossible is refused if clients would suffer. Any other lack is one problem, and
-its component does not try. The kernel is asked at a start and at a reload, and only for what the file uses.
-
 A *forwarder* is what carries the packets: one of the dataplanes, or a kernel with the FULLNAT patches. A
-`Facility` is a part of the kernel. A *lack* is the text that says why a feature is impossible, or "".
+`Facility` is a part of the kernel. A *lack* is the text that says why a feature is impossible, or "". A
+*harm* is a lack from which clients would suffer, such as a missing access list.
+
+A reload that adds a harm is refused. Any other lack is reported as one problem, and the feature's component
+does not try to set it up. The kernel is asked at a start and at a reload, and only for the features that the
+configuration uses.
 """
 
 from __future__ import annotations
@@ -47,8 +49,8 @@ class Feature:
     - `places` returns the services of a configuration that use the feature, or "" for the whole node.
     - `needs` has the forwarders that can have the feature, each with what the kernel must provide.
     - `kind` is the kind of problem as which a lack is reported.
-    - With `harms_clients`, a reload that adds the feature is refused where it is impossible. A feature with
-      neither this nor a `kind` has a substitute.
+    - With `harms_clients`, a reload that adds the feature is refused where it is impossible.
+    - A feature with neither `harms_clients` nor a `kind` has a substitute, so its lack is not reported.
     - `serves` is the feature that this one supports. If both are missing, this lack is not reported.
     - `on_dpvs` says what DPVS does instead."""
 
@@ -94,7 +96,10 @@ def _nat64_services(config: Config) -> Iterator[str]:
 
 
 def _requires_unknown_route(config: Config) -> bool:
-    """The daemon adds the default routes of `dpvs { }` before the services, which fulfils the keyword."""
+    """Return whether `require_default_route` asks for a route that DPVS is not known to have.
+
+    The daemon adds the default routes of `dpvs { }` before the services, so these routes fulfil the keyword.
+    """
     if not config.global_defs.require_default_route:
         return False
     agent = agent_of(config)
@@ -241,14 +246,17 @@ FEATURES: Final = (
 class Capabilities(Component):
     """Tells reloads and other components which features this host lacks, and reports them as problems.
 
-    `forwarder` is what `forwarder_of` returns. One that carries no traffic can do everything."""
+    `forwarder` is what `forwarder_of` returns. The forwarder `memory` carries no traffic, and lacks nothing.
+    """
 
     name = "capabilities"
 
     def __init__(self, forwarder: str = MEMORY) -> None:
         self.forwarder = forwarder
         self._config = Config()
-        self._present: set[Facility] = set()  # a missing one is asked for again, since modules get installed
+        # A cache of the facilities that the kernel has. A missing facility is not cached, because its module
+        # may be installed later.
+        self._present: set[Facility] = set()
         self._lacks: dict[str, str] = {}
         self._condition = Condition()
 
@@ -267,8 +275,10 @@ class Capabilities(Component):
         return f"{feature.name} does not work with {TITLES[self.forwarder]}: it needs {others}{kernel}"
 
     async def review_reload(self, config: Config) -> list[Reason]:
-        """Return the reasons against a reload. As with errors, a harm that the running configuration has
-        already does not count."""
+        """Return the reasons against a reload.
+
+        A harm that the running configuration has already does not count.
+        """
         harms = await self.find_harms(config)
         known = set(await self.find_harms(self._config)) if harms else ()
         losses = [Reason(ReasonKind.HOST_LOSS, harm) for harm in harms if harm not in known]
@@ -284,8 +294,11 @@ class Capabilities(Component):
         return [service for service in dict.fromkeys(closed) if service in serving]
 
     async def _find_closed(self, config: Config) -> list[str]:
-        """Return the services that get no server: for an access list that cannot be in force, or because the
-        forwarder takes none of those that replace the running ones."""
+        """Return the services that would get no server under `config`.
+
+        There are two causes: the service's access list cannot be installed, or `config` replaces all its
+        servers with servers that the forwarder refuses.
+        """
         lack = await self._find_lack(ACCESS_LISTS, config)
         unguarded = (vs for vs, policy in Policies(config).guarded if lack or policy.fault)
         closed = list(_services(config, unguarded))
@@ -347,6 +360,8 @@ class Capabilities(Component):
                 evidence = await asyncio.to_thread(find_lack, facility, namespace)
                 if evidence:
                     return f"{feature.name} needs {facility.value}; {evidence}"
+                # "" proves that the facility is there. None means that the test was inconclusive: the feature
+                # is then tried, and the test is repeated next time.
                 if evidence is not None:
                     self._present.add(facility)
         return ""
@@ -361,7 +376,10 @@ def _is_used(feature: Feature, config: Config) -> bool:
 
 
 def _is_reported_by_writer(feature: Feature) -> bool:
-    """Return whether its lack shows as a service that the kernel refuses, so that nobody need ask."""
+    """Return whether a lack of the feature makes the dataplane refuse the service.
+
+    The table writer reports such a refusal, so `prepare` need not ask the kernel for the feature.
+    """
     return feature.harms_clients and not feature.kind and feature is not ACCESS_LISTS
 
 
@@ -422,5 +440,8 @@ async def _find_missing_modules(config: Config) -> list[str]:
 
 
 async def _lacks_module(name: str) -> bool:
-    """A modprobe that does not know IPVS itself, as in a container, says nothing about the kernel."""
+    """Return whether a kernel module is known to be missing.
+
+    If modprobe does not even know `ip_vs`, as in a container, its answer about other modules proves nothing.
+    """
     return modules.may_need_loading(name) and not await modules.exists(name) and await modules.exists("ip_vs")

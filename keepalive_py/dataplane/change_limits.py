@@ -1,7 +1,9 @@
-"""The changes that a forwarder cannot carry out as the manual promises, although it can run their result.
+"""Finds the changes that DPVS cannot carry out as the manual promises.
 
-Reloads and overrides ask here before anything changes. `keepalive-ctl lab accept` tests the answers with real
-connections.
+`capabilities` judges whether a configuration can run at all. This module is about the transition: DPVS can
+run the result, but on the way it resets connections or leaves an old setting in place. Reloads and overrides
+ask here before anything changes. `keepalive-ctl lab accept` tests the answers with real connections. A
+`forwarder` is the name of the dataplane.
 """
 
 from __future__ import annotations
@@ -54,7 +56,8 @@ def broken_promise(override: Override, vs: VirtualServer, forwarder: str) -> str
 class ChangeLimits(Component):
     """Makes a reload need a confirmation if DPVS would carry it out only in part, or would reset connections.
 
-    No refusal is final: the rest of the file may be what ends an outage."""
+    The operator can always confirm, because the rest of the new file may be what ends an outage.
+    """
 
     name: ClassVar[str] = "change limits"
 
@@ -102,6 +105,7 @@ class ChangeLimits(Component):
 def _impossible_changes(table: Table, config: Config) -> Iterator[str]:
     """Yield what DPVS cannot change in the services of `table` that `config` keeps."""
     agent = agent_of(config)
+    # Only the settings and local addresses of the services matter here, so all pools are left empty.
     without_servers = (Decision([None] * len(vs.real_servers)) for vs in config.virtual_servers)
     for key, wanted in desired(config, without_servers, holds=OPTION_NAMES, dataplane=DPVS).items():
         if key in table:

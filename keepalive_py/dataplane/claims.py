@@ -21,7 +21,9 @@ __all__ = ["EVERYTHING", "Claim", "claim_of"]
 class Claim:
     """The services that one program manages, named as in the log.
 
-    `whole` is the reason why the program needs the whole table for itself, or ""."""
+    If the program needs the whole table for itself, `whole` says why. Otherwise it is "". A claim with
+    neither services nor `whole` is false, and conflicts with nothing.
+    """
 
     services: frozenset[str] = frozenset()
     whole: str = ""

@@ -1,8 +1,9 @@
 """DPVS, through the HTTP API of its agent.
 
-Consecutive steps that add or delete real servers of one service are one request. If such a request is
-refused, each server is sent alone, so that the refusal names its step. DPVS's answer is only about the last
-server of a request; the next reading of the table shows the others. Adding an existing entry updates it.
+Consecutive steps that add or delete real servers of one service are merged into one request. If such a
+request is refused, each server is sent alone, so that the refusal names its step. DPVS's answer is only about
+the last server of a request, so a failure of another server shows only in the next reading of the table.
+Adding an existing entry updates it.
 
 If the agent does not answer, the methods raise KernelError: the table writer retries later, and reads
 everything first.
@@ -73,7 +74,10 @@ class DpvsDataplane:
         self._saving: asyncio.Task[None] | None = None
 
     async def remember_in(self, state: StateDirectory) -> None:
-        """Keep what the agent does not tell in `state`, so that the next start need not write it again."""
+        """Save in `state` the options that the agent does not report.
+
+        The next start then knows them, and need not write every service again.
+        """
         self._saved = SavedOptions(state, self.agent)
         self._table.inherited = await self._saved.load()
 
@@ -99,8 +103,10 @@ class DpvsDataplane:
             return await self._read()
 
     async def _read(self) -> Table:
+        # DPVS may have restarted and lost its addresses and routes, so they are added again when needed.
         self._addresses.doubt()
         self._network.doubt()
+        # The first reading finds the services of an earlier process. Their addresses become ours to remove.
         is_first = bool(self._table.inherited)
         table = await self._table.read()
         if is_first:
@@ -177,7 +183,9 @@ class DpvsDataplane:
         try:
             answer = await self._client.send(request.method, request.path, request.body)
         except (KernelError, asyncio.CancelledError):
-            if isinstance(request.steps[0], AddService | EditService):  # DPVS may have taken it
+            # DPVS may or may not have applied the request. Forget the service's options, so that it is
+            # written again.
+            if isinstance(request.steps[0], AddService | EditService):
                 self._table.written.pop(key, None)
             raise
         if answer.status == HUNG_UP and request.path.endswith("/rs") and key in self._table.written:
@@ -198,7 +206,10 @@ class DpvsDataplane:
         return []
 
     async def _without_satisfied(self, refusals: list[StepError]) -> list[StepError]:
-        """Drop refused deletions whose service is absent. The agent answers them like any other failure."""
+        """Drop the refusals of deletions whose service is absent, because the table is then as desired.
+
+        The agent answers such a deletion like any other failure, so the table has to be read to tell.
+        """
         deletions = DeleteService | DeleteDestination
         if not any(isinstance(refusal.step, deletions) for refusal in refusals):
             return refusals

@@ -1,7 +1,8 @@
 """The addresses that services need on the devices of DPVS.
 
-DPVS forwards only if a device has the virtual address, and each local address with a pool of ports. The agent
-cannot list them, but adding one twice does no harm.
+DPVS forwards only if one of its devices has the virtual address, and has each local address with a pool of
+ports. The agent cannot list these addresses, so we cannot tell whether they are present. But adding an
+address twice does no harm, so each is added whenever it may be missing.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class DeviceAddresses:
         self._confirmed: set[DeviceAddress] = set()  # added since the last reading of the table
 
     def doubt(self) -> None:
-        """Add each address again when a step needs it: DPVS may have restarted."""
+        """Assume that DPVS has restarted and lost the addresses. Each is added again when a step needs it."""
         self._confirmed.clear()
 
     async def provide(self, step: Step, present: ServiceEntry | None) -> str:
@@ -51,7 +52,10 @@ class DeviceAddresses:
         self._ours.update(self._needed(EditService(entry.service), entry))
 
     async def remove_unused(self, table: Table) -> None:
-        """Remove our addresses that no service of `table` has. One that DPVS keeps is tried the next time."""
+        """Remove our addresses that no service of `table` has.
+
+        A failed removal is retried at the next call.
+        """
         used = {key.endpoint.address for key in table if key.endpoint}
         used.update(address for entry in table.values() for address in entry.local_addresses)
         unused = [ours for ours in self._ours if ours.address not in used]

@@ -57,6 +57,8 @@ class AgentClient:
         url = self._agent.agent
         path = url.removeprefix("unix:")
         self._session = aiohttp.ClientSession(
+            # A URL without the prefix `unix:` is used as it is. For a Unix socket the host name is a
+            # placeholder.
             url if path == url else "http://dpvs-agent",
             connector=aiohttp.TCPConnector() if path == url else aiohttp.UnixConnector(path),
             timeout=aiohttp.ClientTimeout(total=self._agent.timeout),
@@ -69,7 +71,12 @@ class AgentClient:
             self._session = None
 
     async def send(self, method: str, path: str, body: Json | None = None) -> AgentReply:
-        """Send a request. The status is HUNG_UP only if the agent still answers others."""
+        """Send a request.
+
+        If the agent closes the connection without an answer, either this request has crashed its handler or
+        the agent is gone. A second request tells which: the status is HUNG_UP in the first case, and
+        KernelError is raised in the second. An unanswered GET always raises.
+        """
         reply = await self._exchange(method, path, body)
         if reply.status == HUNG_UP and (method == "GET" or (await self._ask_device()).status == HUNG_UP):
             raise self._unreachable(errno.ECONNRESET, "it closed the connection without an answer")
@@ -82,7 +89,8 @@ class AgentClient:
             raise self._unreachable(errno.EPROTO, "another program answers there")
         if reply.status != NO_CONTENT:
             return _document(wire.SERVICES, reply)
-        if not (await self._ask_device()).ok:  # the agent answers 204 for both
+        # The agent answers 204 both for an empty table and for a dead DPVS, so ask for the device to tell.
+        if not (await self._ask_device()).ok:
             hint = f"is DPVS running, and has it a device {self._device} (`device` in dpvs {{ }})?"
             raise KernelError("read the table of DPVS", errno.EIO, hint)
         return None
@@ -96,7 +104,8 @@ class AgentClient:
         """Return whether the agent cannot reach DPVS."""
         if (await self._ask_device()).ok:
             return False
-        # The device may have another name.
+        # The request also fails if DPVS runs but its device has another name. A table with services proves
+        # that DPVS runs.
         return (await self.send("GET", wire.TABLE)).status == NO_CONTENT
 
     async def _ask_device(self) -> AgentReply:

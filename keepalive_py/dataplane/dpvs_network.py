@@ -1,7 +1,8 @@
 """The addresses and routes of DPVS itself, which it loses at each restart.
 
-A service is written only after those of its family, so a table that is complete shows that DPVS can forward.
-They are never removed: other programs may rely on them.
+A service is written only after the addresses and routes of its family have been added. So if the table of
+services is complete, DPVS can also forward. The addresses and routes are never removed, because other
+programs may rely on them.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ class DeviceNetwork:
         self._confirmed: set[Family] = set()
 
     def doubt(self) -> None:
-        """Add everything again when a step needs it: DPVS may have restarted."""
+        """Assume that DPVS has restarted and lost everything. It is added again when a step needs it."""
         self._confirmed.clear()
 
     async def provide(self, step: Step) -> str:
@@ -41,13 +42,17 @@ class DeviceNetwork:
     async def _add(self, entry: wire.NetworkEntry) -> bool:
         reply = await self._client.send("PUT", entry.path, entry.body)
         if entry.is_route and entry.family is Family.INET6:
-            # The agent answers one that exists like a failure, and one without its device like a success.
+            # The agent's answer about an IPv6 route is useless: it reports a failure if the route exists
+            # already, and a success if the device is missing. So test only that the device exists.
             reply = await self._client.send("GET", f"{wire.device_path(entry.device)}/nic")
         return reply.ok
 
 
 def _family_needed(step: Step) -> Family | None:
-    """With NAT64, the local addresses have another family than their service."""
+    """Return the address family whose routes a step needs, or None.
+
+    With NAT64, the local addresses have another family than their service.
+    """
     if isinstance(step, AddLocalAddress):
         return family_of(step.address)
     return step.service.key.family if isinstance(step, AddService | EditService) else None

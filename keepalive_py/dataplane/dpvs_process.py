@@ -29,8 +29,11 @@ class Life(enum.Enum):
 class DpvsProcess:
     """Follows the DPVS behind a local agent. DPVS creates its socket anew at each start.
 
-    A socket counts only if it listened the last time that the agent reached DPVS. So a file that an earlier
-    DPVS has left, as in a container that has it mounted, never makes a running DPVS seem dead."""
+    Call `confirm` whenever the agent has reached DPVS, which records the identity of the socket. `life` later
+    compares the socket with that record. If nothing listened at the time of `confirm`, the result is UNKNOWN.
+    So a stale socket file, as in a container that has the file of an earlier DPVS mounted, never makes a
+    running DPVS seem dead.
+    """
 
     def __init__(self, agent: DpvsAgent) -> None:
         self.path = agent.control_socket
@@ -72,10 +75,12 @@ class DpvsProcess:
         return Life.RUNNING if identity == self._confirmed else Life.REPLACED
 
     def _identify_listener(self) -> Identity:
-        """Raise OSError unless a process has the socket open.
+        """Return the identity of the socket. Raise OSError unless a process has the socket open.
 
-        DPVS logs each connection without a request, so none is made: Linux answers a datagram socket with
-        EPROTOTYPE if a stream socket is bound to the file, and with ECONNREFUSED if none is."""
+        DPVS logs each connection that sends no request, so the test avoids a real connection. It connects a
+        datagram socket, which always fails: with EPROTOTYPE if a stream socket is bound to the file, and with
+        ECONNREFUSED if none is.
+        """
         status = os.stat(self.path)
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as probe:
             number = probe.connect_ex(self.path)

@@ -1,7 +1,8 @@
-"""The table of DPVS: what its agent tells, completed with what was written.
+"""The table of DPVS: what its agent reports, completed with what we have written.
 
-The agent does not tell `proxy_protocol`, `bps` and `limit_proportion`. A service for which they are not
-known is read with the PROXY protocol `UNKNOWN`, so it differs from every desired one and is written once.
+The agent accepts `proxy_protocol`, `bps` and `limit_proportion`, but does not report them. The code calls
+these options *untold*, and fills them in from what was last written. If that is not known either, the service
+is read with the PROXY protocol `UNKNOWN`. It then differs from every desired service, and so is written once.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class DpvsTable:
         self.written: dict[ServiceKey, Service] = {}  # the services as they were last sent
         self.inherited: Untold = {}  # what an earlier process wrote, until a reading moves it into `written`
         self.with_unnamed: set[ServiceKey] = set()  # those with IPv6 servers, which the agent cannot list
-        self._never_seen = 0  # the number of unreadable services that were never seen
+        # The number of unreadable services that are not in `entries`. See `read`.
+        self._never_seen = 0
 
     async def read(self) -> Table:
         """Read the table from the agent. Raises KernelError, WireError."""
@@ -47,7 +49,10 @@ class DpvsTable:
         for key, (entry, item) in listed.items():
             service = self._completed(entry.service, item)
             table[key] = await self._with_local(replace(entry, service=service))
-        # A service that the agent could not read is listed as null. It is taken to be as it was.
+        # A service that the agent could not read is listed as null, without its key. So a known service that
+        # is missing from the list is either deleted or unreadable. If the new unreadable items can account
+        # for all missing services, these are assumed to be unchanged. Otherwise all of them count as deleted,
+        # and the writer adds them again.
         missing = [key for key in self.entries if key not in table]
         kept = missing if len(missing) <= unreadable - self._never_seen else []
         self._never_seen = unreadable - len(kept)
@@ -117,7 +122,9 @@ class DpvsTable:
             return entry
         path = f"{wire.SERVICES}/{wire.name_of(key)}/laddr"
         document = await self._client.get(path)
-        if document is None and had_some:  # 404 means none, and also that DPVS did not answer
+        # The agent answers 404 both if there are no local addresses and if DPVS did not answer. The service
+        # had addresses before, so ask again before believing that they are gone.
+        if document is None and had_some:
             document = await self._client.get(path)
             if document is None and await self._client.is_dead():
                 raise KernelError(f"read {path} of DPVS", errno.EIO, "is DPVS running?")

@@ -1,7 +1,8 @@
-"""The options of services that the agent of DPVS takes and never tells, saved for the next start.
+"""Saves the options of services that the agent of DPVS accepts but never reports, for the next start.
 
-The file may lack a service, which is then written once more. It must never have a wrong value, so it is
-removed before a service is written with other values.
+The code calls these options *untold*. The file may lack a service, which is then just written once more. But
+the file must never have a wrong value, because the next start would believe it and leave the service as it
+is. So the file is removed before a service is written with other values.
 """
 
 from __future__ import annotations
@@ -27,8 +28,12 @@ Untold = dict[str, dict[str, Any]]  # the options, by the text of their service'
 class SavedOptions:
     """The file with these options in the state directory. Calls must not interleave.
 
-    The file's *origin* is the boot, the agent, and the choice of devices, addresses and routes. Entries of
-    another origin are not used, because their services may lack addresses."""
+    Call `load` once, `before_writing` before each change of services, and `save` after it.
+
+    The file's *origin* is the boot, the agent, and the choice of devices, addresses and routes. A file with
+    another origin is ignored, so that all services are written again and get the addresses that they may
+    lack.
+    """
 
     def __init__(self, state: StateDirectory, agent: DpvsAgent) -> None:
         self._state = state

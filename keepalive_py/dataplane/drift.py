@@ -1,7 +1,7 @@
 """Changes that other programs made to our services: logged once, and counted by reason.
 
-A difference is the step that would undo it. A difference that stays, because it is not to be repaired or
-cannot be, is not logged again.
+A difference is represented by the step that would undo it. A difference that stays, because the policy says
+not to repair it or the repair fails, is not logged again.
 """
 
 from __future__ import annotations
@@ -52,8 +52,10 @@ ReportDrift = Callable[[str, str, str], None]  # reason, text, service
 class Drift:
     """The record of the differences that the table's writer has found.
 
-    `current` are the differences of the last reading by their text, `counts` all since the start by
-    reason, `repaired` the number of those that were repaired."""
+    - `current` has the differences of the last reading, by their text.
+    - `counts` has the number of differences since the start, by reason.
+    - `repaired` is the number of differences that were repaired.
+    """
 
     def __init__(self, warn: Callable[[str], None], report: ReportDrift) -> None:
         self.warn = warn

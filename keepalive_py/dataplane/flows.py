@@ -38,15 +38,21 @@ def _has(table: Table, member: Member) -> bool:
 
 
 def as_in(table: Table, member: Member) -> Member:
-    """Return the table's own objects for a member. Kept copies of them would take 400 bytes each."""
+    """Return an equal member that consists of the table's own objects.
+
+    The caller keeps the result, and separate copies would take 400 bytes for each member.
+    """
     key, server = member
     entry = table[key]
     return entry.service.key, entry.destinations[server].endpoint
 
 
 def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
-    """Count the connections of each member, by whether they are active. As in IPVS, those of UDP never
-    are. With a `sample_size`, the counts of a larger table are estimates."""
+    """Count the connections of each member, by whether they are active.
+
+    As in IPVS, a UDP flow never counts as active. With a `sample_size`, only so many entries are read, and
+    the counts are estimates if conntrack has more.
+    """
     connections: Iterable[Session]
     if sample_size:
         connections, scale = sessions.sample(sample_size)
@@ -64,7 +70,10 @@ def count(table: Table, sample_size: int = 0) -> Counter[tuple[Member, bool]]:
 
 
 class ConnectionCounts:
-    """The latest result of `count`, which is exact or takes the same time for any number of connections."""
+    """A cache of the result of `count`.
+
+    Unless `is_exact`, it counts a sample, which takes the same time for any number of connections.
+    """
 
     def __init__(self, *, is_exact: bool = True) -> None:
         self._sample_size = 0 if is_exact else SAMPLE_SIZE
@@ -90,8 +99,12 @@ class ConnectionCounts:
 
 
 def delete_stale(table: Table, removed: Collection[Member], added: Collection[ServiceKey]) -> None:
-    """Delete the connections of servers that were removed and are not in `table` again. Also delete the flows
-    of UDP that came before their service was added: they would stay untranslated while they have packets."""
+    """Delete the conntrack entries that a change of the table has made stale.
+
+    - The connections of the `removed` servers, unless a server is in `table` again.
+    - The UDP flows that began before their service was `added`. Their entries have no translation, and would
+      keep bypassing the service for as long as they have packets.
+    """
     servers = {key: set(entry.destinations) for key, entry in table.items()}
     for key, server in removed:
         servers.setdefault(key, set()).add(server)
@@ -124,11 +137,12 @@ def delete_stale(table: Table, removed: Collection[Member], added: Collection[Se
 def delete_unanswered(
     servers: Collection[tuple[bytes, int]], spared: Collection[ServiceKey], *, in_ipvs: bool = True
 ) -> None:
-    """Delete the connections whose SYN these servers, given by address and port, have not answered, except
-    those of the `spared` services.
+    """Delete the connections whose SYN these servers have not answered, except those of `spared` services.
 
-    The kernel can leave out the many unanswered checks and probes, unless the services are `in_ipvs`, which
-    does not mark its connections as translated."""
+    The servers are given by address and port. With the nftables dataplane, the kernel is asked only for
+    translated entries, which leaves out the many unanswered checks and probes. That filter cannot be used
+    `in_ipvs`, because IPVS does not mark its connections as translated.
+    """
     owners = Owners(dict.fromkeys(spared, ()))
     entries = sessions.entries(only_translated=not in_ipvs, only_unanswered=True)
     delete(flow for flow in _unanswered(entries, servers) if not owners.by_address(flow))
@@ -172,6 +186,8 @@ def delete(flows: Iterable[conntrack.Flow]) -> None:
     stale: dict[tuple[int, int], list[bytes]] = defaultdict(list)  # by the size of an address, and protocol
     for flow in flows:
         size = len(flow.client)
+        # The first five fields of a flow are its protocol and the addresses and ports of its original
+        # direction.
         stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         for (size, _), ends in stale.items():

@@ -48,7 +48,9 @@ class FormerDataplane(Component):
                 removed = await _leave_ipvs(config, self._owned)
             if removed:
                 log.info(f"Removed {len(removed)} services of the former dataplane")
-                present = await self._dataplane.read()  # both share the rules for local addresses
+                # Both dataplanes use the same nftables rules for local addresses. Deleting a service that is
+                # gone from the present dataplane removes the rules that are left of it.
+                present = await self._dataplane.read()
                 await self._dataplane.apply([DeleteService(key) for key in removed if key not in present])
         except (KeepaliveError, OSError) as error:
             what = "cannot remove the services of the former dataplane"
@@ -64,8 +66,10 @@ class FormerDataplane(Component):
 
 
 async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
-    """Delete the tables of the nftables dataplane, and return their services. Open connections go on while
-    any chain of NAT is left, as with FULLNAT."""
+    """Delete the tables of the nftables dataplane, and return their services.
+
+    Open connections are still translated as long as the kernel has any NAT chain, such as that of FULLNAT.
+    """
     if not has_table(SERVICES_TABLE, namespace):
         return []
     with contextlib.closing(ServiceTable(namespace)) as table:
@@ -77,7 +81,8 @@ async def _leave_nftables(namespace: str | None) -> list[ServiceKey]:
 async def _leave_ipvs(config: Config, owned: Collection[ServiceKey]) -> list[ServiceKey]:
     """Delete our services from IPVS, and return them."""
     namespace = config.global_defs.net_namespace_ipvs
-    if not run_in(namespace, _has_ipvs_services):  # opening IPVS would load its module
+    # Test through /proc first, because opening IPVS would load its module.
+    if not run_in(namespace, _has_ipvs_services):
         return []
     ipvs: Dataplane = IpvsDataplane(namespace=namespace)
     await ipvs.open()

@@ -1,8 +1,8 @@
 """Groups that are served by fwmark: IPVS, and the nf_tables table that marks its packets.
 
-To its callers this is the inner dataplane, in which a service by fwmark also has the ranges that get its mark
-(`ServiceEntry.fwmark_ranges`). Packets are marked after the service and its destinations were added, and
-until the service is deleted.
+This layer wraps the dataplane `inner`. To its callers it looks like `inner`, except that a service by fwmark
+also has the address ranges that get its mark (`ServiceEntry.fwmark_ranges`). Marking begins after the service
+and its destinations have been added, and ends before the service is deleted.
 
 The configuration names the table. A table of that name with chains of another program is not touched: opening
 fails then, as on a kernel without nf_tables.
@@ -28,7 +28,10 @@ from keepalive_py.plan.table import FwmarkRange, ServiceKey, Table
 
 
 def snat_layer(dataplane: Dataplane) -> SnatDataplane | None:
-    """Return the layer that watches nf_tables. Only the dataplanes of the kernel have one."""
+    """Return the dataplane's source NAT layer, which also watches nf_tables for changes by other programs.
+
+    Only IPVS and the nftables dataplane have that layer. For the others the result is None.
+    """
     inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
     return inner if isinstance(inner, SnatDataplane) else None
 
@@ -36,8 +39,10 @@ def snat_layer(dataplane: Dataplane) -> SnatDataplane | None:
 async def estimate_counters(
     dataplane: Dataplane, keys: Collection[ServiceKey] | None = None
 ) -> dict[ServiceKey, ServiceCounters]:
-    """Return the counters for a display, in a time that does not grow with the sessions. With `keys`, those
-    of other services may be missing."""
+    """Return the counters for a display, in a time that does not grow with the number of sessions.
+
+    If `keys` is given, the counters of other services may be missing.
+    """
     if layer := snat_layer(dataplane):
         return await layer.estimate_counters(keys)
     return await (dataplane.counters() if keys is None else counters_of(dataplane, keys))
@@ -90,6 +95,7 @@ class FwmarkDataplane(Layer):
     # ------------------------------------------------------------ the table
 
     def watch(self, changed: Callable[[], None]) -> None:
+        # The inner layer has the monitor of nf_tables. Add our tables to those that it watches.
         if isinstance(self.inner, SnatDataplane):
             self.inner.other_tables += self._tables
         self.inner.watch(changed)
@@ -98,8 +104,10 @@ class FwmarkDataplane(Layer):
         return await self.read_in_slices(nothing_passes)
 
     async def read_in_slices(self, let_pass: LetPass) -> Table:
-        """Return the table of `inner` with the ranges. If these cannot be read, the last known ones are used,
-        so that IPVS is still maintained."""
+        """Return the table of `inner`, with the ranges of each service.
+
+        If the ranges cannot be read, the last known ones are used, so that IPVS is still maintained.
+        """
         table = await read_in_slices(self.inner, let_pass)
         async with self._lock:
             for marks in self._tables:
@@ -127,7 +135,7 @@ class FwmarkDataplane(Layer):
         return refusals
 
     def _remove_marks(self, deleted: Sequence[DeleteService]) -> None:
-        """Remove the marks of deleted services. After an error the next reading finds the rest."""
+        """Remove the marks of deleted services. An error is ignored: the next reading finds what is left."""
         if gone := {step.key for step in deleted}:
             with contextlib.suppress(KernelError, OSError):
                 self._change({key: ranges for key, ranges in self._marked.items() if key not in gone})
@@ -146,8 +154,8 @@ class FwmarkDataplane(Layer):
     def _set_ranges(self, ranges: Marked) -> None:
         """Give ranges to services, and take overlapping ones from other services.
 
-        The kernel refuses some overlapping ranges and accepts others, so it would be undefined which of them
-        counts.
+        The kernel refuses some overlapping ranges and accepts others. If it accepted them, it would be
+        undefined which mark a packet gets.
         """
         before = self._marked
         after = before | ranges

@@ -35,13 +35,14 @@ from keepalive_py.plan.table import FwmarkRange, ServiceKey
 CHAIN: Final = "in"
 MAPS: Final = {protocol: f"{protocol.name.lower()}_map" for protocol in Protocol}
 MARK: Final = struct.Struct("=I")
+# The errors that show that the kernel's table is not as we last saw it: another program has changed it.
 TAMPERING_ERRORS: Final = frozenset((errno.EEXIST, errno.ENOENT, errno.ENOTEMPTY, errno.EBUSY))
 
 Marked = dict[ServiceKey, tuple[FwmarkRange, ...]]
 
 
 class FwmarkTable(NamedTable):
-    """The table of one family. `marked` is what it had at the last reading or change."""
+    """The table of one address family. `marked` has the ranges as of the last reading or change."""
 
     needs = "nf_tables with sets of concatenated ranges (CONFIG_NF_TABLES, Linux 5.6)"
 
@@ -51,7 +52,9 @@ class FwmarkTable(NamedTable):
         self._settings = settings
         self._family = family
         self._hook = Hooks.GROUP_MARKS._replace(priority=settings.priority)
-        self._protocols: set[Protocol] | None = None  # that have a map; None if it has other rules than ours
+        # The protocols that have a map in the kernel's table. None if the table is missing or has other rules
+        # than ours; the next write then replaces it.
+        self._protocols: set[Protocol] | None = None
 
     def read(self) -> None:
         """Update `marked` from the kernel. Raises KernelError if another program uses the table."""
@@ -95,6 +98,7 @@ class FwmarkTable(NamedTable):
             self._write(desired)
 
     def _write(self, desired: Marked) -> None:
+        """Send only the ranges of the services that have changed. A table without ranges is removed."""
         before = self.marked
         known = self._protocols
         changed = [key for key in before.keys() | desired.keys() if before.get(key) != desired.get(key)]

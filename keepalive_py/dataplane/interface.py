@@ -1,11 +1,11 @@
 """The interface of all dataplanes.
 
-All methods are coroutines, and none may block the event loop for more than a few milliseconds: large batches
-are divided.
+The methods that touch the table are coroutines, and none may block the event loop for more than a few
+milliseconds: large batches are divided. Call `open` first and `close` last.
 
 `apply` tries every step in order, and returns those that were refused; it raises only if the dataplane itself
-is gone. As in keepalived, a refusal is not reported if the table is already as desired: an entry that exists
-is edited, one that is missing need not be deleted, and editing a missing entry adds it.
+is gone. As in keepalived, steps are idempotent: adding an entry that exists edits it, editing a missing entry
+adds it, and deleting a missing entry succeeds.
 """
 
 from __future__ import annotations
@@ -19,11 +19,13 @@ from keepalive_py.net import Endpoint
 from keepalive_py.plan.steps import Step
 from keepalive_py.plan.table import ServiceKey, Table
 
-LetPass = Callable[[], Awaitable[object]]  # applies the changes that must not wait for a reading
+# A callback that a long reading of the table calls at intervals. It writes the urgent changes, such as the
+# removal of a failed server, so that they need not wait for the end of the reading.
+LetPass = Callable[[], Awaitable[object]]
 
 
 async def nothing_passes() -> None:
-    """The LetPass of a reader that has no changes."""
+    """Do nothing. This is the `LetPass` callback of a reader that has no changes to write."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,9 +70,12 @@ class ServiceCounters:
 class Dataplane(Protocol):
     """A table of services and real servers that forwards traffic.
 
-    One for which each call of `apply` is expensive has `min_batch`: the services that it wants at once.
-    One that can be changed during a reading has `read_in_slices(let_pass)`. That calls `let_pass` between two
-    slices, and returns the table with the changes that it has made."""
+    A dataplane can have two optional members:
+
+    - `min_batch`, if each call of `apply` is expensive: the number of services that it wants at once.
+    - `read_in_slices(let_pass)`, if it can be changed during a reading. That method calls `let_pass` between
+      two slices of the reading, and returns the table including the changes that `let_pass` has made.
+    """
 
     name: str
 

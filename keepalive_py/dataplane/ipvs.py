@@ -1,8 +1,10 @@
 """The kernel's IPVS, over generic netlink.
 
 Steps are sent in chunks of up to `CHUNK_SIZE` messages, of which only the last asks for an acknowledgement.
-If the kernel refuses a step that has a fallback (see `step_errors`), the remaining steps of that service in
-the chunk are repeated one by one. Chunks are cut so that the result is the same as with one step at a time.
+Some refused steps have a *fallback*, such as editing an entry that could not be added because it exists (see
+`step_errors`). By the time that we see the refusal, the kernel has also run the rest of the chunk. So that
+step and the later steps of its service are repeated one by one. Chunks are cut so that the result is the same
+as with one step at a time.
 
 Services are read in the order of the kernel's hash table, which is arbitrary. Destinations are read in the
 order in which they were added; the kernel lists the latest first.
@@ -49,8 +51,10 @@ CHUNK_SIZE: Final = 512  # messages of one send; larger ones are not faster
 class IpvsDataplane:
     """The `Dataplane` of IPVS.
 
-    `mainline` says how to speak to a kernel without the FULLNAT patches; `namespace` and
-    `buffer` are those of IpvsSocket."""
+    Kernels differ in the messages that they take; a `Flavour` describes one variant, and `open` detects it.
+    `mainline` is the flavour to use for a kernel without the FULLNAT patches. `namespace` and `buffer` are
+    passed to `IpvsSocket`.
+    """
 
     name = IPVS
     supports_fwmarks = False
@@ -113,7 +117,12 @@ class IpvsDataplane:
         return [refusal for _, refusal in sorted(refused.items()) if refusal is not None]
 
     def _demands_limits(self, steps: Sequence[Step], outcomes: Mapping[int, Outcome]) -> bool:
-        """Return whether a service that was refused as invalid is valid with rate limits."""
+        """Return whether this kernel needs the attributes for rate limits in each service.
+
+        One variant of the FULLNAT kernel does, and shows that only by refusing other services with EINVAL. So
+        such a service is sent again with the attributes. Success, or an error about something else than the
+        format, proves the variant.
+        """
         for index, outcome in outcomes.items():
             if outcome.errno == errno.EINVAL and isinstance(steps[index], AddService | EditService):
                 with contextlib.suppress(Inexpressible):
@@ -266,8 +275,10 @@ def _inexpressible(error: Inexpressible) -> Outcome:
 def _chunks(steps: Sequence[Step]) -> Iterator[Sequence[Step]]:
     """Cut the steps into chunks of at most CHUNK_SIZE.
 
-    A step on a service as a whole starts a new chunk if the service or a server of it was added or edited
-    in this one: the fallback of the earlier step would come too late."""
+    A step on a whole service starts a new chunk if an earlier step of the current chunk adds or edits that
+    service or one of its servers. If the earlier step needed its fallback, the fallback would otherwise run
+    after the later step, and could undo it.
+    """
     start = 0
     changed: set[ServiceKey] = set()
     latest = None  # the service of the previous step, which `changed` has already

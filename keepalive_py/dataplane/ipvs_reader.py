@@ -1,6 +1,7 @@
 """Reads the table of IPVS and its counters.
 
-The socket is held for one service at a time, so a change of the table never waits for a whole reading.
+The lock of the socket is taken for one service at a time, so a change of the table never waits for a whole
+reading.
 """
 
 from __future__ import annotations
@@ -31,25 +32,33 @@ T = TypeVar("T")
 
 
 class TableReader:
-    """Reads services with their destinations. Whoever else uses the socket holds `lock`.
+    """Reads services with their destinations. Every other user of the socket must hold `lock`.
 
-    A service whose settings are those of the last reading is the same object again. To compare the bytes
-    takes a tenth of the time of decoding them, and `diff` skips the same object. A server that the kernel
-    has as it was written is the object that was written."""
+    Unchanged objects are reused, so that `diff` can compare them by identity:
+
+    - If the settings of a service are the same bytes as in the last reading, the same `ServiceEntry` is
+      returned. Comparing the bytes takes a tenth of the time of decoding them.
+    - If the kernel has a server exactly as we wrote it, the `Destination` that we wrote is returned.
+    """
 
     def __init__(self, socket: IpvsSocket, lock: asyncio.Lock, time_slice: TimeSlice) -> None:
         self._socket = socket
         self._lock = lock
         self._time_slice = time_slice
-        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}  # with a hash of the destinations
+        # The entry of each service from the last reading, with a hash of its destinations' settings.
+        self._known: dict[ServiceKey, tuple[int, ServiceEntry]] = {}
         # The servers that were written since the last reading of each service. The kernel may have refused.
         self._written: dict[ServiceKey, dict[Endpoint, Destination]] = defaultdict(dict)
-        self._layouts: dict[int, Struct] = {}  # by the length of a message
+        # The `Struct` that extracts the settings from a destination's message, by the length of the message.
+        self._layouts: dict[int, Struct] = {}
         # For each reading that is under way, the services that we have changed since it began.
         self._changed: dict[object, set[ServiceKey]] = {}
 
     def note_steps(self, steps: Sequence[Step]) -> None:
-        """Expect the effect of these steps. Readings that are under way read their services again."""
+        """Record steps that are about to be sent.
+
+        A reading that is under way reads the services of these steps again at its end.
+        """
         for changed in self._changed.values():
             changed.update(map(service_of, steps))
         for step in steps:
@@ -115,7 +124,8 @@ class TableReader:
         for index in reversed(range(len(settings))):
             try:
                 server = decoder.decode(latest_first[index], settings[index], service.key.family, expected)
-            except wire.Foreign:  # as `IpvsSocket.dump` does
+            # A server with values that only other programs use is skipped, as in `IpvsSocket.dump`.
+            except wire.Foreign:
                 continue
             destinations[server.endpoint] = server
             await self._time_slice.after_small_step()
@@ -165,8 +175,12 @@ class TableReader:
     async def _read_services(
         self, decode: Callable[[memoryview], tuple[ServiceKey, T]], let_pass: LetPass
     ) -> dict[ServiceKey, T]:
-        """Linux 7.2 reorders its services when their table grows, and does not mark a dump as interrupted.
-        Such a dump lacks some services and has others twice, so it is repeated."""
+        """Return all services, decoded.
+
+        Linux 7.2 reorders its services when their hash table grows, and does not flag a running dump as
+        interrupted. Such a dump lacks some services and has others twice. So a dump with duplicates is
+        repeated.
+        """
         for _ in range(MAX_DUMP_ATTEMPTS):
             async with self._lock:
                 await self._socket.rebind_family()

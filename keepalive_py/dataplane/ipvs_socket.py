@@ -77,7 +77,9 @@ class IpvsSocket:
 
     async def _bind_family(self) -> None:
         refusal = None
-        if not _is_loaded():  # first, since the question for the family loads it with a small table
+        # Load the module before asking for the family. Otherwise the kernel would load it by itself, with the
+        # small default size of the connection table.
+        if not _is_loaded():
             try:
                 await modules.load(MODULE, conn_tab_bits=HASH_BITS)
             except KeepaliveError as error:
@@ -145,8 +147,8 @@ class IpvsSocket:
         decoded = []
         with contextlib.closing(self._opened.dump(command, payload)) as answers:
             for answer in answers:
-                # An entry with foreign values is not ours. If it takes the place of one of ours, adding that
-                # one fails with EEXIST, and the entry is edited.
+                # Skip an entry with values that only other programs use. If it has the key of one of our
+                # entries, adding ours then fails with EEXIST, and the fallback edits the entry into ours.
                 try:
                     decoded.append(decode(answer))
                 except Foreign:

@@ -22,13 +22,16 @@ from keepalive_py.system.conditions import Condition
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, typed
 
-# By default the kernel sends a connection after its third packet and then after every 50th, so quiet
-# connections are lost with their node. Now: when it is established, and every 10 s while it has packets.
-# In this order, because a threshold of 0 without a refresh period sends nothing.
-# Each has its name, the kernel's default, and our value.
+# When the sync daemon sends a connection to the other node. By default that is after the connection's third
+# packet and then after every 50th, so quiet connections are lost with their node. With our values it is sent
+# when it is established, and every 10 s while it has packets. The refresh period is set first, because a
+# threshold of 0 without a refresh period sends nothing.
+#
+# Each tuple has the name, the kernel's default, and our value.
 SYNC_SYSCTLS: Final = (("ipv4/vs/sync_refresh_period", "0", "10"), ("ipv4/vs/sync_threshold", "3 50", "0 0"))
 FILE: Final = Format("ipvs_settings.json", 1)
-ANY_DAEMON: Final = LvsSyncDaemon("lo")  # the kernel stops a daemon by its role alone
+# A placeholder for stopping a daemon whose settings are unknown. The kernel looks only at the role.
+ANY_DAEMON: Final = LvsSyncDaemon("lo")
 NO_TIMEOUTS: Final = Problem("timeouts_not_set", "cannot set `lvs_timeouts`", remedy="correct the line")
 NO_SYNC: Final = Problem(
     "sync_daemon_off", "`lvs_sync_daemon` does not run", remedy="correct the line, or create its interface"
@@ -38,8 +41,10 @@ NO_SYNC: Final = Problem(
 class KernelSettings(Component):
     """The component that applies `lvs_timeouts` and `lvs_sync_daemon`.
 
-    A setting that the kernel refuses is a problem, and services go on without it. The state directory has the
-    values that we replaced, for a process that continues with the table."""
+    A setting that the kernel refuses is reported as a problem, and the services go on without it. The values
+    that we have replaced are saved in the state directory, so that a later process can restore them if this
+    one leaves the table in place.
+    """
 
     name = "kernel settings"
 
@@ -49,10 +54,12 @@ class KernelSettings(Component):
         self._capabilities = capabilities or Capabilities()
         self.dataplane = dataplane
         self._state = state
+        # The record of original values as it was last loaded or saved. None until `_load` has run.
         self._saved: Json | None = None
         self.original_timeouts: LvsTimeouts | None = None  # before our first change
         self.sync_daemon: LvsSyncDaemon | None = None
         self._timeouts_in_force: LvsTimeouts | None = None
+        # An earlier process has left a sync daemon running, which we have not yet replaced or stopped.
         self._has_inherited_daemon = False
         self._is_master: dict[str, bool] = {}  # by VRRP instance
         self._sysctls = sysctls.SysctlManager(save=self._save)
@@ -66,7 +73,8 @@ class KernelSettings(Component):
         self._sysctls.namespace = config.global_defs.net_namespace_ipvs
         timeouts = None if self._capabilities.lack(TIMEOUTS) else config.global_defs.lvs_timeouts
         daemon = None if self._capabilities.lack(SYNC_DAEMON) else sync_daemon_of(config)
-        # Those of the nftables dataplane are sysctls, which the host may apply again.
+        # The timeouts of the nftables dataplane are sysctls, which the host may reset. So check them
+        # regularly.
         every = sysctls.CHECK_INTERVAL if timeouts and self.dataplane.name == NFTABLES else None
         await self._timeouts.keep(partial(self._set_timeouts, timeouts), NO_TIMEOUTS, every=every)
         failure = dataclasses.replace(NO_SYNC, where=daemon.interface if daemon else "")
@@ -120,6 +128,8 @@ class KernelSettings(Component):
             original = original or present
             self.original_timeouts = original
             given = {name: value for name, value in dataclasses.asdict(wanted).items() if value}
+            # The timeouts that `wanted` does not set: after a change of the configuration they return to
+            # their original values. At a mere check they stay as they are.
             others = present if wanted == self._timeouts_in_force else original
             values = dataclasses.replace(others, **given)
             if values != present:
@@ -137,7 +147,10 @@ class KernelSettings(Component):
             self._syncing.wake()
 
     async def _set_sync_daemon(self, daemon: LvsSyncDaemon | None) -> None:
-        """Run the master and the backup. With `inst`, the VRRP instance decides which of them."""
+        """Start, replace or stop the sync daemons.
+
+        Normally both roles run, master and backup. With `inst`, the state of that VRRP instance selects one.
+        """
         former = ANY_DAEMON if self._has_inherited_daemon and daemon is None else self.sync_daemon
         if former is not None and former != daemon:
             for master in (True, False):
@@ -145,6 +158,7 @@ class KernelSettings(Component):
         self.sync_daemon = daemon
         self._has_inherited_daemon = False
         if self.dataplane.name == IPVS:
+            # `dict` is the callback that returns no settings, so the originals are restored.
             self._sysctls.require(self._sync_sysctls if daemon else dict)
             self._sysctls.watch()
         self._save()
@@ -189,14 +203,19 @@ def _parse(saved: Json) -> Record:
     return Record(
         LvsTimeouts(**timeouts) if timeouts else None,
         tuple((name, default) for name, default, _ in SYNC_SYSCTLS if f"net/{name}" in names),
+        # A file without `has_sync_daemon` shows a sync daemon by the sysctls that were changed for it.
         bool(saved.get("has_sync_daemon", names)),
         str(saved.get("dataplane", "")),
     )
 
 
 def sync_daemon_of(config: Config) -> LvsSyncDaemon | None:
-    """Return the sync daemon of `global_defs`, whose id is by default that of the virtual router, or that of
-    an instance with the old keyword, whose id is 0."""
+    """Return the configured sync daemon, or None.
+
+    - `lvs_sync_daemon` in `global_defs` comes first. If it names a VRRP instance and no sync id, the id is
+      that instance's `virtual_router_id`.
+    - Otherwise the first VRRP instance with the old keyword for a sync interface gives the daemon, with id 0.
+    """
     daemon = config.global_defs.lvs_sync_daemon
     if daemon is None:
         for instance in config.vrrp_instances.values():

@@ -13,7 +13,11 @@ from keepalive_py.plan.table import ServiceKey, Table
 
 
 async def read_in_slices(dataplane: Dataplane, let_pass: LetPass) -> Table:
-    """Return the table. A dataplane that can be changed during a reading calls `let_pass` meanwhile."""
+    """Return the table.
+
+    A dataplane that can be changed during a reading calls `let_pass` at intervals, to have urgent changes
+    written.
+    """
     read = getattr(dataplane, "read_in_slices", None)
     table: Table = await (read(let_pass) if read else dataplane.read())
     return table
@@ -40,7 +44,10 @@ class Layer:
         return self.inner.service_options
 
     def services_in_rules(self) -> Collection[ServiceKey]:
-        """Return the services for which it had rules at the last reading, whether they exist or not."""
+        """Return the services for which this layer had nf_tables rules at the last reading.
+
+        The inner dataplane may no longer have these services.
+        """
         return ()
 
     async def counters(self, *, servers: bool = True) -> dict[ServiceKey, ServiceCounters]:

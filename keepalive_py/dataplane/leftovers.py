@@ -1,7 +1,7 @@
 """Removes from our nf_tables tables what the configuration does not have.
 
-An earlier process may have left it, or a saved ruleset has brought it back, at a boot or while we run. A
-table that is in use is kept exact by the `TableKeeper`.
+Such rules and tables were left by an earlier process, or came back when a saved ruleset was loaded, at a boot
+or while we run. Tables that are in use are not handled here: the `TableKeeper` repairs them.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ from keepalive_py.system import log
 from keepalive_py.system.conditions import Condition
 
 CHECK_INTERVAL: Final = 5.0  # s
-NO_GENERATION: Final = -1  # unlike each generation of the kernel's ruleset, so that the next search runs
+# The kernel raises the generation of its ruleset with each change. This value equals no real generation, so
+# it forces the next search.
+NO_GENERATION: Final = -1
 FAILURE: Final = Problem(
     "leftover_rules", "cannot remove nftables rules that are not configured", remedy="see `nft list tables`"
 )
@@ -57,7 +59,7 @@ def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
         Use.SESSIONS: needs_rules(config, in_ipvs=in_ipvs),
         Use.LIMITS: any(vs.has_limits for vs in config.virtual_servers),
         Use.ACCESS: Policies(config).guarded,
-        # These have writers that remove them.
+        # These tables count as needed here, because their own writers remove them.
         **dict.fromkeys((Use.FULLNAT, Use.GROUPS, Use.VRRP, Use.DOCTOR, Use.CONNECTION_LOG), True),
     }
     # The flush guard of 0.3.0 has no owner, and outlives its daemon.
@@ -68,7 +70,9 @@ def _unneeded(config: Config, *, in_ipvs: bool) -> set[str]:
 class Leftovers(Component):
     """The component that removes these rules and tables, whenever the kernel's ruleset has changed.
 
-    Without `balances`, as with --vrrp, it does nothing: the tables are those of another daemon."""
+    `balances` is false if this daemon does no load balancing, as with --vrrp. The component then does
+    nothing, because the tables belong to another daemon.
+    """
 
     name = "leftovers"
 
@@ -102,8 +106,11 @@ class Leftovers(Component):
         await self._condition.end()
 
     def _claim_services(self) -> bool:
-        """Mark all services of the nftables dataplane as ours: unlike IPVS, its table has no services of
-        other programs. Return whether the writer has to remove any."""
+        """Record all services of the nftables dataplane as ours, and return whether any was not recorded yet.
+
+        Unlike IPVS, that dataplane's table never has services of other programs. The writer's next full
+        comparison removes the services that are ours but not configured.
+        """
         mirror = self._writer.mirror
         unknown = mirror.entries.keys() - mirror.owned if self._writer.dataplane.name == NFTABLES else ()
         mirror.owned.update(dict.fromkeys(unknown))
@@ -125,7 +132,8 @@ class Leftovers(Component):
             if gone:  # they have rules, but are neither in the table nor configured
                 await writer.dataplane.apply([DeleteService(key) for key in gone])
         tables = await asyncio.to_thread(self._find_tables)
-        # Not in the thread, which would go on while a reload begins to use one of them.
+        # Remove the tables in the event loop, and not in the thread. A thread would go on even if a reload
+        # cancels this task and begins to use one of the tables.
         access_table_last = sorted(tables, key=lambda table: table.name == ACCESS_TABLE)
         for table in access_table_last:
             if not self._is_in_use(table):
@@ -134,8 +142,11 @@ class Leftovers(Component):
         self._generation = NO_GENERATION if tables or generation is None else generation
 
     async def _may_belong_to_other_daemon(self) -> bool:
-        """Return whether the tables may be those of another daemon. A daemon with virtual servers has no
-        other beside it that uses nftables: see `claims`."""
+        """Return whether the tables may be those of another daemon in this network namespace.
+
+        That is possible only if we have no virtual servers. Otherwise `claims` rules out a second daemon that
+        uses nftables.
+        """
         settings = self._config.global_defs
         if self._config.virtual_servers:
             return False
@@ -148,14 +159,19 @@ class Leftovers(Component):
         settings = self._config.global_defs
         namespace = settings.net_namespace_ipvs
         tables = [table for table in nft_inventory.named(namespace) if table.name in self._unneeded]
-        if self._generation == NO_GENERATION:  # this reads the chains of the host's tables
+        # Tables for groups have a configurable name, so they are recognized by their chains. That reads the
+        # chains of all the host's tables, so it is done only in a forced search.
+        if self._generation == NO_GENERATION:
             in_use = settings.nftables_ipvs if self._writer.dataplane.supports_fwmarks else None
             of_groups = nft_inventory.signed(GROUPS_CHAINS, namespace)
             tables += (table for table in of_groups if table.name != in_use)
         return tables
 
     def _is_in_use(self, table: OwnTable) -> bool:
-        """The access lists stay as long as they guard an existing service that is not ours."""
+        """Return whether an unneeded table has to stay.
+
+        That applies only to the access lists, as long as they protect an existing service that is not ours.
+        """
         if table.name != ACCESS_TABLE:
             return False
         mirror = self._writer.mirror

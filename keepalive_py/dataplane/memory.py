@@ -118,8 +118,13 @@ class _Entry:
 
 
 class MemoryDataplane:
-    """A Dataplane. `schedulers` and `engines` are those that its "kernel" was built with. It starts
-    with `table`. `unsupported` says why a destination cannot join the others of its service, if so."""
+    """A `Dataplane` that keeps its table in memory.
+
+    - `schedulers` and `engines` are the schedulers and persistence engines that the simulated kernel has.
+    - `table` is the initial content.
+    - `unsupported(new, others)` returns why a destination cannot join the other destinations of its service,
+      or "". The nftables dataplane uses this to try out steps under its own restrictions.
+    """
 
     name = MEMORY
     stands_in_because = ""  # why no dataplane of the kernel could be used, if one was wanted
@@ -143,6 +148,7 @@ class MemoryDataplane:
             for key, entry in (table or {}).items()
         }
         self._timeouts = DEFAULT_TIMEOUTS
+        # The running sync daemons, by whether they are the master.
         self._daemons: dict[bool, LvsSyncDaemon] = {}
         self._scripted_errors: list[_ScriptedError] = []
 
@@ -241,6 +247,7 @@ class MemoryDataplane:
     def execute(self, step: Step) -> StepError | None:
         if isinstance(step, AddDestination | EditDestination) and (entry := self._entries.get(step.key)):
             reason = self._unsupported(step.destination, entry.destinations)
+            # An invalid destination gets the kernel's usual error, which takes precedence over `reason`.
             if reason and not _check_destination(step.key.family, step.destination, syncing=False):
                 return StepError(step, errno.EOPNOTSUPP, reason)
         return step_errors.run_with_fallback(step, self._run)
@@ -340,7 +347,10 @@ def _is_out_of_range(service: Service) -> bool:
 
 
 def _can_be_destination(address: Address) -> bool:
-    """Return whether the kernel takes the address for unicast. It accepts more if the address is its own."""
+    """Return whether the kernel accepts the address as unicast.
+
+    The real kernel accepts more if the address is one of its own, which is not simulated.
+    """
     if isinstance(address, IPv4Address):
         number = int(address)
         return 0 < number < MAX_UINT32 and number >> 28 != MULTICAST_BITS

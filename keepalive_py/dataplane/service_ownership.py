@@ -36,7 +36,7 @@ def keys_of(*configs: Config, marks: FwmarkAllocation = NO_MARKS) -> list[Servic
 
 
 def remember_owned(directory: StateDirectory, keys: Iterable[ServiceKey]) -> None:
-    """Without services there is no file, and the next start need not look at the table."""
+    """Write the record. Without services the file is removed, so the next start need not read the table."""
     if services := [_as_json(key) for key in keys]:
         # Without indentation, json is five times as fast.
         directory.write(FILE.name, FILE.encode({"services": services}).encode() + b"\n")

@@ -106,7 +106,11 @@ def bracketed(endpoint: Endpoint) -> str:
 
 
 class StepErrorLog:
-    """Remembers the refusals that were logged, until the step is accepted or not desired any more."""
+    """Logs each refusal once, and remembers it until its step is accepted or no longer desired.
+
+    The writer calls `report` after each batch, and brackets a comparison of the whole table with `begin_pass`
+    and `end_pass`.
+    """
 
     def __init__(self, warn: Callable[[str], None]) -> None:
         self.warn = warn
@@ -115,8 +119,10 @@ class StepErrorLog:
         self._refused_in_pass: set[tuple[Step, int]] = set()  # since `begin_pass`
 
     def first_new(self, known: Collection[tuple[Step, int]]) -> str:
-        """Describe a refusal that is not `known`, or return "". A refused service comes before its real
-        servers, which are refused because of it."""
+        """Describe the first refusal that is not in `known`, or return "".
+
+        Refused services are preferred, because they are the cause of their real servers' refusals.
+        """
         new = [entry for entry in self.logged if entry not in known]
         new.sort(key=lambda entry: (not isinstance(entry[0], AddService | EditService), str(entry[0])))
         if not new:
@@ -129,8 +135,11 @@ class StepErrorLog:
         self._refused_in_pass = set()
 
     def end_pass(self) -> None:
-        """Forget refusals of steps that are not desired any more. Foreign services are deleted after the
-        comparison, so those steps are kept."""
+        """Forget the refusals that did not recur in this pass, because their steps are no longer desired.
+
+        Refused deletions of services are kept. Foreign services are deleted only after the pass, so their
+        refusals would otherwise be logged again each time.
+        """
         self.logged = {
             entry: refusal
             for entry, refusal in self.logged.items()

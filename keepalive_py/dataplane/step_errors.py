@@ -1,7 +1,8 @@
 """What an errno means for a step. Pure.
 
-Steps describe a desired table: an entry that exists is edited, one that is missing need not be deleted, and
-editing a missing entry adds it.
+Steps describe a desired table, so they are idempotent. If the kernel refuses to add an entry because it
+exists, the *fallback* step edits it; if it refuses to edit a missing entry, the fallback adds it. Deleting a
+missing entry counts as a success. A parameter `number` is an errno.
 """
 
 from __future__ import annotations

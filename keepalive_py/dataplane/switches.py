@@ -1,7 +1,7 @@
 """Switches of IPVS in net.ipv4.vs, which are on while the daemon needs them.
 
-One that the operator has set stays on. The state directory records ours, so that the next process can switch
-them off.
+A switch that the operator has turned on stays on. The state directory records the switches that we have
+turned on, so that the next process can turn them off.
 """
 
 from __future__ import annotations
@@ -18,15 +18,20 @@ from keepalive_py.system.stored import Format, Json, typed
 __all__ = ["EXPIRE_CONNECTIONS", "EXPIRE_TEMPLATES", "IpvsSwitches"]
 
 # Documentation/networking/ipvs-sysctl.rst
-EXPIRE_CONNECTIONS: Final = "expire_nodest_conn"  # of servers that are not in the table
-EXPIRE_TEMPLATES: Final = "expire_quiescent_template"  # the persistence of servers with weight 0
+# End the connections of servers that are no longer in the table.
+EXPIRE_CONNECTIONS: Final = "expire_nodest_conn"
+# End the persistence of clients whose server has weight 0.
+EXPIRE_TEMPLATES: Final = "expire_quiescent_template"
 NAMES: Final = (EXPIRE_CONNECTIONS, EXPIRE_TEMPLATES)
 DIRECTORY: Final = "ipv4/vs/"
 FILE: Final = Format("ipvs_switches.json", 1)
 
 
 class IpvsSwitches:
-    """The switches that this daemon has turned on. `errors` says for each why it cannot be changed."""
+    """The switches that this daemon has turned on.
+
+    `errors` has the reason for each that cannot be changed.
+    """
 
     def __init__(self, state: StateDirectory) -> None:
         self.namespace: str | None = None
@@ -39,9 +44,10 @@ class IpvsSwitches:
         return {name.removeprefix(DIRECTORY): error.strerror or str(error) for name, error in errors}
 
     def require(self, wanted: Collection[str]) -> None:
-        """Keep these on, and switch the others of ours off."""
+        """Keep the `wanted` switches on, and turn off all others that we have turned on."""
         if self._sysctls is None:
             self._sysctls = SysctlManager(self.namespace, self._save)
+            # The switches that an earlier process has turned on were 0 before, and are ours to restore.
             self._sysctls.originals = {DIRECTORY + name: "0" for name in self._state.load(FILE, _parse) or ()}
         if wanted or self._sysctls.originals or not self._sysctls.is_idle:
             with log.attempt("the switches of IPVS"):

@@ -22,7 +22,9 @@ from keepalive_py.system.conditions import Condition
 class TableClaim(Component):
     """The component that publishes the claim, through a `TableMark`.
 
-    `dataplane` is the name of the dataplane. Only IPVS and nftables have a table that others could share."""
+    A `TableMark` is a listening Unix socket that answers with the claim. `dataplane` is the name of the
+    dataplane. Only IPVS and nftables have a table that other programs could share.
+    """
 
     name: ClassVar[str] = "table claim"
 
@@ -34,7 +36,10 @@ class TableClaim(Component):
         self._condition = Condition()
 
     async def start(self, config: Config) -> None:
-        """Raises TableManaged if another daemon with a conflicting claim started at the same moment."""
+        """Publish the claim, and then look for conflicts once more.
+
+        Raises TableManaged if another daemon with a conflicting claim has started at the same moment.
+        """
         await self.configure(config)
         if not self._claim:
             return
@@ -50,6 +55,7 @@ class TableClaim(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         """Return the conflict that a reload would cause."""
         claim = await self._claim_of(config)
+        # Only what the reload adds to the running claim can cause a new conflict.
         added = Claim(claim.services - self._claim.services, "" if self._claim.whole else claim.whole)
         if not added:
             return []
@@ -70,7 +76,11 @@ class TableClaim(Component):
         self._mark = TableMark(lambda: self._claim, self._namespace)
 
     async def is_shared(self) -> bool:
-        """Return whether a program that may have the same services has started since."""
+        """Return whether another program that may have the same services has started since our start.
+
+        The stopping daemon then leaves the table in place, because removing our services would remove that
+        program's too.
+        """
         if self._mark is None:
             return False
         with log.guard("the search for other managers of the table"):

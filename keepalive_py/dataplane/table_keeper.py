@@ -28,7 +28,8 @@ T = TypeVar("T")
 Repair = Callable[[], Awaitable[None]]
 
 INTERVAL: Final = 0.5  # s between two looks
-# These take long to write on a large node, and clients are served without them.
+# After another program's change, these tables are repaired only once the services are back. They take long to
+# write on a large node, and clients are served without them.
 AFTER_SERVICES: Final = (LIMITS_TABLE, CLIENTS_TABLE)
 FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired", remedy="see the log")
 
@@ -44,12 +45,15 @@ class TableKeeper:
         self, dataplane: Dataplane, wait_written: Callable[[], Awaitable[None]] | None = None
     ) -> None:
         self._wait_written = wait_written
-        self._restoring: asyncio.Future[None] | None = None  # the services, after a foreign change
+        # Pending while the writer restores the services after another program's change.
+        self._restoring: asyncio.Future[None] | None = None
         self.on_foreign_change: list[Callable[[], None]] = []
         self._repairs: dict[str, tuple[Repair, float]] = {}
         self._due: dict[str, float] = {}
         self._loop: Condition | None = None
         self._layer = snat_layer(dataplane)
+        # This registers the keeper with the dataplane, which calls it when another program has changed its
+        # tables.
         if self._layer is not None:
             self._layer.on_foreign_change = self._on_foreign_change
 
@@ -58,13 +62,16 @@ class TableKeeper:
         return self._restoring is not None
 
     def watch(self, table: NamedTable, namespace: str | None) -> None:
-        """Have the table read again only when another program has changed it. Raises OSError."""
+        """Register a table with the dataplane's monitor of nf_tables, if there is one for that namespace.
+
+        The table then needs to be read only after another program has changed it. Raises OSError.
+        """
         monitor = self._layer.monitor if self._layer else None
         if monitor is not None and monitor.namespace == namespace:
             monitor.watch(table)
 
     def add(self, name: str, repair: Repair, every: float = INTERVAL) -> None:
-        """Call `repair` so often, and at once when another program has changed a table of the dataplane."""
+        """Call `repair` at intervals of `every` seconds, and at once after another program's change."""
         self._repairs[name] = repair, every
         if self._loop is None:
             self._loop = Condition()
@@ -104,13 +111,20 @@ class TableKeeper:
             now = time.monotonic()
             if now >= self._due.get(name, 0):
                 repair, every = self._repairs[name]
+                # The loop only runs every INTERVAL. Subtracting it keeps a repair from being one round late.
                 self._due[name] = now + every - INTERVAL
                 await repair()
 
 
 class KeptTable:
-    """A table that the `keeper` repairs. If that fails, it wakes the `owner`, whose next `write` tries again.
-    See `NamedTable.keep` for `adopts`. The methods work in a thread, and raise KeepaliveError and OSError."""
+    """A table that the `keeper` repairs after changes by other programs.
+
+    Call `write` with each new content, and `close` at the end. If a repair fails, the `owner` is woken, and
+    its next `write` tries again and reports the error.
+
+    `kind` is the class that accesses the kernel's table. Without `adopts`, a table that is already in the
+    kernel is replaced instead of reused. The methods work in a thread, and raise KeepaliveError and OSError.
+    """
 
     def __init__(
         self,
@@ -131,7 +145,8 @@ class KeptTable:
         self.kernel: NamedTable | None = None
         self._wanted = Objects()
         self._written: Objects | None = None
-        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        # A thread keeps running when its caller is cancelled, so the next call has to wait for it.
+        self._lock = threading.Lock()
 
     async def write(self, wanted: Objects, namespace: str | None = None) -> None:
         """Make the table have just these objects; without chains, remove it."""
@@ -150,7 +165,9 @@ class KeptTable:
                 self._keeper.drop(self._name)
 
     def _write(self, table: NamedTable) -> None:
-        wanted = self._wanted  # the latest, whichever thread comes last
+        # Read the attribute here, so that the latest content is written even if an older thread runs last.
+        wanted = self._wanted
+        # A table with a PRIVATE name must be owned by our socket, so that a flush of the ruleset spares it.
         if wanted.chains and self._name.endswith(PRIVATE) and not (table.owner_flags or table.own()):
             raise KernelError("own a table", errno.EOPNOTSUPP)
         table.keep(wanted, adopts=self._adopts)
@@ -180,7 +197,7 @@ class KeptTable:
                 table.remove()
 
     def _is_known_intact(self) -> bool:
-        """The monitor tells that without the table's socket, and so without a thread."""
+        """Return whether the monitor has seen no foreign change. This needs no request, and so no thread."""
         return self.kernel is not None and self.kernel.monitor is not None and self.kernel.is_intact()
 
     async def _repair(self) -> None:

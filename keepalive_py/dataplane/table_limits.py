@@ -71,6 +71,7 @@ def _refusal(forwarder: str, service: Service, server: Destination | None) -> st
     """Return why the forwarder refuses the server, or without a server the service; "" if it does not."""
     if forwarder == NFTABLES:
         return destination_refusal(server, {}) if server else service_refusal(service)
+    # Whatever the encoder of that forwarder cannot express is what the forwarder lacks.
     try:
         if forwarder == DPVS:
             _encode_for_dpvs(service, server)
@@ -86,7 +87,11 @@ def _encode_for_dpvs(service: Service, server: Destination | None) -> object:
 
 
 def _encode_for_patched(service: Service, server: Destination | None) -> object:
-    """That kernel would accept SCTP and a tunnel to the other family, and forward nothing."""
+    """Raise Inexpressible for what a kernel with the FULLNAT patches cannot forward.
+
+    That kernel would accept SCTP and a tunnel to the other address family, but then forward nothing. So these
+    two are refused here.
+    """
     if service.key.protocol is Protocol.SCTP:
         raise ipvs.Inexpressible("FULLNAT kernels have no SCTP")
     if server is None:

@@ -1,12 +1,14 @@
 """Find the programs that manage the IPVS table of a network namespace.
 
-Two managers of one service undo each other's changes, and the stop of one removes it. The process table
-decides, because keepalived 2.2.7 does not lock its pid file.
+Two managers of one service undo each other's changes, and when one of them stops, it removes the service. The
+managers are found in two ways:
 
-Our daemon marks its table by listening on an abstract Unix socket (unix(7)). The name belongs to the network
-namespace, as the table does, and ends with the process. So it is also found from a container that does not
-see the processes of the host. The socket answers with the daemon's claim. Of another program only the table
-tells what it may have.
+- Our own daemon listens on an abstract Unix socket (unix(7)), which is called its *mark*. The socket's name
+  belongs to the network namespace, as the table does, and disappears with the process. So it is also found
+  from a container that does not see the processes of the host. The socket answers with the daemon's `Claim`,
+  which lists its services.
+- Other programs are found in the process table. A pid file would not do, because keepalived 2.2.7 does not
+  lock it. These programs publish no claim, so their services are inferred from the IPVS table.
 """
 
 from __future__ import annotations
@@ -90,7 +92,9 @@ class TableMark:
         self._socket.setblocking(False)
         try:
             try:
-                self._socket.bind(MARK)  # earlier releases look only for this name
+                # Prefer the plain name, because earlier releases look only for it. If another daemon has it,
+                # add a random suffix.
+                self._socket.bind(MARK)
             except OSError:
                 self._socket.bind(f"{MARK}/{os.urandom(8).hex()}")
         except OSError:
@@ -100,7 +104,11 @@ class TableMark:
         asyncio.get_running_loop().add_reader(self._socket, self._accept)
 
     def _accept(self) -> None:
-        """Close the connections of other users at once: a full queue would hide the mark."""
+        """Answer a connection with the claim.
+
+        A connection of an untrusted user is closed at once. If it stayed in the listen queue, it could fill
+        the queue, and other daemons would no longer find the mark.
+        """
         with contextlib.suppress(OSError):
             client = self._socket.accept()[0]
             if trusted_peer(client) is None:
@@ -133,7 +141,9 @@ def find_conflicts(
 ) -> dict[Manager, str]:
     """Return the managers that conflict with a claim, each with the reason. Blocks.
 
-    `only` is the name of the program to look for; the services of `own` in the table are ours."""
+    If `only` is given, only programs with that name count. `own` is our running claim: its services in the
+    table are not attributed to another program.
+    """
 
     def find() -> dict[Manager, str]:
         conflicts = {}
@@ -158,7 +168,10 @@ def find_conflicts(
 
 
 def _find_managers() -> dict[Manager, str]:
-    """Return the managers of this thread's network namespace, with the marks of ours."""
+    """Return the managers of this thread's network namespace.
+
+    The value is the name of the mark for one of our daemons, and "" for another program.
+    """
     managers = {}
     listed = (namespaces.thread_net() / "unix").read_text(errors="replace")
     for name in dict.fromkeys(re.findall(rf" @({MARK[1:]}(?:/\w+)?)$", listed, re.MULTILINE)):
@@ -198,8 +211,12 @@ def _services_in_table() -> frozenset[str]:
 
 @dataclass(frozen=True, slots=True)
 class Process:
-    """A running keepalived or other manager. All is read from files of /proc that need no privilege: a daemon
-    without CAP_SYS_PTRACE sees neither program nor namespace of a process that has it (ptrace(2))."""
+    """A running keepalived or other manager.
+
+    Everything is read from files of /proc that need no privilege. The links to the program and to its
+    namespaces are avoided: a daemon without CAP_SYS_PTRACE cannot read them for a process that has that
+    capability (ptrace(2)).
+    """
 
     name: str
     pid: int
@@ -216,8 +233,10 @@ class Process:
     def is_checker(self) -> bool:
         """Return whether this is the process of keepalived that manages the table. Raises OSError.
 
-        It always has a generic netlink socket, its VRRP process only for a sync daemon. libnl puts the pid
-        into the lower 22 bits of the socket's address."""
+        That process always has a generic netlink socket, for IPVS. keepalived's VRRP process has such a
+        socket only for a sync daemon. The socket is recognized by its address, whose lower 22 bits libnl sets
+        to the pid.
+        """
         if any(VRRP_ONLY.fullmatch(word) for word in self.words):
             return False
         lines = Path(f"/proc/{self.pid}/net/netlink").read_text().splitlines()
@@ -236,12 +255,21 @@ def processes() -> Iterator[Process]:
 
 
 def read_process(pid: int) -> Process | None:
-    """Return None for other programs, ours, those of other users, and those that have ended or are stopped
-    (SIGSTOP): `keepalive-ctl takeover` stops a program before it starts the next."""
+    """Return the process if it is keepalived or another known manager.
+
+    Return None for:
+
+    - any other program, including our own daemon running under the name keepalived;
+    - a process of an untrusted user;
+    - a process that has ended;
+    - a process that is stopped (SIGSTOP), because `keepalive-ctl takeover` stops a program before it starts
+      the next.
+    """
     try:
         name = Path(f"/proc/{pid}/comm").read_text(errors="replace")
         words = Path(f"/proc/{pid}/cmdline").read_text(errors="replace").split("\0")
-        # Both names are tried, because keepalived changes the one, and ldirectord the other.
+        # Try both the command line and the process name: keepalived changes one of them, and ldirectord the
+        # other.
         names = {os.path.basename(words[0]), *name.split()[:1]} & {KEEPALIVED, *OTHERS}
         if not names or identity.catches_our_signal(pid):
             return None

@@ -88,17 +88,24 @@ def read_sizes(*, in_ipvs: bool) -> Sizes:
         # Two lines of headings precede the totals, which begin with all connections so far, in hex.
         totals = (thread_net() / "ip_vs_stats").read_text().splitlines()[2]
         total = int(totals.split()[0], 16)
-        if total > MAX_LOAD * buckets:  # otherwise the servers need not be read
+        # Counting the open sessions means reading all servers. Skip that if even the total since the start
+        # would fit into the table.
+        if total > MAX_LOAD * buckets:
             count = sessions.services().connections.total()
     return Sizes(count, buckets, *sessions.conntrack_entries(), int(read_sysctl(BUCKETS) or 0))
 
 
 def _most_ipvs_buckets() -> int:
-    """From Linux 7.2 the table grows with its connections, but only up to the module's parameter."""
+    """Return the largest number of buckets that the hash table of IPVS can have, or 0 if that is unknown.
+
+    From Linux 7.2 the table grows with its connections, up to the module's parameter, so its present size
+    says nothing. Such a kernel is recognized by GROWTH_FACTOR. On older kernels the size is fixed.
+    """
     if read_sysctl(GROWTH_FACTOR):
         try:
             return 1 << int(TABLE_BITS.read_text())
-        except FileNotFoundError:  # a container may lack /sys, and the present size says nothing
+        # A container may lack /sys.
+        except FileNotFoundError:
             return 0
     with (thread_net() / "ip_vs").open() as lines:
         size = re.search(r"size=(\d+)", lines.readline())
@@ -119,7 +126,8 @@ def find_stopped_counters() -> Iterator[Problem]:
 class TableSizes(Component):
     """The component that enlarges the tables, and reports those that are too small.
 
-    `dataplane` is what `forwarder_of` returns."""
+    `dataplane` is the name of the dataplane, or PATCHED for a kernel with the FULLNAT patches.
+    """
 
     name = "table sizes"
 
@@ -137,7 +145,7 @@ class TableSizes(Component):
             await self._condition.keep(check, failure, every=CHECK_INTERVAL)
         else:
             await self._condition.pause()
-            # The reload may have fixed the problems.
+            # Check at once only if there are problems, because the reload may have fixed them.
             self._condition.start(check, failure, every=CHECK_INTERVAL, is_due=bool(self._condition.problems))
 
     async def close(self, *, keep_table: bool) -> None:
@@ -151,7 +159,8 @@ class TableSizes(Component):
 
         def check() -> list[Problem]:
             if expected and is_tracked:
-                with contextlib.suppress(KeepaliveError, OSError):  # as in a container; the sizes show it
+                # This fails in a container, for example. The table is then reported as too small below.
+                with contextlib.suppress(KeepaliveError, OSError):
                     growth.enlarge(growth.size_for_sessions(expected))
             sizes = read_sizes(in_ipvs=in_ipvs)
             if not is_tracked:

@@ -20,7 +20,10 @@ MAX_NAMED: Final = 5  # services in a log line
 
 
 class TableTask:
-    """The asyncio task that runs a `TableWriter`."""
+    """The asyncio task that runs a `TableWriter`.
+
+    Call `adopt`, `start` and `stop` in this order, and then `clear` unless the table is to stay.
+    """
 
     def __init__(self, writer: TableWriter) -> None:
         self._writer = writer
@@ -32,6 +35,7 @@ class TableTask:
 
     async def adopt(self, settings: GlobalDefs) -> None:
         """Continue with the table that is in the kernel. Raises KeepaliveError, OSError."""
+        # After an upgrade in place the table is that of our predecessor, and `lvs_flush` does not apply.
         if settings.lvs_flush and not upgrade.IS_SUCCESSOR:
             await self._writer.mirror.flush()
         self._writer.dataplane.watch(self._writer.schedule_read)

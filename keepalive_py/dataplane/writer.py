@@ -1,17 +1,23 @@
 """The only task that changes the dataplane's table.
 
-Changes of health mark their virtual server as dirty (`mark_dirty`). All changes of one turn of the event loop
-become one batch: the writer compares the desired services with its mirror of the table, sends the difference,
-and only then lets the notifications out.
+A change of health marks its virtual server as dirty (`mark_dirty`). All changes of one turn of the event loop
+become one batch. The writer compares the desired services with its *mirror*, a copy of the table, and sends
+the difference. Only then does it send the notifications.
 
-The table is read again after a refusal and at an interval. Changes that other programs made to our services
-are logged and repaired, refused steps are repeated, and services that are not ours are left alone, unless the
-block `reconcile` says otherwise. If nothing is to be repaired, the mirror keeps the table as we wrote it: a
-change of health is then still one step, and the foreign changes stay. Changes of health do not wait for a
-reading of IPVS: they are written between two of its services.
+The table is read again after a refusal and at an interval. Unless the block `reconcile` says otherwise:
 
-A *pass* is one round of the writer's task. A *routine* pass is one that expects to find nothing to repair.
-`busy_period` is the process's busy period, in which routine work yields to work that clients wait for.
+- changes that other programs made to our services are logged and repaired;
+- refused steps are retried;
+- services that are not ours are left alone.
+
+If the policy is not to repair, the mirror keeps our services as we wrote them. A change of health then still
+causes only its own step, and does not undo the other program's changes.
+
+Changes of health do not wait for a long reading or comparison: they are written between two services. The
+code calls this *letting them pass*.
+
+A *pass* is also one round of the writer's task. A *routine* pass is one that expects to find nothing to
+repair. During the process's `busy_period`, routine work is postponed in favour of work that clients wait for.
 """
 
 from __future__ import annotations
@@ -60,7 +66,8 @@ class TableMirror:
         self.entries: Table = {}
         self.owned: dict[ServiceKey, None] = {}
         self.missing: frozenset[ServiceKey] = frozenset()  # removed by others, not to be repaired
-        # Two hooks for the owner: a context in which steps are applied, and the steps that reorder servers.
+        # Two callbacks that the daemon sets. `around(steps)` returns a context manager in which the steps are
+        # applied. `reorder(want, have)` returns the steps that put servers into the desired order.
         self.around: Callable[[list[Step]], contextlib.AbstractContextManager[object]] = (
             contextlib.nullcontext
         )
@@ -72,7 +79,8 @@ class TableMirror:
         """The services that the table has, as far as it is known."""
         if not self.missing:
             return self.entries
-        entries = self.entries.copy()  # at once, because the thread of the access lists asks, too
+        # Copy in one atomic operation, because the thread of the access lists calls this too.
+        entries = self.entries.copy()
         return {key: entry for key, entry in entries.items() if key not in self.missing}
 
     def owned_part(self, table: Table) -> Table:
@@ -83,8 +91,12 @@ class TableMirror:
         self.entries = await self.dataplane.read()
 
     def compare(self, present: Table, *, repairing: bool) -> list[Step]:
-        """Continue from a table that was read, and return what others changed in our part of it. Changes that
-        are not to be repaired are left out of the mirror."""
+        """Continue from a table that was just read, and return the steps that would undo others' changes.
+
+        If `repairing`, the mirror becomes the table that was read, so the next `sync` repairs the
+        differences. Otherwise the mirror keeps our services as we wrote them, so `sync` does not see the
+        differences.
+        """
         if repairing and present == self.entries:  # the usual case, which is found without hashing a key
             self.entries = present
             self.missing = frozenset()
@@ -98,7 +110,8 @@ class TableMirror:
         else:
             self.missing = frozenset(removed)
             self.entries = {**present, **written}
-        for key in removed:  # a missing service is one difference, whatever it had
+        # Drop the servers of a missing service, so that it counts as one difference.
+        for key in removed:
             written[key] = ServiceEntry(written[key].service)
         return diff(written, actual)
 
@@ -190,7 +203,9 @@ class ReadTimer:
 class TableWriter:
     """Keeps the dataplane's table as desired.
 
-    `interval` is the time between readings in seconds (0: only after a refusal)."""
+    `run` is the task. The other public methods record a request and wake the task, or wait for it. `interval`
+    is the time between readings in seconds (0: only after a refusal).
+    """
 
     def __init__(
         self,
@@ -209,21 +224,28 @@ class TableWriter:
         self.policy = Reconcile()
         self.step_error_log = StepErrorLog(partial(log.condition, "step_refused"))
         self.mirror = TableMirror(dataplane, self.step_error_log, self.schedule_read)
+        # The pending requests: the indexes of virtual servers to update, an update of all, a reading, and the
+        # notifications to send afterwards.
         self.dirty: set[int] = set()
         self.all_dirty = False
         self.read_requested = False
         self.events: list[Event] = []
-        self.refused = 0  # steps in the last finished comparison of the whole table, and since
+        # The state of the table. `refused` counts the refused steps of the last full comparison and since
+        # then.
+        self.refused = 0
         self.is_synced = True  # no change is pending or suspected
         self.error = ""  # why the state of the table is unknown
         self.read_timer = ReadTimer(self._read_routinely, interval)
         self.drift = Drift(warn, report_drift)
-        self.foreign: frozenset[ServiceKey] = frozenset()  # not ours, at the last reading
-        self.repair_requested = False  # whatever the policy says
+        # The services that were in the table at the last reading and are not ours.
+        self.foreign: frozenset[ServiceKey] = frozenset()
+        # The next reading repairs differences even if the policy says not to. A reload sets this.
+        self.repair_requested = False
         self.closed = False
         self._changed: set[int] | None = None  # see `take_changed`
         self._wake = asyncio.Event()
-        # Each is set at the end of its pass.
+        # Each of these two events is set when its pass ends. `_latest_pass` belongs to the pass that is
+        # running or has ended last, and `_next_pass` to the pass that will take the pending requests.
         self._latest_pass = asyncio.Event()
         self._latest_pass.set()
         self._next_pass = asyncio.Event()
@@ -251,8 +273,10 @@ class TableWriter:
         self.wake()
 
     def take_changed(self) -> set[int] | None:
-        """Return the virtual servers whose health or part of the table may have changed since the last call,
-        or None for all. It serves one caller."""
+        """Return the virtual servers whose health or part of the table may have changed since the last call.
+
+        None means all of them. The call resets the record, so there can be only one caller: the announcer.
+        """
         changed = self._changed
         self._changed = set()
         return changed
@@ -277,7 +301,10 @@ class TableWriter:
         self.schedule_read()
 
     def _read_routinely(self) -> None:
-        """Read the table at the timer. It stays in sync unless the reading finds work."""
+        """Request the periodic reading.
+
+        Unlike `schedule_read`, this leaves `is_synced` true, unless the reading then finds work.
+        """
         if registry.current().busy_period.is_on and not (self.error or self.refused):
             self.read_timer.postpone()
             return
@@ -297,14 +324,19 @@ class TableWriter:
         await self._idle.wait()
 
     async def wait_written(self) -> None:
-        """Wait for the changes that are pending now, and not for later ones: on a busy node, some always
-        are."""
+        """Wait for the changes that are pending now.
+
+        Unlike `wait_synced`, this does not wait for later changes. On a busy node some are always pending.
+        """
         awaited_pass = self._next_pass if self._wake.is_set() else self._latest_pass
         await awaited_pass.wait()
 
     @contextlib.asynccontextmanager
     async def paused(self) -> AsyncIterator[None]:
-        """Change nothing during the body, in which the desired table is incomplete."""
+        """Keep the writer from changing the table during the body.
+
+        Use it while the desired table is incomplete.
+        """
         async with self._lock:
             yield
 
@@ -315,7 +347,9 @@ class TableWriter:
             try:
                 present = await self._read()
             except (KeepaliveError, OSError):
-                self.schedule_read()  # a change that was to pass may have failed
+                # `_read` also writes pending changes, and one of those may have failed. So have the table
+                # checked.
+                self.schedule_read()
                 raise
             return diff(self.mirror.owned_part(self.mirror.entries), self.mirror.owned_part(present))
 
@@ -355,6 +389,7 @@ class TableWriter:
             self.notify(events)
 
     def _on_failure(self, error: str) -> None:
+        """Drop the pending requests. The retry reads and compares the whole table, which covers them."""
         self.error = error
         self._changed = None
         self.read_requested = False
@@ -389,8 +424,12 @@ class TableWriter:
     async def _sync_all(
         self, *, is_routine: bool = False, is_reload: bool = False, is_urgent: bool = False
     ) -> None:
-        """Compare the whole table, in parts, so that the probes go on. A routine comparison and that of a
-        reload expect to find little, so changes of health are written between their parts."""
+        """Compare the whole table with the desired one, and write the differences.
+
+        The work is done in parts, so that the health checks go on meanwhile. A routine comparison and that of
+        a reload expect to find little, so changes of health are written between their parts. An urgent one
+        prolongs the busy period, which keeps routine jobs out of its way.
+        """
         if not is_routine:
             self.all_dirty = False
             self.dirty.clear()
@@ -438,7 +477,9 @@ class TableWriter:
         async def let_pass() -> None:
             if self.error or not (self.dirty or self._wake.is_set()):
                 return
-            if self.read_requested or self.all_dirty:  # who waits for these must go on waiting
+            # Write the changes without ending a pass. That would release the callers of `wait_written` before
+            # the requested reading or full update has happened.
+            if self.read_requested or self.all_dirty:
                 await self._sync_dirty()
             else:
                 await self._let_changes_pass()
@@ -462,7 +503,8 @@ class TableWriter:
         repairing = is_reload or self.policy.drift is DriftPolicy.REPAIR
         self.repair_requested = False
         this_pass = self._latest_pass
-        # The changes of a reload wait for the reading: their service may be missing.
+        # The dirty services of a reload must not be written during the reading: the table may lack such a
+        # service, which only the reading will show. So hide them until the reading is over.
         waiting: set[int] = set()
         if is_reload:
             waiting = self.dirty
@@ -470,7 +512,8 @@ class TableWriter:
         present = await self._read()
         self.dirty |= waiting
         differences = self.mirror.compare(present, repairing=repairing)
-        # The lasting refusal of one service must not hold up the others at each retry.
+        # A few refused steps do not count as work. Otherwise one service that the kernel keeps refusing would
+        # make each retry a full pass, for which the changes of all other services would wait.
         has_work = self.all_dirty or differences or self.refused >= LARGE_REPAIR
         is_routine = not (is_reload or self.error or has_work)
         if self.error or (repairing and differences):
@@ -483,7 +526,9 @@ class TableWriter:
             await self._sync_dirty()
         elif is_routine:
             await self._sync_dirty()
-            this_pass.set()  # the pending changes are written, so nobody waits for the comparison
+            # The pending changes are written. Release the callers of `wait_written` now, so that they do not
+            # wait for the routine comparison.
+            this_pass.set()
             await self._sync_all(is_routine=True)
         else:
             is_urgent = repairing and len(differences) >= LARGE_REPAIR

@@ -1,7 +1,12 @@
 """Keeps the access lists in the kernel, as a part of the daemon. The work is done in a thread.
 
-A service whose list cannot be installed gets no servers (`withheld`), so that no denied client is served.
-Names call a service with a list *guarded*.
+A service with a list is called *guarded*. If its list cannot be installed, the service gets no servers
+(`withheld`), so that no denied client is served.
+
+`prepare` writes the lists before the services of a new configuration exist, and `configure` writes them again
+once the old services are gone. A guarded service that is no longer configured, but still in the kernel, is
+*lingering*: its rules deny every client. Between reloads the `TableKeeper` repairs the tables, and `_check`
+retries failed writes and decides whether the rules must still look up every packet.
 """
 
 from __future__ import annotations
@@ -65,28 +70,38 @@ class AccessLists(Component):
         self._writer = writer
         self._marks = marks
         self._dataplane = writer.dataplane.name
+        # What the configuration asks for: the policies, their sets of clients, and the table without base
+        # chains.
         self._policies = Policies(Config())
         self._clients: rules.ClientSets | None = None
         self._lists = Objects()
+        # The search for open connections of denied clients. While one may exist, the rules look up every
+        # packet, and not only those that can open a connection.
         self._denied: DeniedConnections | None = None
-        self._every_packet = True  # the rules look up all packets, not only those that can open a connection
+        self._every_packet = True
         self._ipvs_timeout: int | None = None
         self._tables: AccessTables | None = None
-        self._lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        # A thread keeps running when its caller is cancelled, so the next call has to wait for it.
+        self._lock = threading.Lock()
         self._condition = Condition()
         self._pause = 0.0  # of the back-off while the kernel refuses the lists
         self._configured: Collection[ServiceKey] = ()
         self._lingering: set[ServiceKey] = set()  # had a list, and are still there although not configured
         self._has_failed = False  # whether the last repair has failed
         self._error = ""  # why no list is in force
-        self._unserved: list[tuple[Config, VirtualServer]] = []  # their lists are not in force
+        # The virtual servers whose lists are not in force, each with its configuration.
+        self._unserved: list[tuple[Config, VirtualServer]] = []
         self._refused: dict[str, int] = {}  # the dropped packets, by service
         layer = snat_layer(writer.dataplane)
         if isinstance(layer, NftablesDataplane):
+            # Register with the dataplane, so that it restores the lists before each of its own transactions.
             layer.before_each_change(self._restore)
 
     async def prepare(self, config: Config) -> None:
-        """Put the lists in force before their services exist. Services that leave stay closed meanwhile."""
+        """Put the lists in force before their services exist.
+
+        Guarded services that the new configuration drops deny all clients until they are removed.
+        """
         await self._pause_checks()
         self._policies = await asyncio.to_thread(Policies, config)
         await self._update(self._write, is_changing=True)
@@ -104,7 +119,10 @@ class AccessLists(Component):
         await self._condition.pause()
 
     async def _keep_tables(self) -> None:
-        """After a failure the next check writes the lists, or closes their services."""
+        """Repair the tables; the keeper calls this.
+
+        After a failure, wake `_check`, which writes the lists again or withholds their services.
+        """
         try:
             if not self._error and not self._has_failed:
                 await self._in_thread(self._repair_tables)
@@ -122,7 +140,7 @@ class AccessLists(Component):
                 await self._in_thread(tables.repair if keep_table else lambda: self._remove(tables))
 
     def _remove(self, tables: AccessTables) -> None:
-        """The lists stay if one of their services has stayed."""
+        """Remove the lists, unless a guarded service is still in the kernel and would be left open."""
         if not self._existing(guarded_services(self._namespace)):
             tables.write(Objects())
 
@@ -148,8 +166,11 @@ class AccessLists(Component):
 
     @property
     def _lack(self) -> str:
-        """Why this host cannot have access lists, or "". The forwarder's lack is known even if the
-        capabilities have not taken the configuration."""
+        """Why this host cannot have access lists, or "".
+
+        The forwarder is asked separately, because its answer is valid even if `Capabilities` has not yet seen
+        the configuration.
+        """
         return self._capabilities.lack_of_forwarder(ACCESS_LISTS) or self._capabilities.lack(ACCESS_LISTS)
 
     @property
@@ -168,8 +189,12 @@ class AccessLists(Component):
         return (guarded_services(self._namespace) | self._lingering).difference(self._configured)
 
     def _restore(self) -> bool:
-        """After a flush or a load of the ruleset, write the lists before their services. Return whether
-        another flush or load between these two writes would leave a service open."""
+        """After a flush or load of the ruleset, restore the lists before the dataplane writes services.
+
+        Return True if the dataplane's transaction must fail when any other transaction comes in between. That
+        is needed if the lists have no owned copy: another flush between the two writes would leave a service
+        without its list.
+        """
         tables = self._tables
         if tables is None or not self._lists.chains or self._error:
             return False
@@ -214,7 +239,7 @@ class AccessLists(Component):
         config = self._policies.config
         before = self._unserved
         unserved = [(config, vs) for vs, policy in self._policies.guarded if error or policy.fault]
-        # Until the table has followed, it has the services of the former configuration.
+        # During a reload the table still has the former configuration's services, so those stay withheld too.
         self._unserved = [*before, *unserved] if is_changing else unserved
         if before or unserved:
             self._writer.mark_all_dirty()
@@ -233,8 +258,11 @@ class AccessLists(Component):
             self._write_lists()
 
     def _needs_every_packet(self) -> bool:
-        """Return whether a denied client may have a connection. If the table has no owner, a flush can let
-        such clients in at any time."""
+        """Return whether a denied client may have an open connection.
+
+        That is always assumed if the lists have no owned copy, because a flush of the ruleset can then let
+        such clients in at any time.
+        """
         denied = self._denied
         if denied is None or self._tables is None or not self._tables.is_owned:
             return True
@@ -251,7 +279,12 @@ class AccessLists(Component):
             return True
 
     def _write(self, is_changing: bool) -> None:
-        source = self._policies  # once: a reload may replace it while this thread works
+        """Build the lists for the current policies, and write them.
+
+        `is_changing` is true during a reload, before the table of services has been updated.
+        """
+        # Read the attribute once, because a reload may replace it while this thread works.
+        source = self._policies
         if self._tables is None:
             if not source.guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return

@@ -23,7 +23,9 @@ from keepalive_py.sessions.owners import Owners
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
 
 MAX_READING_TIME: Final = 2.0  # s of a processor for IPVS's list
-READINGS: Final = 3  # of that list, which skips a line when a connection before it ends meanwhile
+# IPVS's list is read so many times, because it skips a line when an earlier connection ends during the
+# reading.
+READINGS: Final = 3
 MIN_PAUSE: Final = 5.0  # s between two searches
 SHARE: Final = 0.01  # of a processor
 
@@ -31,7 +33,9 @@ SHARE: Final = 0.01  # of a processor
 class DeniedConnections:
     """The search for such connections after one change of the lists.
 
-    No new one can begin, so the search ends once there is none."""
+    The lists keep denied clients from opening new connections. So once a search finds none, `may_exist` stays
+    false and no further search is made.
+    """
 
     def __init__(self, policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> None:
         self.may_exist = True
@@ -41,8 +45,10 @@ class DeniedConnections:
         self._pace = Pace(FOLLOW_UP, share=SHARE, interval=MIN_PAUSE)
 
     def search(self, ipvs_timeout: int | None) -> None:
-        """Update `may_exist`, unless the last search was recent. `ipvs_timeout` is that of TCP, or None with
-        the nftables dataplane. Raises KeepaliveError, OSError."""
+        """Update `may_exist`, unless the last search was recent. Raises KeepaliveError, OSError.
+
+        `ipvs_timeout` is the TCP timeout of IPVS in seconds, or None with the nftables dataplane.
+        """
         if not self.may_exist or not self._pace.is_due:
             return
         began = time.thread_time()
@@ -61,13 +67,16 @@ class DeniedConnections:
             if self._has_denied(kernel.read_ipvs(limit.shorten, synced_too=True)):
                 return True
             if limit.is_exceeded:
-                # A connection expires without its client's packets. Its server can put that off for a while.
+                # The list is too long to read. But the denied clients' packets are dropped, so their
+                # connections expire. Wait for twice the timeout, because packets of the server can delay
+                # that.
                 return time.monotonic() - self._began < 2 * timeout
         return False
 
     def _has_denied(self, connections: Iterable[conntrack.Flow | Session]) -> bool:
         owners = Owners(dict.fromkeys(self._policies, ()))
-        # A connection does not tell the mark of its packets, so it may be of any service with one.
+        # A connection does not show its firewall mark, so it may belong to any service by mark. The client is
+        # therefore tested against the lists of all those services.
         by_mark = {family: set[Policy]() for family in Family}
         for key, policy in self._policies.items():
             if key.endpoint is None and policy != OPEN:

@@ -34,7 +34,8 @@ class Policy(NamedTuple):
 
 
 OPEN: Final = Policy()
-Span = tuple[int, int]  # the number of the first address, and that behind the last
+# A range of addresses as integers. The first is included, and the second is not.
+Span = tuple[int, int]
 
 
 class Policies:
@@ -67,7 +68,10 @@ class Policies:
         yield from ((ALLOW, name, self.config.allow_lists.get(name)) for name in vs.allow_list or ())
 
     def by_service(self, *, in_ipvs: bool) -> dict[ServiceKey, Policy]:
-        """Return all services. One that virtual servers share has the lists of them all."""
+        """Return the policy of every service; OPEN for a service without lists.
+
+        A service that several virtual servers share has the lists of all of them.
+        """
         policies: dict[ServiceKey, Policy] = {}
         all_as_open = ((vs, OPEN) for vs in self.config.virtual_servers)
         for vs, policy in (*self.guarded, *all_as_open):
@@ -79,7 +83,11 @@ class Policies:
         return policies
 
     def _add_other_ports_of_ftp(self, policies: dict[ServiceKey, Policy]) -> None:
-        """IPVS gives a persistent service of FTP the connections to the other ports of its address, too."""
+        """Extend the lists of a persistent FTP service to all ports of its address.
+
+        IPVS gives such a service the connections to the other ports too, which would otherwise bypass the
+        lists.
+        """
         for vs, policy in self.guarded:
             if not vs.persistence_timeout:
                 continue
@@ -109,6 +117,7 @@ class Policies:
         )
         denied = joined(span for name in policy.deny for span in spans(self.config.deny_lists[name], family))
         everybody = (0, 1 << (32 if family is Family.INET else 128))
+        # A policy with a fault has no lists, so `allowed` is empty and nobody is admitted.
         return without(allowed if policy.allow or policy.fault else [everybody], denied)
 
 

@@ -5,8 +5,12 @@
                             jump refuse_tcp4 }
     chain refuse_tcp4   { add @refused_tcp4 { ip daddr . tcp dport counter }; drop }
 
-A set of clients is named after its content, and never changes. So it can be filled in many transactions, and
-one more puts it in the place of another. Single addresses have a hash table, which is faster than intervals.
+A set of clients is named after its content, and never changes. So a large new set can be filled in many
+transactions while no rule uses it, and one last transaction switches the rules from the old set to the new
+one. Single addresses get a set of their own, because its hash table is faster than a set of intervals.
+
+A rule is a byte string of encoded expressions, which `+` joins. A `Kind` is a class of services with the same
+form of key, such as TCP over IPv4 with a port.
 """
 
 from __future__ import annotations
@@ -40,6 +44,7 @@ CLIENT_SETS: Final = ("clients", "ranges")  # the beginnings of their names
 # The name of a `Kind` of service follows these prefixes.
 GUARDED: Final = "guarded_"  # a map from the services to the chains of their lists
 REFUSED: Final = "refused_"  # a set that counts the dropped packets of each service
+# A policy with a fault denies every client. This one is for services that are no longer configured.
 CLOSED: Final = Policy(fault="the service leaves")
 PASS_WITHOUT_SYN: Final = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(0, rule.SYN) + rule.ACCEPT
 PASS_TRACKED: Final = rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT
@@ -47,8 +52,12 @@ PASS_UNPROXIED: Final = rule.has_number(rule.CONNECTION_MARK, PROXIED, equal=Fal
 
 
 def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict[str, Chain]:
-    """Return the base chains. Without `every_packet`, they pass what cannot open a connection. The SYN proxy
-    answers before either dataplane is reached."""
+    """Return the base chains, each with its hook and its first rules. `hooked` adds the lookups.
+
+    Without `every_packet`, the first rules accept the packets that cannot open a connection, which saves
+    their lookup. The SYN proxy answers a client before either dataplane is reached, so it needs a chain at an
+    earlier hook.
+    """
     if not in_ipvs:
         chains = {"before_balance": Chain((), Hooks.ACCESS_BALANCE)}
         if every_packet:
@@ -61,7 +70,7 @@ def entrances(*, in_ipvs: bool, has_syn_proxy: bool, every_packet: bool) -> dict
 
 
 class ClientSets:
-    """Makes the sets of each list once, and takes those of unchanged lists from `before`."""
+    """A cache of the nf_tables sets of each list. The sets of unchanged lists are reused from `before`."""
 
     def __init__(self, config: Config, before: ClientSets | None = None) -> None:
         self._lists = {True: config.allow_lists, False: config.deny_lists}
@@ -138,7 +147,8 @@ def table(policies: Mapping[ServiceKey, Policy], clients: ClientSets) -> Objects
         if policy != OPEN and key.endpoint and not has_port(key)
     }
     for key, policy in policies.items():
-        # A service without a list has to be exempt from that of a service for all ports.
+        # A service without a list also needs an entry if its address has a guarded service for all ports.
+        # Otherwise its packets would match that service's entry, and get its lists.
         if policy != OPEN or (key.endpoint and has_port(key) and key.endpoint.address in guarded_addresses):
             kind = kind_of(key)
             if (kind, policy) not in chains:
@@ -184,7 +194,8 @@ def _kinds(lists: Objects) -> list[Kind]:
 
 def _dispatch(kind: Kind, hook: Hook) -> Iterator[bytes]:
     condition = b""
-    if kind.protocol is None:  # answers can have the mark, too
+    # A service by firewall mark. Answers can have the mark too, and must not be tested against the lists.
+    if kind.protocol is None:
         condition = rule.load(rule.INPUT_INTERFACE) + rule.compare(LOOPBACK, equal=False)
         if hook.number == PREROUTING:
             condition += IS_REQUEST

@@ -1,7 +1,9 @@
 """The table of the access lists in the kernel. The calls block, and raise KeepaliveError and OSError.
 
-There are two equal tables. One has no flags, so that it outlives the daemon and is saved with the ruleset.
-The other is owned, so that `flush ruleset` spares it.
+The same rules are written into two tables:
+
+- The main table is an ordinary one, so it outlives the daemon and is saved with the ruleset.
+- The copy is *owned* by our netlink socket. Other programs cannot change it, and `flush ruleset` spares it.
 """
 
 from __future__ import annotations
@@ -24,7 +26,9 @@ from keepalive_py.plan.table import ServiceKey
 class AccessTables:
     """The two tables of the access lists: the main one, and its owned copy.
 
-    With `is_owned`, a firewall reload leaves the lists in force. See `TableKeeper` for `watch`."""
+    `is_owned` is true if the copy exists, so that a firewall reload leaves the lists in force. `watch` is
+    `TableKeeper.watch`, which registers a table with the monitor of foreign changes.
+    """
 
     def __init__(self, namespace: str | None, watch: Callable[[NamedTable, str | None], None]) -> None:
         self.is_owned = False
@@ -63,10 +67,15 @@ class AccessTables:
         self._written = (wanted, may_own)
 
     def is_replaced(self) -> bool:
-        """Return whether the table is gone or another one. Any thread may call it."""
+        """Return whether the main table has been deleted or replaced since our last write.
+
+        This opens its own socket, so any thread may call it.
+        """
         with contextlib.closing(NamedTable(ACCESS_TABLE, self._namespace)) as table:
             is_replaced = table.read_handle() != self._main.written
-        if is_replaced:  # the kernel shows that a moment before it sends the notification
+        # The monitor's notification comes a moment later. Force the next `repair` to compare the table
+        # anyway.
+        if is_replaced:
             self._compared = None
         return is_replaced
 
@@ -103,7 +112,11 @@ def guarded_services(namespace: str | None) -> set[ServiceKey]:
 def existing(
     keys: set[ServiceKey], in_dataplane: Container[ServiceKey], namespace: str | None
 ) -> set[ServiceKey]:
-    """Return those that the kernel balances: they are in the dataplane, or were just loaded into nftables."""
+    """Return those of `keys` that the kernel balances.
+
+    Such a service is `in_dataplane`, or has just come back into the nftables dataplane's table with a saved
+    ruleset.
+    """
     loaded = _keys(SERVICES_TABLE, "services_", namespace) if keys else ()
     return {key for key in keys if key in in_dataplane or key in loaded}
 
@@ -121,7 +134,9 @@ class _Table(NamedTable):
     def __init__(self, name: str, namespace: str | None) -> None:
         super().__init__(name, namespace)
         self.written: int | None = None  # the handle of the table at the end of the last `write`
-        self._filled: set[str] = set()  # an earlier process may have ended while it filled a set
+        # The sets of clients that this process has filled completely. A set that is merely present is filled
+        # again, because an earlier process may have ended halfway.
+        self._filled: set[str] = set()
 
     def write(self, wanted: Objects) -> None:
         """Fill the new sets of clients, then change all else."""
@@ -140,6 +155,8 @@ class _Table(NamedTable):
                 self.transact_in_parts(singly(self.codec.changes(Objects(), part)))
                 self._filled.add(name)
             old.sets[name] = wanted.sets[name]
+        # A chain with the wanted rules is left alone. Any other is described as empty, so that it is
+        # rewritten.
         for name, digests in listing.chains.items():
             chain = wanted.chains.get(name, Chain(()))
             old.chains[name] = chain if digests == list(map(objects.digest, chain.rules)) else Chain(())
@@ -148,7 +165,11 @@ class _Table(NamedTable):
         self.written = self._handle
 
     def _replace(self, wanted: Objects) -> None:
-        """If the lists do not fit into one transaction, their services are closed until they are filled."""
+        """Replace the whole table.
+
+        If the lists do not fit into one transaction, write a table that denies all clients of the guarded
+        services. `write` then fills the sets and opens the services.
+        """
         self._filled = set()
         whole = [*self.replacement(), *self.codec.changes(Objects(), wanted)]
         if bytes_of(whole) <= self.max_transaction:

@@ -1,7 +1,8 @@
 """Watches the conntrack table and the local ports once a second, and carries out what `eviction` decides.
 
-A scan of conntrack reads a sample or all entries. A *shortening* is a shorter timeout that a service has
-while a resource is short.
+Each second, `_check` reads the kernel's counters, scans conntrack if that is due, and evicts entries if the
+scan shows a shortage. A scan reads a sample or all entries (an *exact* scan). A *shortening* is a shorter
+timeout that a service has while a resource is short.
 """
 
 from __future__ import annotations
@@ -47,7 +48,8 @@ from keepalive_py.system.conditions import Condition
 T = TypeVar("T")
 
 INTERVAL: Final = 1.0  # s
-SHORT_TIMEOUT_MEMORY: Final = 300.0  # s for which flows may still have a shorter timeout that has ended
+# Seconds after the end of a shortening during which entries may still have its timeout.
+SHORT_TIMEOUT_MEMORY: Final = 300.0
 UNKNOWN: Final = Problem(
     "diagnosis_failed",
     "the use of conntrack and local ports is unknown",
@@ -58,8 +60,11 @@ UNKNOWN: Final = Problem(
 class Capacity(Component):
     """Enlarges the conntrack table, reports shortages, and evicts entries of the heaviest users.
 
-    `forwarder` is what `forwarder_of` returns, and `marks` returns the firewall marks of groups.
-    `shorten_timeouts` gives services a shorter timeout in seconds, and all others their usual ones."""
+    - `forwarder` is the name of the dataplane, or PATCHED for a kernel with the FULLNAT patches.
+    - `marks` returns the firewall marks of groups.
+    - `shorten_timeouts` gives the listed services a shorter timeout in seconds, and all other services their
+      usual timeouts.
+    """
 
     name = "capacity"
 
@@ -89,10 +94,13 @@ class Capacity(Component):
         self._trend = Trend()
         self._schedule = ScanSchedule()
         self._scan: Scan | None = None
-        self._counted_ports: dict[PortRange, Counts] | None = None  # while the exact count still holds
+        # The ports from the last exact scan. They replace the estimates of samples until the next exact scan.
+        self._counted_ports: dict[PortRange, Counts] | None = None
         self._table = Shortage(CONNTRACK)
         self._ports = Shortage(PORTS)
-        self._failed_inserts = 0  # for which no scan has shown yet whether ports were lacking
+        # The kernel's `insert_failed` events that are still *unexplained*. A lack of ports causes them, but
+        # so do harmless races, and no scan has shown yet which it was.
+        self._failed_inserts = 0
         self._table_remedy = ""
 
         self._shortenings: dict[Service, Shortening] = {}
@@ -268,7 +276,8 @@ class Capacity(Component):
         owners = self._owners
         if owners is None:
             owners, _ = await self._in_thread(partial(Owners.of_config, config, self._marks()))
-            self._owners = owners if config is self._config else None  # a pool may have changed meanwhile
+            # Cache the result only if no change of pools has replaced the configuration during the await.
+            self._owners = owners if config is self._config else None
             if self._shortenings:  # a reload may have removed their services
                 known = set(owners.servers)
                 kept = {service: old for service, old in self._shortenings.items() if known >= set(service)}
@@ -283,8 +292,12 @@ class Capacity(Component):
         return Classifier(owners, with_short_timeouts(self._possible_timeouts, recent), self._local_addresses)
 
     def _take_port_drops(self, new_scan: Scan | None) -> int:
-        """Return the connections that have found no port. The kernel's counter also has other causes."""
-        # We may have made room since the reading before, and after these connections were dropped.
+        """Return how many of the unexplained failed inserts were due to a lack of ports.
+
+        They count if the ports are crowded, and are discarded if an exact scan shows that they are not.
+        Otherwise they stay unexplained.
+        """
+        # The previous reading counts too, because an eviction may have freed ports since the drops happened.
         if max(self._trend.previous.ratio(PORTS), self._trend.latest.ratio(PORTS)) >= CROWDED_RATIO:
             count = self._failed_inserts
         elif new_scan is not None and new_scan.is_exact:
@@ -316,7 +329,9 @@ class Capacity(Component):
             port_drops=self._ports.is_still_dropping(now),
             established_idle_time=self._established_idle_time(),
         )
-        classifier = await self._make_classifier() if evictions else None  # no entry has the new timeouts yet
+        # Make the classifier before the timeouts are shortened. No entry has the new timeouts yet, and
+        # assuming them would make the entries seem less idle than they are.
+        classifier = await self._make_classifier() if evictions else None
         shortenings = eviction.tighten(self._shortenings, evictions, now)
         usual_timeouts = {service: self._usual_timeout(service) for service in shortenings}
         self._set_shortenings(eviction.relax(shortenings, scan, usual_timeouts, now))

@@ -19,7 +19,10 @@ from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, AddressUsage
 
 @dataclass(slots=True)
 class ServiceUsage:
-    """The entries of one service. The two counters have them by their idle time in seconds."""
+    """The entries of one service.
+
+    `transient` and `established` map an idle time in seconds to the number of entries of that `Kind`.
+    """
 
     entries: int = 0
     transient: Counter[int] = field(default_factory=Counter)
@@ -34,8 +37,10 @@ class Counts:
     used: int = 0
     by_service: dict[Service, ServiceUsage] = field(default_factory=lambda: defaultdict(ServiceUsage))
     foreign: int = 0  # entries that belong to no service
-    foreign_replaceable: int = 0  # those of them that the kernel deletes by itself
-    replaceable: int = 0  # the same among all entries
+    # An entry is replaceable if the kernel deletes it by itself when a new connection needs room. These count
+    # the replaceable entries among the foreign ones, and among all.
+    foreign_replaceable: int = 0
+    replaceable: int = 0
 
     @property
     def ratio(self) -> float:
@@ -105,10 +110,12 @@ def count_entries(entries: Iterable[Entry], limit: int, scale: float = 1.0) -> S
     """Count entries of a table that has room for `limit`. In a sample, each stands for `scale` entries."""
     scan = Scan(Counts(limit), is_exact=scale == 1.0, scale=scale)
     for number, entry in enumerate(entries):
-        count = round((number + 1) * scale) - round(number * scale)  # whole numbers with the right sum
+        # Round the running total and not `scale`, so that the whole numbers add up to the right sum.
+        count = round((number + 1) * scale) - round(number * scale)
         scan.table.add(entry, count)
         ports = entry.ports
-        # A sample says nothing about the few privileged ports.
+        # The ranges of privileged ports are too small to be estimated from a sample, so only an exact scan
+        # counts them.
         if ports is not None and (scan.is_exact or ports.size == AVAILABLE_PORTS):
             if ports not in scan.ports:
                 scan.ports[ports] = Counts(ports.size)

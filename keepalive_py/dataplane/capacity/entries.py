@@ -103,8 +103,11 @@ def with_short_timeouts(possible: PossibleTimeouts, limits: Collection[int]) -> 
 def least_idle_time(seconds_left: int, timeouts: Sequence[int]) -> int:
     """Return for how long an entry has certainly been idle.
 
-    The kernel tells only the time that an entry has left. So we assume the shortest timeout that it can have
-    had, and call it busy if none fits."""
+    The kernel reports only the time that an entry has left, and not the timeout with which it started. So
+    assume the shortest of the possible `timeouts` that fits. With timeouts of 30 and 300 s, an entry with 20
+    s left has been idle for at least 10 s, and one with 100 s left for 200 s. If no timeout fits, the result
+    is 0.
+    """
     for timeout in timeouts:
         if seconds_left <= timeout:
             return timeout - seconds_left

@@ -4,18 +4,16 @@ There are two remedies. The first gives the heaviest users shorter timeouts for 
 flows, and closed or half-open TCP connections), and deletes those that have been idle for longer. The second
 ends established TCP connections that have long been idle.
 
-What happens without them?
-    The kernel replaces entries that never became a connection. When it finds none, or no free port, it drops
-    new connections of all services, and leaves the established ones alone.
-Do they cure the cause?
-    A remedy is used only if it frees a tenth of the resource. Neither is used against a flood that belongs to
-    no service: that would take the room at once, and the kernel copes with it.
-Who is affected?
-    Only services that hold much of the very resource that is short.
-What if the evidence is wrong?
-    Idle times are lower bounds. A wrongly deleted transient entry delays a client or moves a UDP flow, so a
-    high level is reason enough. An ended connection is lost for good, so the kernel must really be dropping
-    new ones.
+The rules follow from these considerations:
+
+- Without the remedies, the kernel replaces entries that never became a connection. When it finds no such
+  entry, or no free port, it drops new connections of all services, and leaves the established ones alone.
+- A remedy is used only if it frees a tenth of the resource. Neither remedy is used against a flood that
+  belongs to no service: the flood would take the freed room at once, and the kernel copes with it by itself.
+- Only services that use much of the resource that is short are affected.
+- The evidence can be wrong, although idle times are lower bounds. A wrongly deleted transient entry only
+  delays a client or moves a UDP flow, so high usage is reason enough for the first remedy. An ended
+  connection is lost for good, so the second remedy requires that the kernel really drops new connections.
 
 A service is a heavy user if its transient entries reach half of all entries of the largest user. Once the
 kernel drops connections, the established ones of other services no longer count in that comparison. Heavy
@@ -42,7 +40,8 @@ CURE_RATIO: Final = 0.1  # a remedy must free this share of the resource
 # With so many replaceable entries, the kernel finds one for 99 % of new connections.
 FLOOD_RATIO: Final = 0.25
 HEAVY_SHARE: Final = 0.5  # of the largest user's entries, from which a service is a heavy user
-# A sample with at least one of so many entries has 500 of a range under pressure, and errs by about 4 %.
+# Ports are judged only from a sample that has at least one entry in so many. Such a sample has some 500
+# entries of a range that is under pressure, so its error is about 4 %.
 MAX_SCALE_FOR_PORTS: Final = 110
 MIN_ESTABLISHED_IDLE_TIME: Final = 900  # s; IPVS ends a connection after this time by default
 MIN_SHORTENED_TIME: Final = 10.0  # s for which a shorter timeout stays in force
@@ -85,8 +84,9 @@ def choose_evictions(
     ranges = _reliable_ranges(scan)
     highest_ratio = max((counts.ratio for counts in ranges.values()), default=0.0)
     for ports, counts in ranges.items():
-        # The kernel does not tell which range had no port, and counts some races as such drops, too. So only
-        # an exact count can show the range, while an estimate is enough for shorter timeouts.
+        # The kernel does not tell which range had no port, and counts some races as such drops, too. So drops
+        # are attributed to a range only if an exact count shows it as the fullest and nearly exhausted.
+        # Shorter timeouts do not depend on drops, so an estimate is enough for them.
         is_fullest = scan.is_exact and counts.ratio >= max(highest_ratio, EXHAUSTED_RATIO)
         evictions.append(_choose(counts, ports, port_drops and is_fullest, established_idle_time))
     chosen = [eviction for eviction in evictions if eviction is not None]
@@ -128,9 +128,11 @@ def _reliable_ranges(scan: Scan) -> Mapping[PortRange, Counts]:
 def _choose(
     counts: Counts, ports: PortRange | None, is_dropping: bool, established_idle_time: int | None
 ) -> Eviction | None:
-    is_table = ports is None  # the kernel replaces entries only when the table is full, and not to get a port
+    is_table = ports is None
     if counts.ratio < (PRESSURE_RATIO if is_table else PORTS_PRESSURE_RATIO):
         return None
+    # The kernel replaces entries only when the table is full, and never to get a port. So the two conditions
+    # about replaceable entries apply only to the table.
     if is_table and counts.foreign_replaceable >= FLOOD_RATIO * counts.limit:
         return None
     eviction = _shorten_timeouts(counts, is_dropping)
@@ -153,8 +155,10 @@ def _shorten_timeouts(counts: Counts, is_dropping: bool) -> Eviction | None:
 def _heavy_users(counts: Counts, is_dropping: bool) -> frozenset[Service]:
     """Return the services that have about as many transient entries as the largest user has entries.
 
-    Once connections are dropped, a service suffers anyway. Then it also counts beside a larger service whose
-    connections are established."""
+    Once the kernel drops connections, a service with many transient entries suffers anyway. Then only
+    transient entries and foreign traffic are compared, so the service is a heavy user even if another service
+    has far more established connections.
+    """
     transient = {
         service: service_usage.transient.total() for service, service_usage in counts.by_service.items()
     }
@@ -178,15 +182,17 @@ def _end_idle_connections(counts: Counts, idle_time: int) -> Eviction | None:
             break
         freed += count
         if freed >= needed:
-            # A remedy covers what has been idle for longer than its time, and these must be among them.
+            # An eviction covers entries that are idle for longer than its `idle_time`. Subtract 1 to include
+            # those that are idle for exactly `seconds`.
             return Eviction(heavy_users, Kind.ESTABLISHED, idle_time=seconds - 1, max_count=needed)
     return None
 
 
 def _users_with_idle_connections(counts: Counts, idle_time: int) -> frozenset[Service]:
-    """Return the largest services with many idle connections, as few as hold more than half of the resource.
+    """Return the largest services with many idle connections, until they use over half of the resource.
 
-    If all of them together hold less, the cause is elsewhere, and the result is empty."""
+    If all such services together use less, the cause of the shortage is elsewhere, and the result is empty.
+    """
     heavy_users = []
     held = 0
     for service, service_usage in sorted(counts.by_service.items(), key=lambda item: -item[1].entries):
@@ -226,7 +232,10 @@ def relax(
     usual_timeouts: Mapping[Service, int],
     now: float,
 ) -> dict[Service, Shortening]:
-    """Give each service the longest timeout for which there is room. With its usual one it is left out."""
+    """Lengthen each shortened timeout as far as there is room, and return the remaining shortenings.
+
+    A service that can have its usual timeout again is left out of the result.
+    """
     result = dict(shortenings)
     all_counts = [scan.table, *scan.ports.values()]
     expected_use: list[float] = [counts.used for counts in all_counts]
@@ -247,14 +256,19 @@ def relax(
                     expected_use[number] += added
                 if seconds == usual:
                     del result[service]
-                else:  # the new timeout shows its full effect only after it has passed once
+                # The effect of the new timeout shows only after that much time, so the next review waits for
+                # it.
+                else:
                     result[service] = shortening._replace(seconds=seconds, review_at=now + seconds)
                 break
     return result
 
 
 def _added_entries(all_counts: list[Counts], service: Service, factor: float) -> dict[int, float]:
-    """Return by how much a service would grow in each resource where it matters, by index."""
+    """Return how many entries a service would gain if its timeout grew by `factor`.
+
+    The keys are indexes into `all_counts`. A resource in which the gain is small is left out.
+    """
     growth = {}
     for number, counts in enumerate(all_counts):
         if service in counts.by_service:

@@ -67,8 +67,11 @@ def _buckets_for(largest: int) -> int:
 
 
 def size_for_sessions(count: int) -> TableSize:
-    """Return the least size for so many sessions. A session has two places in the hash table, and the limit
-    leaves room for handshakes, health checks and the copies of other nodes."""
+    """Return the smallest table size for so many sessions.
+
+    A session takes two slots in the hash table, one for each direction. The limit is twice the count, which
+    leaves room for handshakes, health checks and the sessions replicated from other nodes.
+    """
     return TableSize(limit=2 * count, buckets=1 << (2 * count - 1).bit_length())
 
 
@@ -77,8 +80,11 @@ def read_size() -> TableSize:
 
 
 def enlarge(wanted: TableSize) -> None:
-    """Raise the settings that are below `wanted`, as far as that stops no packets. Raises KeepaliveError and
-    OSError, as in a container."""
+    """Raise the settings that are below `wanted`.
+
+    The buckets are changed only while the table is small, because rehashing stops all packets. Raises
+    KeepaliveError and OSError, as in a container.
+    """
     size = read_size()
     if 0 < size.buckets < wanted.buckets and conntrack.read_number("count") <= MAX_REHASHED_ENTRIES:
         _write("buckets", wanted.buckets)
@@ -92,6 +98,7 @@ def _write(name: str, value: int) -> None:
     path = f"{conntrack.SETTINGS}/nf_conntrack_{name}"
     try:
         write_setting(path, str(value))
-    except PermissionError:  # only the first network namespace may change it
+    # Only the initial network namespace, which "" names, may change the setting.
+    except PermissionError:
         run_in("", lambda: write_setting(path, str(value)))
     log.info(f"Set net.netfilter.nf_conntrack_{name}={value}")

@@ -64,7 +64,8 @@ def scan_sample(classifier: Classifier, *, is_fine: bool = False) -> Scan:
     entries, limit = sessions.conntrack_entries()
     least = FINE_SAMPLE_SIZE if is_fine else MIN_SAMPLE_SIZE
     size = min(max(least, entries // 100), MAX_SAMPLE_SIZE)
-    # No service should pay for entries that have expired.
+    # The kernel counts expired entries until it collects them. Under pressure have it collect them first, so
+    # that no service is evicted because of entries that are already dead.
     sample, scale = sessions.sample_entries(size, must_sweep=entries >= PRESSURE_RATIO * limit)
     return count_entries(map(classifier.classify, sample), limit, scale)
 
@@ -95,6 +96,7 @@ def delete_entries(evictions: Sequence[Eviction], classifier: Classifier) -> dic
             if entry.flow is None or entry.service is None:
                 continue
             for eviction in (*by_ports[entry.ports], *by_ports[None]):
+                # `max_count` is None for an eviction without a limit, which no total equals.
                 if eviction.covers(entry) and totals[eviction] != eviction.max_count:
                     totals[eviction] += 1
                     deleted[eviction][entry.service] += 1
@@ -110,10 +112,14 @@ def delete_entries(evictions: Sequence[Eviction], classifier: Classifier) -> dic
 def read_possible_timeouts(
     config: Config, ipvs: LvsTimeouts | None, earlier: PossibleTimeouts
 ) -> PossibleTimeouts:
-    """Return all timeouts that an entry of a service can have while there is room.
+    """Return all timeouts that an entry of a service can have while nothing is shortened.
 
-    These are our usual ones, those of the host if the entry is older than our rules, and the
-    `earlier` ones if its last packet came before they were changed."""
+    `entries.least_idle_time` needs them to infer idle times. An entry can have:
+
+    - our usual timeouts;
+    - the host's timeouts, if the entry is older than our rules;
+    - the `earlier` timeouts, if its last packet came before they were changed.
+    """
     of_host = read_tcp_settings()
     tcp, udp = policies(config, ipvs, of_host)
     tcp_policies = [of_host, dict(tcp.seconds)]
@@ -129,6 +135,8 @@ def read_possible_timeouts(
         }
     if any(map(syn_timeouts.is_wanted, config.virtual_servers)):
         possible[Protocol.TCP, "SYN_SENT"] |= {syn_timeouts.FIRST_TIMEOUT, syn_timeouts.SECOND_TIMEOUT}
-    if copy_time := sessions.copy_time():  # the copy of another node's connection is not idle
+    # Session replication gives the copy of another node's connection a timeout of its own. Without it in the
+    # list, a fresh copy would seem to have been idle for long.
+    if copy_time := sessions.copy_time():
         possible[Protocol.TCP, "ESTABLISHED"].add(copy_time)
     return {key: sorted({*seconds, *earlier.get(key, ())}) for key, seconds in possible.items()}

@@ -12,9 +12,12 @@ from keepalive_py.dataplane.capacity.eviction import PORTS_PRESSURE_RATIO, PRESS
 from keepalive_py.dataplane.capacity.usage import CONNTRACK, PORTS, Trend
 from keepalive_py.problem import Problem, Severity
 
-WARNING_RATIO: Final = 0.8  # of a resource; the remedies begin later
-TREND_RATIO: Final = 0.5  # from which the trend warns
-WARNING_TIME: Final = 60.0  # s before the resource is used up
+# From this share of a resource on, a problem is reported. Evictions begin at a higher share.
+WARNING_RATIO: Final = 0.8
+# From this share on, a problem is also reported if the resource would be used up within WARNING_TIME seconds
+# at the present rate.
+TREND_RATIO: Final = 0.5
+WARNING_TIME: Final = 60.0  # s
 # Below this share of the ports, a dropped connection has another cause, such as a race of two datagrams.
 CROWDED_RATIO: Final = 0.7
 FULL_RATIO: Final = 0.99  # at which we assume drops if the kernel has no counters
@@ -64,10 +67,12 @@ def is_filling(trend: Trend, resource: str) -> bool:
 
 
 def count_table_drops(trend: Trend) -> int:
-    """Return the connections that found no entry since the reading before.
+    """Return how many connections were dropped for lack of a conntrack entry since the previous reading.
 
-    One that found no port counts as `insert_failed` and also as `drop`. `early_drop` counts entries that the
-    kernel has replaced, so there the new connection has succeeded."""
+    The kernel's counter `drop` also includes the connections that found no port. Those count as
+    `insert_failed` too, so they are subtracted. `early_drop` is not included: it counts entries that the
+    kernel has replaced, and there the new connection has succeeded.
+    """
     if max(trend.previous.ratio(CONNTRACK), trend.latest.ratio(CONNTRACK)) < TREND_RATIO:
         return 0
     return max(0, trend.increase("drop") - trend.increase("insert_failed"))

@@ -1,8 +1,9 @@
 """Decides when the conntrack table is scanned, and whether a sample will do. Pure.
 
-A sample takes milliseconds, or half a second in a nearly full table. It is enough to shorten timeouts, also
-for lack of ports. Reading all entries takes seconds in a large table. It gives the figures of crowded ports,
-and must precede the end of an established connection.
+A sample takes milliseconds, or half a second in a nearly full table. It is enough for deciding on shorter
+timeouts, whether the table or the ports are short. An *exact* scan reads all entries, which takes seconds in
+a large table. It is needed for the precise usage of crowded ports, and before established connections are
+ended for lack of ports.
 
 Each kind of reading is followed by a pause in proportion to its cost.
 """
@@ -16,7 +17,7 @@ from keepalive_py.sessions.port_usage import AVAILABLE_PORTS, PORTS_WARNING_RATI
 
 ROUTINE_INTERVAL: Final = 10.0  # s between two samples while the number of entries stays level
 NOTABLE_CHANGE: Final = AVAILABLE_PORTS // 50  # entries that have come or gone since the last sample
-# A pause is so many times the processor time of the reading before it.
+# A pause is the processor time of the previous reading, multiplied by one of these factors.
 LEVEL_PAUSE: Final = 500  # after a sample, while nothing changes
 SAMPLE_PAUSE: Final = 50  # after a sample, while the number of entries changes
 EXACT_PAUSE: Final = 20  # after all entries
@@ -46,7 +47,10 @@ class ScanSchedule:
         return now >= self._sampled_at + pause
 
     def may_run_out_of_ports(self, entries: int) -> bool:
-        """Return whether the table has grown so much since the last sample that a range can be crowded."""
+        """Return whether a range of ports could be crowded by now.
+
+        This assumes the worst case: all entries that were added since the last sample use the fullest range.
+        """
         added = entries - self._sampled_entries
         return (
             added >= NOTABLE_CHANGE and self._sampled_ports + added >= PORTS_WARNING_RATIO * AVAILABLE_PORTS

@@ -67,10 +67,14 @@ class Trend:
             self._readings.popleft()
 
     def ratio_after(self, resource: str, seconds: float) -> float:
-        """Return how full a resource will be if it goes on filling as it has. A fall is not continued."""
+        """Return how full a resource will be after `seconds`, if it keeps filling at its recent rate.
+
+        If the use is falling, the present ratio is returned.
+        """
         then, before = self._readings[0]
         now, latest = self._readings[-1]
-        if resource == CONNTRACK and latest.limit:  # the limit may have changed
+        # Compare entries and not ratios, because the limit may have been raised between the two readings.
+        if resource == CONNTRACK and latest.limit:
             growth = (latest.entries - before.entries) / latest.limit
         else:
             growth = latest.ratio(resource) - before.ratio(resource)

@@ -1,13 +1,16 @@
 """The local addresses of FULLNAT services, on the interfaces that the configuration names.
 
-The list of addresses is the one of the IPVS table and of the checks (`plan.desired.local_addresses`). An
-address is added before the first service or check needs it. One that is not configured any more stays while a
-session uses it, because its real server sends the answers there; when the table is emptied, all are removed
-at once. One that is still configured, but without an interface, does not wait for its sessions, because new
-ones keep coming. An address that another program removed is added again.
+The list of addresses is the same as for the IPVS table and the checks (`plan.desired.local_addresses`).
 
-Only addresses that we added are removed: the kernel's mark (IFA_PROTO) and a file in the state directory tell
-them apart. Nothing is added for DPVS, which has local addresses itself.
+- An address is added before the first service or check needs it, and again if another program removes it.
+- An address that is no longer configured is *leaving*. It stays while a session uses it, because the real
+  server sends its answers there.
+- An address that is still configured, but now without an interface, is *routed*. It is removed without
+  waiting for its sessions, because new sessions keep coming.
+- When the table is emptied, all addresses are removed at once.
+
+Only addresses that we added are removed. They are recognized by their protocol attribute in the kernel
+(IFA_PROTO) and by a file in the state directory. Nothing is added for DPVS, which has local addresses itself.
 """
 
 from __future__ import annotations
@@ -187,8 +190,11 @@ class LocalAddressTask:
         self.pace = Pace(FOLLOW_UP, share=SEARCH_SHARE, interval=REMOVAL_INTERVAL)
 
     async def place(self, used: Collection[Address] | None = None) -> None:
-        """Add the configured addresses, and remove those of ours that are neither configured nor in `used`
-        (None: sessions were not read). Raises KeepaliveError, OSError."""
+        """Add the configured addresses, and remove those of ours that are neither configured nor in `used`.
+
+        `used` has the addresses that still have sessions. None means that this is unknown, so no address is
+        removed. Raises KeepaliveError, OSError.
+        """
         missing, self.leaving, outcome = await self.kernel.run(self._place, dict(self.configured), used)
         missing = [f"there is no interface {name}" for name in missing if name in self.configured.values()]
         self.owner.report([*missing, *outcome.refused])
@@ -197,8 +203,10 @@ class LocalAddressTask:
     def _place(
         self, configured: Mapping[Address, str], used: Collection[Address] | None
     ) -> tuple[list[str], dict[Address, str], Outcome]:
-        """Return the missing interfaces, the addresses that still have sessions, and the changes. Runs
-        in the worker thread, so one call ends before the next begins."""
+        """Return the missing interfaces, the leaving addresses, and the changes that were made.
+
+        This runs in the single worker thread of `kernel`, so two calls never overlap.
+        """
         names = {*configured.values(), *self.owner.ownership.interfaces()}
         links = self.kernel.links()
         self.placement.interfaces = {name: name for name in names if name in links}
@@ -260,11 +268,13 @@ class LocalAddressTask:
             with self.owner.log_errors():
                 used, cost = await timed_in_thread(None, partial(self.owner.in_use, asked))
                 self.pace.after(cost)
-                # An address that a reload has removed meanwhile was not searched for.
+                # A reload may have dropped further addresses during the search. Their sessions were not
+                # looked for, so keep these addresses until the next search.
                 unasked = configured.union(self.leaving) - candidates
                 await self.place(used | unasked)
         finally:
-            self.removal_timer = None  # only now, so that a reload starts no second search
+            # Cleared only now, so that a reload during the search does not start a second one.
+            self.removal_timer = None
         self.schedule_removal()
 
     def close(self) -> None:

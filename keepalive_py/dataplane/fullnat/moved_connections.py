@@ -1,7 +1,8 @@
 """The numbers of connections of IPVS in a cluster with session replication.
 
-IPVS counts a connection that began here although it has ended on another node, and none that has moved here.
-Connection tracking knows both.
+The counters of IPVS are wrong there. They still include a connection that began here and has ended on another
+node, and they lack a connection that has moved here. Conntrack is right in both cases, so its counts replace
+those of IPVS.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Deletes the UDP flows that began before their FULLNAT service was added to IPVS.
 
-Conntrack has such a flow without a translation, and keeps it so for as long as it has packets.
+The conntrack entry of such a flow has no translation, and never gets one. As long as the client keeps
+sending, the entry does not expire. Once it is deleted, the next datagram creates an entry that is translated.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ class OlderFlows:
         self._task: asyncio.Task[None] | None = None
 
     def delete(self, services: Iterable[ServiceKey] = ()) -> None:
-        """Start to delete the older flows of these services, and of those for which that has failed."""
+        """Start to delete the older flows of these services, and retry the deletions that have failed."""
         self._due.update(services)
         if self._due and (self._task is None or self._task.done()):
             self._task = start_task(self._run(), "older flows")

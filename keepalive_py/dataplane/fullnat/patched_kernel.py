@@ -27,7 +27,10 @@ DROPS_UDP: Final = "net/ipv4/vs/defence_udp_drop"
 
 
 def forwarder_of(dataplane: Dataplane) -> str:
-    """Return the dataplane's name, or NAME: such a kernel's FULLNAT uses neither conntrack nor eBPF."""
+    """Return the name of what forwards the packets: the dataplane's name, or NAME for a patched kernel.
+
+    Callers need the distinction because such a kernel's FULLNAT uses neither conntrack nor eBPF.
+    """
     inner = dataplane.inner if isinstance(dataplane, FwmarkDataplane) else dataplane
     return NAME if isinstance(inner, SnatDataplane) and inner.in_kernel else dataplane.name
 

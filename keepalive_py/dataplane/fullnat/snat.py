@@ -49,11 +49,16 @@ from keepalive_py.plan.table import Destination, ServiceEntry, ServiceKey, Table
 from keepalive_py.system.switch_interval import TimeSlice
 
 BATCH_SIZE: Final = 256  # steps between two turns of the event loop
-UNWATCHED_SIZE: Final = 4096  # steps whose notifications would take the kernel longer than they do
+# From so many steps on, the monitor of nf_tables is paused during a batch. The kernel would otherwise spend
+# more time on the notifications than on the changes.
+UNWATCHED_SIZE: Final = 4096
 
 
 class Combined(NamedTuple):
-    """A service of the inner dataplane, its local addresses, and the entry that has both."""
+    """A cached result of `_as_fullnat`: `entry` is the service `inner` with the local `addresses`.
+
+    It is reused while both are unchanged, so that `diff` can compare entries by identity.
+    """
 
     inner: ServiceEntry
     addresses: tuple[Address, ...]
@@ -72,13 +77,17 @@ class SnatDataplane(Layer):
         self._sysctls = sysctls
         self._table: SnatTable | None = None
         self._contents = Contents()
-        # Services with FULLNAT destinations that we wrote. IPVS returns these as NAT, and nf_tables does not
-        # have the service if its local addresses were refused.
+        # The services to which we have written FULLNAT destinations. IPVS returns those as NAT, and normally
+        # the service's entry in nf_tables shows that they are FULLNAT. But that entry is missing if the local
+        # addresses were refused, so the services are also recorded here.
         self._fullnat_services: set[ServiceKey] = set()
         self._combined: dict[ServiceKey, Combined] = {}  # of the last reading
+        # Two callbacks for a change of our rules by another program. `_on_change` tells the table writer.
+        # `on_foreign_change` tells the `TableKeeper`, because the change may have hit its tables too.
         self._on_change: Callable[[], None] | None = None
-        self.on_foreign_change: Callable[[], None] = lambda: None  # it may have hit other tables, too
-        self.other_tables: list[NfTables] = []  # that `watch` covers, if they are added before a reading
+        self.on_foreign_change: Callable[[], None] = lambda: None
+        # Further tables for the monitor to watch. They must be added before the first reading.
+        self.other_tables: list[NfTables] = []
         self.monitor: NftablesMonitor | None = None
         self._watched: list[NfTables] = []  # the tables of the dataplane
         self._lock = asyncio.Lock()
@@ -98,8 +107,11 @@ class SnatDataplane(Layer):
         return await self.counters()
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Call `changed` when another program changes our nf_tables rules. Without them the kernel may stop
-        translating even established connections."""
+        """Call `changed` when another program changes our nf_tables rules.
+
+        A quick repair matters: without the rules, the kernel may stop translating even established
+        connections.
+        """
         self._on_change = changed
 
     def _start_monitor(self, table: SnatTable) -> None:
@@ -141,7 +153,8 @@ class SnatDataplane(Layer):
         return await self.read_in_slices(nothing_passes)
 
     async def read_in_slices(self, let_pass: LetPass) -> Table:
-        if self.other_tables and not self.in_kernel:  # watch them from their first reading on
+        # Opening our table starts the monitor. Do that first, so that it sees each change after this reading.
+        if self.other_tables and not self.in_kernel:
             with contextlib.suppress(FeatureMissing, KernelError, OSError):
                 self._opened()
         table = await read_in_slices(self.inner, let_pass)
@@ -258,8 +271,10 @@ class SnatDataplane(Layer):
             self._sysctls.restore()
 
     async def _remove_pools(self, deleted: Pools) -> None:
-        """Remove the entries of deleted services. If that fails, they match no packets, and the next reading
-        finds them."""
+        """Remove the nf_tables entries of deleted services.
+
+        A failure is harmless: the entries match no packets, and the next reading finds them.
+        """
         if not deleted:
             return
         try:
@@ -303,6 +318,7 @@ class FullnatSnatDataplane(SnatDataplane):
         self._estimates = ConnectionCounts(is_exact=False)
 
     async def apply(self, steps: Sequence[Step]) -> list[StepError]:
+        # Find the UDP services that become FULLNAT with these steps. Their older flows have no translation.
         added = {step.key for step in steps if isinstance(step, AddDestination)} - self._fullnat_services
         refusals = await super().apply(steps)
         self._older_flows.delete(
@@ -326,6 +342,7 @@ class FullnatSnatDataplane(SnatDataplane):
     async def _recount(
         self, counters: dict[ServiceKey, ServiceCounters], counts: ConnectionCounts
     ) -> dict[ServiceKey, ServiceCounters]:
+        """With session replication, replace IPVS's counts of open connections with those of conntrack."""
         if self.in_kernel or not await asyncio.to_thread(has_table, REPLICATION_TABLE, self._namespace):
             return counters
         recount = partial(recounted, counters, await self._ipvs.read(), counts)

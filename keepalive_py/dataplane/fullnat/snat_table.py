@@ -7,8 +7,9 @@ One lookup leads to the chain of its pool:
     map tcp4 { 192.0.2.1 . 80 : jump pool4_9c6af206 }       (udp4, sctp4, …; mark4 for firewall marks)
     chain pool4_9c6af206 { snat ip to numgen random mod 2 map { 0 : 10.200.0.1, 1 : 10.200.0.3 } }
 
-Each connection gets a random address, so a busy client uses the whole pool. A pool never changes: a service
-that gets other addresses moves to another one.
+A *pool* is a set of local addresses here, and services with the same addresses share it. Each connection gets
+a random address, so a busy client uses the whole pool. A pool never changes: a service that gets other
+addresses moves to another pool. A `Kind` is a class of services with the same form of key, such as `tcp4`.
 """
 
 from __future__ import annotations
@@ -38,14 +39,19 @@ Pools = dict[ServiceKey, tuple[Address, ...]]
 
 SOURCE: Final = "source"
 MAPS: Final = {kind.name: kind for kind in KINDS.values()}
-# A map for services with port 0 is added with the first of them.
+# The kinds whose maps the table always has. The map for services with port 0 is added only with the first
+# such service.
 USUAL: Final = frozenset(kind for kind in KINDS.values() if kind.with_port or kind.protocol is None)
 NUMBER: Final = struct.Struct("=I")
 
 
 @dataclass(slots=True)
 class Contents:
-    """The content of the table. `kinds` are those with a map; none if the table lacks any of our rules."""
+    """The content of the table.
+
+    `kinds` are the kinds that have a map. It is empty if the table is missing or lacks any of our rules, and
+    the next change then replaces the table.
+    """
 
     kinds: frozenset[Kind] = frozenset()
     services: dict[ServiceKey, str] = field(default_factory=dict)  # to the name of its pool
@@ -56,8 +62,11 @@ class Contents:
         return self.snat_pools.get(self.services.get(key, ""), ())
 
     def pools_after(self, steps: Iterable[LocalStep], added: Iterable[ServiceKey] = ()) -> Pools:
-        """Return the pools of the services with sorted addresses, so that equal pools are shared. Services
-        that are `added` begin without addresses, although a saved ruleset may have some for them."""
+        """Return the new addresses of each service that the steps or `added` affect.
+
+        The addresses are sorted, so that equal pools get the same name and are shared. A service that is
+        `added` begins without addresses, even if a saved ruleset has left some for it.
+        """
         pools: dict[ServiceKey, set[Address]] = {key: set() for key in added if key in self.services}
         for step in steps:
             pool = pools.get(step.key)
@@ -86,7 +95,10 @@ class SnatTable(NamedTable):
         super().transact(messages, commit=commit)
 
     async def read(self) -> Contents:
-        """Ask the kernel only after a change: it lists the chains of all tables, which can be thousands."""
+        """Return the contents, from a cache if nothing has changed.
+
+        A reading is expensive, because the kernel lists the chains of all tables, which can be thousands.
+        """
         if self.monitor is None:
             return await self._read()
         changes = self.foreign_changes()
@@ -105,7 +117,9 @@ class SnatTable(NamedTable):
         for kind in contents.kinds:
             for raw, (pool, _) in self.elements(kind.name).items():
                 key = kind.decode(raw)
-                if kind_of(key) is not kind:  # port 0 in a map of ports matches no packet
+                # A service with port 0 in a map for services with ports would match no packet. Treat the
+                # table as damaged, so that it is written again.
+                if kind_of(key) is not kind:
                     return Contents()
                 contents.services[key] = str(pool)
                 await time_slice.checkpoint()
@@ -116,9 +130,11 @@ class SnatTable(NamedTable):
         return contents
 
     async def change(self, before: Contents, desired: Mapping[ServiceKey, tuple[Address, ...]]) -> Contents:
-        """Assign pools of these addresses to the services in `desired` (none: remove the service).
+        """Give each service in `desired` a pool with these addresses. A service without addresses is removed.
 
-        Unused pools are removed, and the table with its last service. Other services keep their pools."""
+        Unused pools are deleted, and so is the table when its last service is gone. Other services keep their
+        pools.
+        """
         if not before.kinds:
             if not any(desired.values()):
                 return before
@@ -170,7 +186,8 @@ def changed(
 def _frame(kinds: Collection[Kind]) -> Objects:
     """Return the base chain, and the empty maps of these kinds of service."""
     used = [kind for kind in KINDS.values() if kind in kinds]
-    # A connection that has an address and a mark of services is known by its address.
+    # Look up by address and port before the mark. So a connection that matches both a service by address and
+    # a service by mark gets the pool of the former.
     used.sort(key=lambda kind: (kind not in USUAL, not kind.with_port))
     rules = (
         rule.only(kind.family, kind.protocol) + rule.load(*kind.in_connection) + rule.dispatch(kind.name)
@@ -181,7 +198,10 @@ def _frame(kinds: Collection[Kind]) -> Objects:
 
 
 def pool_name(addresses: tuple[Address, ...]) -> str:
-    """The name depends only on the addresses, so a restarted daemon finds the pool again."""
+    """Return the name of a pool.
+
+    It depends only on the addresses, so a restarted daemon finds the pool again.
+    """
     digest = hashlib.sha256(b"".join(address.packed for address in addresses)).hexdigest()
     return f"pool{DIGIT[family_of(addresses[0])]}_{digest[:16]}"
 

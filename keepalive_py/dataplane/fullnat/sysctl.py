@@ -1,9 +1,9 @@
 """The kernel settings that FULLNAT on a stock kernel needs.
 
-`net.ipv4.vs.conntrack` = 1 has conntrack, and with it nf_tables, see the connections of IPVS. We set it, and
-set it back when the last FULLNAT service is gone. `net.ipv4.ip_forward` (for IPv6
-`net.ipv6.conf.all.forwarding`) = 1 makes the node a router: that is for the operator to decide, so it is only
-checked. Forwarding on single interfaces is enough.
+- `net.ipv4.vs.conntrack` = 1 makes the connections of IPVS visible to conntrack, and so to nf_tables. We set
+  it, and restore it when the last FULLNAT service is gone.
+- `net.ipv4.ip_forward` = 1 (for IPv6 `net.ipv6.conf.all.forwarding`) makes the node a router. That is for the
+  operator to decide, so it is only checked. Forwarding on single interfaces is enough.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ def forwards_from(family: Family, link: str) -> bool:
 
 
 def is_forwarding_off(family: Family) -> bool:
-    """Return whether no interface forwards. One can although the setting for all is 0."""
+    """Return whether no interface forwards. An interface can forward even if the global setting is 0."""
     if read_sysctl(FORWARDING[family]) != "0":
         return False
     links = (path.name for path in Path("/proc/sys", SETTINGS[family]).iterdir())

@@ -14,10 +14,11 @@ burst through. The set can be too full in two ways:
 - No rule has seen the end of a connection. When a client finds no slot, `audit` reads the connections, and
   frees the slots that have none. Audits take at most a tenth of the time. Services with `syn_proxy`, where a
   client with a cookie gets no second attempt, are also audited every second, within a hundredth of the time.
-- A deleted element counts until the kernel's garbage collection visits the set (a *sweep*). So clients pass
-  without a slot, in proportion to the recent closes; all pass if twice as many connections as the limit close
-  between two sweeps. None passes while `crowding` finds the service 90 % full. If the kernel has more
-  connections than the limit, the audit gives the free slots to those clients first.
+- A deleted element counts until the kernel's garbage collection visits the set (a *sweep*). To make up for
+  that, some clients are admitted without a slot, in proportion to the recent closes. If twice as many
+  connections as the limit close between two sweeps, all clients are admitted. But while `crowding` finds the
+  service 90 % full, no client is admitted without a slot. If the kernel has more connections than the limit,
+  the audit gives the free slots to the unplaced clients first.
 
 | module | content |
 |---|---|

@@ -43,12 +43,18 @@ class Finding(NamedTuple):
 
 
 class Auditor:
-    """Audits a service when a client has found no place: it frees the places whose connections the kernel no
-    longer has. If the kernel has more clients than the limit, new ones wait for one sweep, and those without
-    a place get the free ones. Otherwise the excess would stay for as long as its connections last.
+    """Audits the services in which a client has found no place.
 
-    A dropped client repeats its SYN, and then gets in. One that has come through the SYN proxy has no second
-    attempt, so those services are also audited as a routine."""
+    - It frees the places whose connections the kernel no longer has.
+    - If the kernel has more clients than the limit, it *reserves* the service: new clients are dropped until
+      the kernel's next garbage collection, and the unplaced clients get the places that have become free.
+      Otherwise new clients would take those places, and the service would stay above its limit for as long as
+      the unplaced connections last.
+
+    Auditing only after a drop is enough for a client that repeats its SYN, which then gets in. A client that
+    has come through the SYN proxy has no second attempt, so services with `syn_proxy` are also audited
+    periodically.
+    """
 
     def __init__(self, table: KeptTable, crowding: Crowding) -> None:
         self._table = table
@@ -104,8 +110,10 @@ class Auditor:
 def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -> tuple[list[Finding], float]:
     """Compare the sets with the kernel's connections. Return the findings and the processor time.
 
-    The places are read first, so that a connection which begins meanwhile keeps its own. This has a socket
-    of its own, because the repair of the table must not wait for it."""
+    The places are read before the connections. In the other order, a connection that begins in between would
+    have a place but seem not to exist, and would lose the place. This opens its own socket, so that a repair
+    of the table need not wait for the audit.
+    """
     began = time.thread_time()
     owners = {}
     unplaced_sets = {}
@@ -138,7 +146,7 @@ def _examine(connections: OpenConnections, services: Sequence[LimitedService]) -
 
 
 def _free_stale(findings: Sequence[Finding], table: NamedTable) -> list[int]:
-    """Return the numbers of the services that had a misleading count."""
+    """Free the stale places. Return the services that had so many that their count was misleading."""
     assert isinstance(table, LimitTable)
     table.repair()
     numbers = []

@@ -74,11 +74,18 @@ UNSEEN_COPIES: Final = (
 class ServiceLimits(Component):
     """Enforces `max_connections` and `max_connection_rate`.
 
-    Without a limit, one service can take all entries of conntrack, and all processor time. A limit prevents
-    that for new connections, and affects only the clients of its own service. Its count can be wrong, since
-    the node does not see the end of every connection. So it never drops a packet of an open connection, each
-    place expires, and the kernel's table of connections corrects the count when a client finds no place.
-    If the rules cannot be written, the service runs without them, and that is a problem in the status."""
+    Without a limit, one service can take all entries of conntrack, and all processor time. A limit drops new
+    connections, and affects only the clients of its own service.
+
+    The count of connections can be wrong, since the node does not see the end of every connection. There are
+    three safeguards:
+
+    - A packet of an open connection is never dropped.
+    - Each place expires.
+    - When a client finds no place, an audit corrects the count from the kernel's table of connections.
+
+    If the rules cannot be written, the service runs without them, and the status shows a problem.
+    """
 
     name = "limits"
 
@@ -91,7 +98,8 @@ class ServiceLimits(Component):
         crowding = Crowding()
         self._counter = CrowdCounter(self._table, crowding)
         self._auditor = Auditor(self._table, crowding)
-        self._audits = Condition()  # an audit of a large table takes seconds, for which no count may wait
+        # Audits have a loop of their own. One can take seconds, and must not delay the counting in `_update`.
+        self._audits = Condition()
         self._frees_places: bool | None = None  # whether the kernel frees deleted elements; None: not tested
         self._config = Config()
         self._services: list[LimitedService] = []  # whose limits are possible
@@ -101,7 +109,8 @@ class ServiceLimits(Component):
         self._wanted_for: tuple[list[LimitedService], rules.IdleTimes] | None = None
         self._attempted = asyncio.Event()  # set once writing the table has succeeded or failed
         self._interruption = Interruption()
-        # These three are by the number of the service, and the keyword.
+        # These three are keyed by the number of the service and the keyword of the limit. They hold the
+        # kernel's drop counter at the last reading, the total since the start, and the time of the last drop.
         self._in_kernel: dict[tuple[int, str], int] = {}
         self._dropped = Counter[tuple[int, str]]()
         self._dropped_at: dict[tuple[int, str], float] = {}
@@ -138,7 +147,11 @@ class ServiceLimits(Component):
             self._condition.set([*self._impossible, INSTALLING])
 
     async def follow_pools(self, change: PoolChange) -> None:
-        """The rules depend on the methods of the servers, and a service by mark is known by its servers."""
+        """Rebuild the rules if the change affects them.
+
+        The rules depend on the forwarding methods of the servers. Also, the connections of a service by
+        firewall mark are recognized by its servers.
+        """
 
         def rule_inputs(config: Config) -> list[object]:
             return [service.rule_inputs() for service in find_limited(config, in_ipvs=self._in_ipvs)]
@@ -158,10 +171,13 @@ class ServiceLimits(Component):
         refused_numbers = {service.number for service in refused}
         former_limits = _limits_of(self._services)
         possible = []
-        if self._capabilities.forwarder in LIMITS.needs:  # one without traffic needs no rules
+        # This excludes the dataplane `memory`, which carries no traffic and needs no rules.
+        if self._capabilities.forwarder in LIMITS.needs:
             possible = [service for service in services if service.number not in refused_numbers]
         if self._frees_places is None and any(map(_deletes_places, possible)):
             self._frees_places = await asyncio.to_thread(frees_deleted_elements)
+        # This kernel does not free the place of a closed TCP connection, so the count would be far too high.
+        # Drop `max_connections` for those services, and keep their rate limits.
         if self._frees_places is False:
             for service in filter(_deletes_places, possible):
                 self._impossible.append(replace(KEPT_PLACES, where=str(service.keys[0])))
@@ -175,7 +191,9 @@ class ServiceLimits(Component):
     async def close(self, *, keep_table: bool) -> None:
         await self._condition.end()
         await self._audits.end()
-        with self._interruption.active():  # a thread may hold the table while it reads all connections
+        # A thread may have the table locked while it reads all connections. Interrupt it, or the stop would
+        # wait.
+        with self._interruption.active():
             await self._table.close(keep_table=keep_table)
 
     def describe(self, vs: VirtualServer) -> Mapping[str, Any]:
@@ -194,6 +212,7 @@ class ServiceLimits(Component):
         return any(self._has_dropped(self._number_of(vs), keyword) for keyword in rules.COUNTERS)
 
     def _number_of(self, vs: VirtualServer) -> int:
+        """Return the number of the virtual server's limited service, or -1, which no counter has."""
         keys = (slot.service.key for slot in slots(vs, self._config))
         return next((self._numbers[key] for key in keys if key in self._numbers), -1)
 
@@ -298,7 +317,11 @@ def _build(
     *,
     in_ipvs: bool,
 ) -> Objects:
-    """The `former` rules stay if their inputs are equal: those of a thousand services take a second."""
+    """Return the wanted table.
+
+    The rules of `former` are reused if their inputs are equal, because building them for a thousand services
+    takes a second.
+    """
     if not services:
         return Objects()
     owners = Owners.of_config(config)

@@ -24,11 +24,13 @@ from keepalive_py.system.interruption import Interruption
 HALF_OPEN: Final = ("SYN_SENT", "SYN_RECV")
 UNFINISHED: Final = ("ESTABLISHED", *HALF_OPEN)
 PORT: Final = struct.Struct(">H2x")
-# Seconds of a processor for the list of IPVS.
-MAX_FILLING_TIME: Final = 1.0  # a new limit waits for it
+# The seconds of processor time for which IPVS's list of connections may be read: when a new set is filled,
+# which delays the new limit, and in an audit.
+MAX_FILLING_TIME: Final = 1.0
 MAX_AUDIT_TIME: Final = 10.0
 
-Members = dict[bytes, tuple[int, int]]  # by key: the seconds that it may be idle, and those that are left
+# The elements of a set, by key. Each has its timeout and its remaining time, in seconds.
+Members = dict[bytes, tuple[int, int]]
 
 T = TypeVar("T")
 
@@ -46,9 +48,12 @@ class Reading(Generic[T]):
 class OpenConnections:
     """Reads the connections that belong into the sets.
 
-    The kernel also has connections whose end this node will not see: those of clients that vanished days
-    ago, and copies from other nodes. With places they would close a service that is nearly idle.
-    `is_replicated`: with `session_replication`. `is_synced`: with `lvs_sync_daemon`."""
+    The kernel also has connections whose end this node will not see: those of clients that vanished days ago,
+    and copies from other nodes. They are left out, because their places could fill the limit of a service
+    that is nearly idle.
+
+    `is_replicated` is true with `session_replication`, and `is_synced` with `lvs_sync_daemon`.
+    """
 
     services: Sequence[LimitedService]
     owners: Owners
@@ -87,11 +92,15 @@ class OpenConnections:
     def _unfinished(
         self, services: Collection[LimitedService], seconds: float, incomplete: set[int]
     ) -> Iterator[tuple[LimitedService, Session, int, bool]]:
-        """Yield each open or half-open session with its service, the seconds for which it still counts, and
-        whether it is certainly this node's and no other service's. A list of IPVS is read for so many
-        `seconds`, and `incomplete` gets the services for which that was too short.
+        """Yield each open or half-open session of these services.
 
-        Conntrack is asked where it knows the service: IPVS does not learn of an end on another node."""
+        With the session come its service, the seconds for which it still counts, and whether it *certainly*
+        belongs to this node and to no other service. IPVS's list is read for at most `seconds`; if that is
+        too short, the numbers of the affected services are added to `incomplete`.
+
+        Conntrack is preferred for the services that it tracks, because IPVS does not learn that a connection
+        has ended on another node.
+        """
         copies_limit = kernel.TimeLimit(seconds)
         copies = set(map(_encode, kernel.synced(copies_limit.shorten))) if self.is_synced else set()
         established_time = kernel.established_time()
@@ -112,8 +121,13 @@ class OpenConnections:
                     yield by_key[key], session, left, is_certain
 
     def _time_left(self, session: Session, established_time: int) -> int:
-        """Return the seconds for which the session still counts. Conntrack keeps one of TCP for longer than
-        that, and what it has used of its `established_time` is the silence of the connection."""
+        """Return the seconds for which the session still counts against the limit.
+
+        `session.timeout` is the time that the kernel's entry has left. Conntrack keeps an established TCP
+        connection for `established_time`, which is longer than our idle time. The part of that time which has
+        passed is how long the connection has been silent. For example, with 432,000 s of which 431,900 are
+        left, and an idle time of 900 s, the session counts for another 800 s.
+        """
         if session.protocol == Protocol.UDP or session.state in HALF_OPEN or session.timeout <= self.idle.tcp:
             return max(1, session.timeout)
         silence = max(0, established_time - session.timeout)
@@ -122,8 +136,13 @@ class OpenConnections:
     def _sets(self, service: LimitedService, session: Session, *, is_certain: bool) -> Iterator[str]:
         """Yield the names of the sets that get this session.
 
-        A session that may be another service's must pass, but must not take a place. Nor does a flow of
-        UDP that may be a copy, which looks like any other: it takes its place with its next datagram."""
+        The set of places counts against the limit, and the set of flows only lets datagrams pass. Two kinds
+        of session get no place:
+
+        - A session that may belong to another service or node.
+        - A UDP flow under session replication, because a copy from another node looks like any other flow. If
+          the flow is this node's, it takes its place with its next datagram.
+        """
         family = _family(session)
         may_be_copy = self.is_replicated and service.is_tracked and session.protocol == Protocol.UDP
         if is_certain and not may_be_copy:
@@ -133,11 +152,16 @@ class OpenConnections:
 
 
 def _read_ipvs(services: Sequence[LimitedService], seconds: float, incomplete: set[int]) -> Iterator[Session]:
-    """IPVS keeps the connections of a server that has left its table. So neither the counters nor the methods
-    of the servers in that table prove that the list has nothing for these services."""
+    """Yield the sessions of IPVS, for at most so many seconds of processor time.
+
+    The list is read even if the table now shows no connections or no DR and TUN servers, because IPVS keeps
+    the connections of a server that has left its table.
+    """
     limit = kernel.TimeLimit(seconds)
     if any(service.has_direct_replies for service in services) and kernel.services().only_nat:
-        yield from kernel.read_ipvs(limit.shorten, synced_too=True)  # `read` may ask only conntrack
+        # `kernel.read` would see only NAT servers, and might ask conntrack, which lacks the DR and TUN
+        # sessions.
+        yield from kernel.read_ipvs(limit.shorten, synced_too=True)
     else:
         yield from kernel.read(limit.shorten)
     if limit.is_exceeded:

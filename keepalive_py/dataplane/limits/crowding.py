@@ -1,11 +1,13 @@
 """Tells the rules which services are near their `max_connections` (*crowded*).
 
-A *place* is a connection's slot in the set of its service. No client of a crowded service passes without one.
+A *place* is a connection's slot in the set of its service. The kernel frees a place only in its garbage
+collection (a *sweep*): 0.1 s after the close, and up to 1 s after it with a limit above 10,000. To make up
+for that, the rules admit some clients without a place while many connections close. They stop doing so for a
+crowded service.
 
-The kernel frees a place only 0.1 s after the close, and up to 1 s after it with a limit above 10,000. So
-while many connections close, a burst can exceed the limit until the daemon counts, which it does four times a
-second. The excess then shrinks as connections end. During an overload, and for about a second after it,
-closed connections count until their places are free.
+So a burst can exceed the limit until the daemon counts the clients, which it does four times a second. The
+excess then shrinks as connections end. In return, during an overload and for about a second after it, closed
+connections count against the limit until their places are free.
 """
 
 from __future__ import annotations
@@ -27,7 +29,8 @@ CROWDED_SHARE: Final = 0.9  # of `max_connections`
 CROWDED_TIME: Final = 5.0  # s for which a service stays crowded; its count swings with the kernel's sweeps
 CROWDED_LEASE: Final = 20  # s after which a service is no longer crowded if the daemon has ended
 CALM_SHARE: Final = 0.8
-# So many counts in a row below CALM_SHARE end the crowding earlier. Fewer may all meet the low of a swing.
+# So many counts in a row below CALM_SHARE end the crowding before CROWDED_TIME is over. The count swings with
+# the sweeps, so fewer counts might all fall on a low point.
 CALM_COUNTS: Final = 4
 
 
@@ -55,8 +58,11 @@ class Crowding:
 
 
 class CrowdCounter:
-    """Counts the clients of the services whose sets are full. A reading of a set leaves out the elements that
-    wait for the sweep, and its cost does not grow with the connections of other services."""
+    """Counts the clients of the services whose sets are full, and tells the rules which are crowded.
+
+    The count comes from a listing of the service's set. A listing leaves out the deleted elements that wait
+    for the sweep, and its cost does not grow with the connections of other services.
+    """
 
     def __init__(self, table: KeptTable, crowding: Crowding) -> None:
         self._table = table

@@ -1,7 +1,11 @@
 """Reads the flows of UDP from the table that an earlier daemon has left. The calls block.
 
-A start replaces that table. But its rules have gone on noting each flow, so its sets know those that a
-partial reading of IPVS's list misses. Their services need not learn them again.
+A start replaces that table. The new *flow sets* must have every open UDP flow, or its datagrams would be
+dropped as new ones. They are filled from IPVS's list of connections, which may be too long to read in full. A
+service would then have to *learn* its flows, with its limit out of force for minutes. But the old rules have
+kept recording each flow, so the old sets can supply the missing flows.
+
+A *place* is a connection's slot in the set that counts against the limit.
 """
 
 from __future__ import annotations
@@ -20,14 +24,18 @@ from keepalive_py.kernel.nft_table import Listing, NamedTable
 def with_noted_flows(
     table: NamedTable, found: Listing, wanted: Objects, connections: OpenConnections
 ) -> list[LimitedService]:
-    """Return the services whose flow sets are in force: the table sends the datagrams for all their addresses
-    to rules that use these sets."""
+    """Return the services whose flow sets in the old table can be trusted to be complete.
+
+    That is so if the old table sends the datagrams for all addresses of the service to rules that use these
+    sets.
+    """
     services = [service for service in connections.services if service.has_flow_sets]
     if not services or not found.is_active:
         return []
     lookups = table.lookups()
     maps_in_use = lookups.get(rules.BEFORE_IPVS, [])
-    is_reached: dict[bytes | str, bool] = defaultdict(lambda: True)  # by chain
+    # For each wanted chain: whether the old table has every map element that leads to the chain.
+    is_reached: dict[bytes | str, bool] = defaultdict(lambda: True)
     for name, elements in wanted.elements.items():
         present = found.sets.get(name, {}) if name in maps_in_use else {}
         if name.startswith(rules.FOLLOW_MAPS):
@@ -46,8 +54,11 @@ def with_noted_flows(
 def read_flows(
     table: NamedTable, services: Iterable[LimitedService], idle: rules.IdleTimes
 ) -> dict[str, Members]:
-    """Return the flows of these services and their places, by the name of the set. Places of TCP are left
-    out: a connection that ends while the table is replaced would keep its own."""
+    """Return the flows of these services and their places, by the name of the set.
+
+    Places of TCP connections are left out. If such a connection ended while the table is replaced, no rule
+    would see that, and its place would stay taken.
+    """
     sets = {}
     for service in services:
         for family in service.families:

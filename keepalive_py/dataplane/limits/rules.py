@@ -12,13 +12,22 @@ That element is the connection's slot, here called its *place*. A *sweep* is the
 of a set. A connection *pays* when it is counted against the limits.
 
 A full set does not prove a full service: the place of a closed connection stays taken until the kernel's next
-sweep. So clients pass without a place, in proportion to the recent closes, which token buckets measure. With
-a limit of 100, the first 5 closes let nobody pass. Up to 20 closes let 30 pass, up to 65 let 120 pass, and
-up to 200 let 390 pass. Beyond that the set tells nothing, and all pass. Those clients are in the set
-`unplaced`, until they close or the audit gives them places.
+sweep. So clients pass without a place, in proportion to the recent closes (the *churn*), which four token
+buckets measure. With a limit of 100:
 
-Behind the SYN proxy, a SYN without a cookie is `unproven` and pays nothing. The ACK that ends its handshake
-pays instead. A limit never asks for cookies, since the proxy does not repeat a packet that is dropped.
+| recent closes | clients that pass without a place |
+|---|---|
+| up to 5 | none |
+| up to 20 | 30 |
+| up to 65 | 120 |
+| up to 200 | 390 |
+| more | all, because the set no longer tells anything |
+
+Those clients are in the set `unplaced`, until they close or the audit gives them places.
+
+For a service behind the SYN proxy, a SYN that has not gone through a cookie may be forged. It is `unproven`
+and pays nothing; the ACK that ends its handshake pays instead. Reaching a limit never switches the proxy on,
+since the proxy does not repeat a packet that is dropped.
 
 These sets have the numbers of services:
 
@@ -31,10 +40,13 @@ These sets have the numbers of services:
 | DROPPING | a drop behind the proxy | SYNs are dropped for a moment, and so stay away from the servers. |
 | LEARNING | `table`, while `flows` may lack a flow | Each datagram passes, and its flow is noted. |
 
-Apart from that ACK, only a packet that opens a connection is dropped. With the nftables dataplane that is
-the first packet of an entry of conntrack. With IPVS it is a SYN, or a datagram of an unknown flow. IPVS needs
-no conntrack except for FULLNAT, and a rule that asked would turn it on. So the other services of IPVS have a
-second set, `flows`, which knows all their flows of UDP.
+Apart from that ACK, only a packet that opens a connection is dropped. With the nftables dataplane that is the
+first packet of an entry of conntrack. With IPVS it is a SYN, or a datagram of an unknown flow. IPVS needs no
+conntrack except for FULLNAT, and a rule that asked conntrack would switch it on. So IPVS services without
+FULLNAT have a second set, `flows`, which records all their UDP flows.
+
+A rule is a byte string of encoded expressions, which `+` joins. It stops at the first expression that fails,
+and adding an element to a full set fails.
 """
 
 from __future__ import annotations
@@ -61,8 +73,9 @@ SWEPT_PER_SECOND: Final = 100_000
 MIN_SWEEP_INTERVAL: Final = 0.1  # s
 MAX_FLOWS: Final = 1 << 24
 SWEEP_DELAY: Final = 0.3  # s that a sweep may be late, or take to free the places
-# The sizes of the buckets, as shares of `max_connections`. With the first, closed connections can keep a
-# tenth of the places. Finer steps would cost a rule each.
+# The sizes of the token buckets, as shares of `max_connections`. Closes within the first bucket admit nobody,
+# so closed connections can block up to a tenth of the places: the bucket's size plus its refill. Finer steps
+# would cost a rule each.
 CHURN_SHARES: Final = (0.05, 0.15, 0.45, 1.35)
 FULL_TIME: Final = 2  # s for which LATELY_FULL has a service
 DROPPING_TIME: Final = 0.1  # s
@@ -168,8 +181,12 @@ def table(
 def _add_early(
     built: Objects, proving: dict[ServiceKey, str], stray: dict[ServiceKey, str], known: Iterable[ServiceKey]
 ) -> None:
-    """Add the rules that precede the SYN proxy, and our rules that drop the segments of unknown connections.
-    The FIN of a client whose server was removed is such a segment."""
+    """Add the first chain of this table that a packet passes.
+
+    It runs before the SYN proxy, so that SYNs can be dropped before they get a cookie. It also runs before
+    our rules that drop the segments of unknown connections, so that such a segment can still free its place.
+    The FIN of a client whose server was removed is an example.
+    """
     tcp = rule.of_protocol(Protocol.TCP)
     early = []
     if proving:
@@ -210,7 +227,10 @@ def _dispatch(built: Objects, word: str, chains: dict[ServiceKey, str]) -> tuple
 
 
 def _dispatch_ends(built: Objects, chains: dict[ServiceKey, str]) -> Iterator[bytes]:
-    """Yield the rules for the last packets to clients. These lack the mark, so each mark's set is tried."""
+    """Yield the rules that send a FIN or RST on its way to a client to the chain of its service.
+
+    Such a packet has no firewall mark, so the chains of all services by mark are tried.
+    """
     by_address = {key: chain for key, chain in chains.items() if not key.fwmark}
     for kind, name in _add_maps(built, "ended", by_address):
         source = (rule.SOURCE[kind.family], rule.SOURCE_PORT)[: len(kind.in_packet)]
@@ -233,8 +253,16 @@ def _unproven(family: Family) -> str:
 
 
 class _ServiceChains:
-    """Adds the chains and sets of one service to a table. Its public attributes are the names of the chains.
-    `ended` is "" if no set has connections of TCP. `prove` and `from_proxy` need the SYN proxy."""
+    """Adds the chains and sets of one service to the table `built`; the constructor does all the work.
+
+    The public attributes are the names of the chains:
+
+    - `admit` accepts or drops a new connection.
+    - `follow` gets the client's packets, and prolongs or frees the place.
+    - `ended` frees the place when a FIN or RST goes to the client. It is "" if the service has no places for
+      TCP.
+    - `prove` and `from_proxy` exist only with the SYN proxy, and get the SYNs before and after it.
+    """
 
     def __init__(self, built: Objects, service: LimitedService, idle: IdleTimes, *, in_ipvs: bool) -> None:
         self._built = built
@@ -250,6 +278,7 @@ class _ServiceChains:
         if self._size and service.has(Protocol.TCP):
             self._freed = self._add_chain("freed", [self._note_churn(), ACCEPT])
             self.ended = self._add_chain("ended", self._ends_by_reply())
+        # What a rule does with an admitted TCP connection. Behind the SYN proxy it becomes a jump.
         self._accept = ACCEPT
         if service.is_proxied:
             self._add_chains_behind_proxy()
@@ -325,7 +354,11 @@ class _ServiceChains:
         return [(math.ceil(size / self._unswept_time), size) for size in sizes]
 
     def _note_churn(self) -> bytes:
-        """The rule ends at the first bucket that has room for the close."""
+        """Return the rule that counts one close.
+
+        The rule goes through the buckets in order, and stops at the first that has room. For each bucket that
+        overflows, it puts the service into that bucket's CHURNING set.
+        """
         steps = []
         for name, (rate, size) in zip(CHURNING, self._churn_buckets(), strict=True):
             overflows = rule.over_rate(rate, size) if size else b""
@@ -378,8 +411,12 @@ class _ServiceChains:
         yield self._count_drop("max_connections")
 
     def _admission_without_place(self) -> Iterator[bytes]:
-        """When a bucket has overflowed, the next one can take twice its size in closes before the sweep: its
-        content, and what refills. So many clients pass."""
+        """Yield the rules that admit clients although the set is full.
+
+        If bucket N has overflowed, bucket N + 1 bounds the closes that may be waiting for the sweep: at most
+        twice its size, which is its content plus its refill. So many clients are admitted. If the last bucket
+        has overflowed, there is no bound.
+        """
         notes = [self._take_tcp(family, unplaced_set(family)) for family in self._service.families]
         let_pass = rule.jump(self._add_chain("pass", [*notes, self._accept]))
         allowances = [rule.within_rate(rate, 2 * size) for rate, size in self._churn_buckets()[1:]]
@@ -389,7 +426,12 @@ class _ServiceChains:
             yield self._number + rule.is_in(name) + allowance + let_pass
 
     def _take_tcp(self, family: Family, name: str) -> bytes:
-        """An element keeps its first timeout, and nft(8) cannot load one that expires later than that."""
+        """Return the expressions that give a TCP connection a place in the set `name`, for HALF_OPEN_TIME.
+
+        The element is added with the long idle time, and then shortened. An element keeps the timeout with
+        which it was added, and nft(8) cannot load a saved element that expires later than its timeout, as it
+        would once it is prolonged.
+        """
         ends = rule.load(*rule.ENDS[family])
         take = ends + rule.keep_in(name, self._idle.tcp)
         shorten = ends + rule.keep_in(name, min(HALF_OPEN_TIME, self._idle.tcp))
@@ -443,7 +485,10 @@ class _ServiceChains:
             yield is_open + ends + rule.is_in(name) + ends + rule.keep_in(name, self._idle.tcp) + ACCEPT
 
     def _follow_udp(self, family: Family) -> Iterator[bytes]:
-        """An open flow passes, also if the set has no place for it."""
+        """Yield the rules that accept a datagram of an open flow, and renew or take the flow's place.
+
+        If the set is full, taking a place fails. The last rule then accepts the datagram anyway.
+        """
         is_open = rule.only(family, Protocol.UDP)
         if self._has_flows:
             yield is_open + self._number + rule.is_in(LEARNING) + self._note_flow(family)

@@ -12,12 +12,18 @@ from keepalive_py.net import Family, Protocol
 from keepalive_py.plan.desired import slots
 from keepalive_py.plan.table import ServiceKey
 
-NUMBERS: Final = 1 << 30  # the kernel and nft(8) take these as the offset of `numgen`
+# The rules load a service's number as the offset of `numgen`. The kernel and nft(8) accept offsets below this
+# bound.
+NUMBERS: Final = 1 << 30
 
 
 class LimitedService(NamedTuple):
-    """A virtual server with a limit. `number` stands for it in the names of the table and in the counters.
-    `is_tracked`: conntrack sees both directions of its connections, and knows which are open."""
+    """A virtual server with a limit.
+
+    - `number` identifies it in the names of chains and sets, and in the counters.
+    - `keys` are its services.
+    - `is_tracked`: conntrack sees both directions of its connections, and knows which are open.
+    """
 
     vs: VirtualServer
     number: int
@@ -47,8 +53,11 @@ class LimitedService(NamedTuple):
         return not _methods(self.vs) <= {Forwarding.NAT, Forwarding.FNAT}
 
     def rule_inputs(self) -> object:
-        """Return all that its rules can follow from: every keyword of the virtual server, and of its real
-        servers only what their methods decide."""
+        """Return a value that changes whenever the service's rules may change.
+
+        It covers every keyword of the virtual server. Of the real servers it covers only what follows from
+        their forwarding methods, so that an ordinary change of a pool rebuilds nothing.
+        """
         return self._replace(vs=without_pool(self.vs)), self.is_proxied
 
     def has(self, protocol: Protocol) -> bool:
@@ -56,7 +65,10 @@ class LimitedService(NamedTuple):
 
 
 def find_limited(config: Config, *, in_ipvs: bool) -> list[LimitedService]:
-    """Of several virtual servers for one address and port, the first with a limit decides."""
+    """Return the virtual servers with a limit.
+
+    If several have the same service, the first of them gets it.
+    """
     services = []
     numbers = set[int]()
     taken = set[ServiceKey]()
@@ -66,7 +78,8 @@ def find_limited(config: Config, *, in_ipvs: bool) -> list[LimitedService]:
         keys = tuple(slot.service.key for slot in slots(vs, config) if slot.service.key not in taken)
         if not keys:
             continue
-        # The number follows from the service, so that a reload leaves the sets of all others alone.
+        # The number is a hash of the service and not an index. So it stays the same when a reload adds or
+        # removes other services, and the service keeps its sets.
         number = zlib.crc32(str(keys[0]).encode()) % NUMBERS
         while number in numbers:
             number += 1
@@ -88,7 +101,11 @@ def _methods(vs: VirtualServer) -> set[Forwarding]:
 
 
 def shadowing(keys: Iterable[ServiceKey], limited: Iterable[ServiceKey]) -> Iterator[ServiceKey]:
-    """Yield the services without a limit that take packets which a limited one would match too."""
+    """Yield the services without a limit whose packets the rules of a limited service could match too.
+
+    These are services by firewall mark, and services on an address that has a limited service for all ports.
+    The rules have to exempt them.
+    """
     limited = set(limited)
     for_all_ports = {key.endpoint.address for key in limited if key.endpoint and not key.endpoint.port}
     for key in keys:

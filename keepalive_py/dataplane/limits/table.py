@@ -6,9 +6,13 @@ limit, first gets the connections that the kernel has, and only then do the rule
 A *place* is a connection's slot in the set of its service. An element is passed to the codec as its key, its
 value (always empty), and the milliseconds that it has left.
 
-A flow of UDP that the set `flows` lacks would be dropped as a new one. So its service is in LEARNING until a
-complete reading has filled that set, or else until IPVS has forgotten each flow that was silent all the time.
-At a start, a service whose `flows` were in force inherits them, with what is left of its time in LEARNING.
+A UDP flow that the set `flows` lacks would be taken for a new flow, and could be dropped. So while that set
+may be incomplete, its service is in the set LEARNING: all datagrams pass, and their flows are recorded.
+Learning ends when a complete reading of the kernel's connections has filled `flows`. Otherwise it ends after
+the UDP timeout, when each flow has either sent a datagram or expired.
+
+At a start, a service can inherit its `flows` from the table of the previous daemon (see `inheritance`). Such
+a service is called an *heir*, and only finishes the learning time that it had left.
 """
 
 from __future__ import annotations
@@ -54,7 +58,9 @@ class LimitTable(TimeoutTable):
         self._filled: set[str] = set()  # the sets that have got the kernel's connections
         self._may_be_learning = False
         self._is_start = True  # a table in the kernel is that of an earlier daemon
-        # The sets always have private names. A saved ruleset would fail if it added to a set that is full.
+        # This flag makes the base class give the sets private names, which it otherwise does only after a
+        # flush. Here they always need them: loading a saved ruleset would fail if it added elements to a set
+        # that is full.
         self._was_flushed = True
 
     def repair(self) -> bool:
@@ -73,6 +79,7 @@ class LimitTable(TimeoutTable):
             self._filled.clear()
         else:
             self._filled &= present.sets.keys()
+        # Read the elements for the new sets: from the kernel's connections, and for heirs from the old table.
         expiring = {name for name in wanted.sets if name.startswith(rules.CONNECTION_SETS)}
         new_sets = expiring - self._filled
         before = connections.read(new_sets) if new_sets else Reading[Members]({})
@@ -97,6 +104,7 @@ class LimitTable(TimeoutTable):
             after = connections.read(new_sets)
             unread = _place_sets(connections, after.incomplete)
             for name in new_sets - unread:
+                # Sets of places have the limit as their size, and sets of flows have MAX_FLOWS.
                 is_quota = wanted.sets[name].size != rules.MAX_FLOWS
                 self._catch_up(name, before.sets[name], after.sets[name], is_quota=is_quota)
             self.free(rules.LEARNING, set(map(NUMBER.pack, learners - after.incomplete)))
@@ -124,8 +132,11 @@ class LimitTable(TimeoutTable):
         return {NUMBER.unpack(key)[0] for key in keys}
 
     def _create(self, sets: Mapping[str, Set]) -> None:
-        """The kernel gives a new set a hash table for its whole size, and shrinks that only when an element
-        leaves. So one comes and leaves at once."""
+        """Create these sets.
+
+        The kernel allocates a hash table for the whole size of a new set, and shrinks it only when an element
+        is deleted. So a dummy element is added and deleted at once, which frees that memory.
+        """
 
         def encode(name: str) -> list[bytes]:
             key = bytes(length_of(sets[name].key))
@@ -139,7 +150,11 @@ class LimitTable(TimeoutTable):
             self.transact_in_parts(map(encode, names))
 
     def lease(self, name: str, numbers: Collection[int], seconds: int) -> None:
-        """Let a set have just these services, for at most so many seconds."""
+        """Make the set `name` contain exactly these services, for at most so many seconds.
+
+        The elements expire, so that they do not outlast a daemon that has died. They are renewed once half of
+        their time has passed.
+        """
         self.repair()
         duration = seconds * 1000
         present = dict(self.expirations(name))
@@ -160,12 +175,18 @@ class LimitTable(TimeoutTable):
         try:
             self._change_present(waiting[:free_places], move)
         except KernelError as error:
-            if error.errno != errno.ENFILE:  # the other places wait for the sweep
+            # ENFILE means that the set is full: the places that seem free are still waiting for the kernel's
+            # garbage collection.
+            if error.errno != errno.ENFILE:
                 raise
 
     def _catch_up(self, name: str, before: Members, after: Members, *, is_quota: bool) -> None:
-        """Follow what has happened while the set was filled. A connection that has begun meanwhile gets no
-        place from us, because it could end before it has it, and would then keep it."""
+        """Correct a set for the connections that began or ended while it was being filled.
+
+        - A set of flows gets the flows that have begun.
+        - A set of places (`is_quota`) loses the connections that have ended. A connection that has begun gets
+          no place: it could end just before we add the place, which would then stay taken.
+        """
         if not is_quota:
             self._add(name, {key: after[key] for key in after.keys() - before.keys()})
         else:
@@ -201,7 +222,9 @@ class LimitTable(TimeoutTable):
             try:
                 self.transact_in_parts(singly(self.codec.add_expiring(name, elements, idle)))
             except KernelError as error:
-                if error.errno != errno.ENFILE:  # packets have filled it since an attempt that failed
+                # ENFILE means that the set is full. Packets can have filled it since an earlier attempt that
+                # failed.
+                if error.errno != errno.ENFILE:
                     raise
 
     def dropped(self) -> dict[tuple[int, str], int]:

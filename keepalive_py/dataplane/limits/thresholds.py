@@ -34,7 +34,9 @@ class ServerThresholds(Component):
 
     def __init__(self, dataplane: Dataplane, table: Callable[[], Table]) -> None:
         self._in_ipvs = dataplane.name == IPVS
-        while isinstance(dataplane, Layer):  # IPVS decides by its own counts, which a layer may correct
+        # Use the innermost dataplane. IPVS applies the thresholds to its own counts, and a layer may replace
+        # those with the counts of conntrack.
+        while isinstance(dataplane, Layer):
             dataplane = dataplane.inner
         self._dataplane = dataplane
         self._table = table
@@ -74,7 +76,11 @@ class ServerThresholds(Component):
 
 
 def is_full(server: Destination, counters: Counters, *, was_full: bool) -> bool:
-    """A full server gets clients again below its `lthreshold`, or else below 3/4 of its `uthreshold`."""
+    """Return whether IPVS skips a server because of its connections, with the same hysteresis as IPVS.
+
+    A server becomes full at its `uthreshold`. It gets clients again below its `lthreshold`, or without one
+    below 3/4 of its `uthreshold`.
+    """
     if not server.u_threshold:
         return False
     connections = counters.active_connections + counters.inactive_connections

@@ -23,8 +23,11 @@ class Unplaced:
                 self._by_destination[_destination(key)].add(key)
 
     def beside(self, places: Iterable[bytes]) -> set[bytes]:
-        """Return the clients of the service that has these places. They have the same destinations, which
-        also holds for a service by mark."""
+        """Return the unplaced clients of the service to which the slots `places` belong.
+
+        An element does not name its service. So the clients are matched by destination: those that connect to
+        the same address and port as any of the `places`. That also works for a service by firewall mark.
+        """
         clients: set[bytes] = set()
         for destination in {_destination(key) for key in places}:
             clients |= self._by_destination[destination]

@@ -47,7 +47,9 @@ class NftablesOptions(Component):
     def __init__(self, capabilities: Capabilities, keeper: TableKeeper) -> None:
         self._capabilities = capabilities
         self._is_active = capabilities.forwarder == NFTABLES
-        self._has_balanced = False  # otherwise a flowtable may be that of another daemon
+        # Whether this daemon has had services on this dataplane. Until then it leaves the flowtable alone,
+        # which may belong to another daemon.
+        self._has_balanced = False
         self._namespace: str | None = None
         self._settings = Condition()  # the problems of the configuration
         self._flowtable = Condition()  # the problems of `_update`, which it also repeats
@@ -88,7 +90,9 @@ class NftablesOptions(Component):
             requested = present - {"lo"}
         usable = requested & present
         wanted = replace(rules, flowtables={flowtable.NAME: usable}) if usable else Objects()
-        if wanted != self._wanted:  # `KeptTable.write` does nothing when it gets the same object again
+        # Keep the old object if the content is equal, because `KeptTable.write` skips a write only for the
+        # same object.
+        if wanted != self._wanted:
             self._wanted = wanted
         await self._table.write(self._wanted, self._namespace)
 

@@ -98,7 +98,9 @@ class DestinationNat:
     def __init__(self, namespace: str | None) -> None:
         self._namespace = namespace
         self._table: ServiceTable | None = None
-        self._table_lock = threading.Lock()  # a thread goes on when its caller is cancelled
+        # A thread keeps running when its caller is cancelled, so the next call has to wait for it.
+        self._table_lock = threading.Lock()
+        # Whether the next reading may rewrite the rules of an earlier release. See `watch`.
         self._may_modernize = False
         self._statistics = Statistics()
         self._statistics_lock = threading.Lock()
@@ -135,7 +137,10 @@ class DestinationNat:
             self._table = None
 
     def watch(self, changed: Callable[[], None]) -> None:
-        """Allow readings to change the table: only the daemon calls this, and never a mere reader.
+        """Allow readings to change the table.
+
+        A reading can upgrade the rules of an earlier release, and restore persistent clients. Only the daemon
+        may do that, and only the daemon calls `watch`; a command that just reads the table does not.
 
         `changed` is not needed here, because SnatDataplane watches both tables.
         """
@@ -235,7 +240,8 @@ class DestinationNat:
 
     async def _sweep_and_pause(self) -> None:
         _, cost = await timed_in_thread(self._namespace, self._sweep_once)
-        if self._removed or self._added:  # pause before the next sweep, whose thread slows the checks down
+        # More work has come meanwhile. Pause first, because the sweep's thread slows the health checks down.
+        if self._removed or self._added:
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self._closing.wait(), self._sweep_pace.after(cost))
 

@@ -45,7 +45,8 @@ class FormerClients:
             server_with_port = client_and_server[address_size:]
             server_without_port = server_with_port[:address_size]
             for target in usable.intersection((server_with_port, server_without_port)):
-                clients.setdefault(address, (address, target, ms_left))  # the most recent server wins
+                # The elements are sorted by remaining time, so the server that the client used last wins.
+                clients.setdefault(address, (address, target, ms_left))
         return list(clients.values())
 
     def _copy(self, kind: Kind, name: str) -> Copy:

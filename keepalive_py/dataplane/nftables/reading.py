@@ -3,6 +3,9 @@
 The settings of services and servers are parsed from the comments of set elements (see `services`). A service
 counts only if the table has exactly the objects that these settings produce. A service that another program
 has changed is therefore missing from the result, so it is reported and written again.
+
+A *slot* is an element of a map from which a service's rule picks a server. A *group* is GROUP_SIZE services
+with consecutive numbers, which share their sets.
 """
 
 from __future__ import annotations

@@ -10,12 +10,13 @@ A service has a number, which names its objects, and a range of slots in a map. 
 encoded address and port of a real server. The service's rule picks a slot with a counter or a hash. A round
 is one cycle of weighted round robin, in which each server occurs according to its weight.
 
-For each new rule the kernel validates all services. So a change of weights or servers changes elements only:
-the round is repeated as often as it fits, and the other slots stay empty. The rule changes only when a round
-needs more slots than any before.
+For each new rule the kernel validates all services, which is slow. So a change of weights or servers changes
+only elements: the round is repeated as often as it fits into the slots, and the remaining slots stay empty.
+The rule changes only when a round needs more slots than any before.
 
-Services share their sets in groups. The kernel searches its list of sets for each message, and walks a set
-from the start for each datagram of a dump: neither a set for each service nor one for all would scale.
+Services share their sets in groups of GROUP_SIZE, because both extremes scale badly. With a set for each
+service, each message is slow, since the kernel searches its list of sets. With one set for all, a dump is
+slow, since the kernel walks the set from the start for each datagram.
 
 The rules are byte strings from `nft_expressions`, and `+` joins the expressions of one rule.
 """
@@ -121,7 +122,8 @@ def place(entry: ServiceEntry, number: int, slots_before: int = 0) -> PlacedServ
         return PlacedService(entry, number, LARGE_HASH_SLOTS if is_large else HASH_SLOTS)
     needed = max(1, len(schedule.round_of(weights)))
     if not has_port(entry.service.key):
-        # The shared chain tries again after an empty slot only for services with a port, so leave none empty.
+        # After an empty slot, the chain that all services share picks a second time, but only for services
+        # with a port. So this service gets exactly as many slots as its round needs.
         return PlacedService(entry, number, needed)
     if 0 < slots_before < needed <= schedule.MAX_ROUND // 2:
         needed *= 2  # leave room: weights that have changed once will change again
@@ -234,6 +236,7 @@ def _add_slots(placed: PlacedService, built: Objects) -> list[bytes]:
         heaviest = weights.index(max(weights))
         built.elements[kind.fallback] = {kind.encode(service.key): contents[heaviest]}
 
+    # Each service of a group has its own range of SLOT_RANGE keys in the group's map.
     first_key = placed.number % GROUP_SIZE * SLOT_RANGE
     slot_count = placed.slots
     rules = []

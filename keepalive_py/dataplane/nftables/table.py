@@ -10,6 +10,8 @@ Terms (`services` shows the layout of the table):
 - A target is the encoded address and port of a real server.
 - A client is an element of a persistence map: a client's address, its target, and the time until it expires.
   Packets add and renew these elements in the kernel, also while this module changes them.
+- A client is *parked* while its server has weight 0: it is taken out of the kernel's map, and kept here in
+  case the server returns.
 - Orphans are objects in the table that belong to no service. The next transaction deletes them.
 """
 
@@ -172,6 +174,7 @@ class ServiceTable(NamedTable):
         A refused batch is halved and tried again, so that only the faulty service gets the error.
         """
         messages = self._encode(batch)
+        # The first clients go into the same transaction as their services. The rest follow separately.
         client_messages = list(self._encode_former_clients(batch))
         try:
             self._write([*messages, *client_messages[:MAX_CLIENT_MESSAGES]])
@@ -233,7 +236,8 @@ class ServiceTable(NamedTable):
         changed = dict(batch)
         if any(new and new.entry.service.persistence_timeout for new in changed.values()):
             return True
-        if not self._contents.renews:  # the frame renews no clients, so the other services need no search
+        # No service had persistence before this batch, so the other services need not be searched.
+        if not self._contents.renews:
             return False
         return any(
             placed.entry.service.persistence_timeout
@@ -293,8 +297,11 @@ class ServiceTable(NamedTable):
             yield from self.codec.add_expiring(client_map.name, elements, seconds)
 
     def _write_clients(self, messages: Iterable[bytes]) -> None:
-        """Send each message as its own transaction. One fails if a client in it has got another server
-        meanwhile, which must not stop the other messages."""
+        """Send each message as its own transaction, and ignore failures.
+
+        A message fails if one of its clients has connected meanwhile and got another server. That must not
+        stop the other messages.
+        """
         for message in messages:
             with contextlib.suppress(KernelError):
                 self._write([message])

@@ -1,11 +1,13 @@
 """Short timeouts of connection tracking for the node's own health checks. Pure.
 
-With the host's settings a closed check keeps its entry for two minutes, so 3,000 checks a second take 360,000
-entries from the clients. `notrack` would break stateful firewalls, and servers log resets.
+With the host's settings a closed check keeps its entry for two minutes, so 3,000 checks a second occupy
+360,000 entries that clients could use. The alternatives are worse: `notrack` would break stateful firewalls,
+and closing each check with a reset would fill the servers' logs.
 
-The rules know a check by its address and port, so they also apply to other programs of this node that connect
-there. Open connections keep the host's timeouts. A connection from a local address of FULLNAT is left alone:
-its entry keeps clients off a port that the server still remembers.
+The rules recognize a check by its destination address and port, so they also apply to other programs of this
+node that connect there. Only the timeouts of closed and unanswered connections are shortened. A connection
+from a local address of FULLNAT is left alone: its entry has to stay, so that no client gets the same port
+while the server still remembers the old connection.
 """
 
 from __future__ import annotations
@@ -24,15 +26,19 @@ from keepalive_py.kernel.codecs.nft_objects import MEMBER, Chain, Objects, Set, 
 from keepalive_py.kernel_resources import Hooks
 from keepalive_py.net import Address, Family, Protocol, family_of
 
-# In seconds. Each repeated SYN of an unanswered check has that time anew.
+# The shortened timeouts in seconds, by TCP state. That of SYN_SENT restarts with each repeated SYN.
 SECONDS: Final = {timeouts.TIME_WAIT: 2, timeouts.CLOSE: 2, timeouts.SYN_SENT: 10}
 
-Targets = Mapping[bytes, int]  # the number of checks by their address and port, as a set has them
+# The number of checks for each address and port, which is encoded as the key of a set.
+Targets = Mapping[bytes, int]
 
 
 def targets_of(config: Config) -> Targets:
-    """Count the checks by their target. A check of another address than its server's is left out: it may go
-    to a service, whose clients must not match."""
+    """Count the checks by their target.
+
+    A check of another address than its server's is left out. That address may be a virtual service, and the
+    rules would then shorten the timeouts of that service's clients too.
+    """
     return Counter(
         encode_endpoint(check.target.address, check.target.port)
         for vs in config.virtual_servers
@@ -82,7 +88,8 @@ def with_checks(
         built.elements[sources] = {
             address.packed: MEMBER for address in local if family_of(address) is family
         }
-        # A packet of IPVS passes this hook too, and has the real server as its destination already.
+        # Match the original destination from conntrack, and not that in the packet. A client's packet that
+        # IPVS forwards passes this hook too, and already has the real server as its destination.
         is_check = rule.load(*kind.in_connection) + rule.is_in(checked)
         is_from_node = rule.load(rule.SOURCE[family]) + rule.is_not_in(sources)
         rules.append(rule.only(family, Protocol.TCP) + is_check + is_from_node + apply)

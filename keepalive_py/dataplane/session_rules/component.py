@@ -44,6 +44,7 @@ class SessionRules(Component):
         self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation], keeper: TableKeeper
     ) -> None:
         layer = snat_layer(dataplane)
+        # Only the dataplanes of a standard kernel need these rules. A patched kernel has FULLNAT in IPVS.
         self._is_active = layer is not None and not layer.in_kernel
         self._condition = Condition()
         self._keeper = keeper
@@ -62,7 +63,11 @@ class SessionRules(Component):
             self._condition.wake()
 
     async def prepare(self, config: Config) -> None:
-        """Write the rules before the first FULLNAT service makes IPVS track the connections of the others."""
+        """On first use, write the rules before the table of services changes.
+
+        The first FULLNAT service makes IPVS track the connections of all other services too, and those need
+        the rules from that moment on.
+        """
         if self._writer is None:
             await self.configure(config)
 

@@ -4,8 +4,8 @@ This table is owned by the daemon's netlink socket, so a flush spares it. Our ot
 because they must outlive the daemon.
 
 - Its chains keep NAT and conntrack switched on, so open connections are translated as before.
-- It drops the first packets that no service has taken, or that have got no local address. The client repeats
-  them, and gets no reset.
+- While the other tables are missing, a new connection gets no server or no local address. This table drops
+  its first packet. So the client gets no reset, and its retransmission succeeds after the repair.
 - For the nftables dataplane it has a copy of the persistent clients, from which their maps are filled again.
 """
 
@@ -24,8 +24,11 @@ from keepalive_py.plan.table import ServiceKey
 def table(
     services: Iterable[ServiceKey], persistent: Mapping[ServiceKey, int], pooled: Iterable[ServiceKey]
 ) -> Objects:
-    """`services` are those of the nftables dataplane, and `persistent` has their `persistence_timeout`.
-    `pooled` are the services with local addresses."""
+    """Return the table.
+
+    `services` are those of the nftables dataplane, and `persistent` has their `persistence_timeout`. `pooled`
+    are the services with local addresses.
+    """
     built = Objects()
     _drop_without_local_address(built, pooled)
     _drop_unbalanced(built, services)
@@ -34,6 +37,7 @@ def table(
 
 
 def _drop_without_local_address(built: Objects, pooled: Iterable[ServiceKey]) -> None:
+    """Drop the first packets of FULLNAT connections that no rule has given a local address."""
     rules = []
     for kind, name in add_service_sets(built, "pooled", pooled):
         is_pooled = rule.load(*kind.in_connection) + rule.is_in(name)

@@ -2,14 +2,16 @@
 
 A server is shared if several services use the same address and port of it.
 
-A client may use one port for two virtual addresses. Conntrack keeps the connections apart by their local
-ends, but IPVS finds a reply by server and client alone, and takes the newer connection. So:
+A client may use the same source port for connections to two virtual addresses, and both can reach the same
+server. Conntrack keeps the two apart by their local addresses and ports. But IPVS finds the connection of a
+reply by server and client alone, and takes the newer one. That causes two faults, which the rules correct:
 
-- After IPVS, each reply gets its source from conntrack again.
-- IPVS must not apply a FIN or RST to the wrong connection. The set `open` has the server and client of each
-  connection, and the set `ambiguous` has the pairs with more than one connection. The FINs and RSTs of these
-  get their source before IPVS, which then does not recognize them. It learns of the end from the client's
-  FIN.
+- IPVS may give a reply the wrong virtual address as its source. So after IPVS, each reply gets its source
+  from conntrack again.
+- IPVS may apply a FIN or RST to the wrong connection. The set `open` has the server and client of each
+  connection, and the set `ambiguous` has the pairs with more than one connection. A FIN or RST of an
+  ambiguous pair gets its source before IPVS, so IPVS does not recognize it. IPVS then learns of the end from
+  the client's FIN.
 """
 
 from __future__ import annotations
@@ -36,7 +38,8 @@ SWEEP_INTERVAL: Final = 10  # s
 
 def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> set[Address]:
     """Return the FULLNAT servers at which one port is reached by several virtual addresses or ports."""
-    users: dict[Address, dict[tuple[int, int], ServiceKey]] = {}  # by protocol and port; port 0: all
+    # For each server: the first service that uses each (protocol, port) of it. Port 0 stands for all ports.
+    users: dict[Address, dict[tuple[int, int], ServiceKey]] = {}
     fullnat: set[Address] = set()
     shared: set[Address] = set()
     for vs, keys in services:
@@ -61,7 +64,11 @@ def find(services: Iterable[tuple[VirtualServer, Collection[ServiceKey]]]) -> se
 
 
 def count_uses(config: Config) -> Counter[bytes]:
-    """Count the services at each server's address. A virtual server that can have several counts twice."""
+    """Count the services at each server's address. A count above 1 means that the server may be shared.
+
+    A virtual server that is a group, a firewall mark, or for all ports counts as 2, because it alone can
+    reach a server through several virtual addresses or ports.
+    """
     uses = Counter[bytes]()
     for vs in config.virtual_servers:
         is_single = vs.endpoint is not None and vs.endpoint.port != 0
@@ -72,7 +79,11 @@ def count_uses(config: Config) -> Counter[bytes]:
 
 
 def follow_uses(uses: Counter[bytes], change: PoolChange) -> set[bytes]:
-    """Update the counts. Return the servers of the change that `find` may return before or after it."""
+    """Update `uses` for a change of pools.
+
+    Return the addresses of the changed virtual servers' real servers that may be shared before or after the
+    change.
+    """
     before = count_uses(change.before)
     after = count_uses(change.after)
     candidates = set()
@@ -87,7 +98,7 @@ def follow_uses(uses: Counter[bytes], change: PoolChange) -> set[bytes]:
 
 
 def table(servers: Collection[Address], timeout: int) -> Objects:
-    """`timeout`: the seconds for which IPVS keeps an idle connection."""
+    """Return the table for these shared servers. `timeout` is the TCP idle timeout of IPVS, in seconds."""
     built = Objects()
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
     before = []  # the rules that run before IPVS
@@ -109,6 +120,7 @@ def table(servers: Collection[Address], timeout: int) -> Objects:
         for protocol in (Protocol.TCP, Protocol.UDP):
             restore = rule.set_source(family, protocol) + rule.ACCEPT
             after.append(is_reply + rule.only(family, protocol) + is_shared + restore)
+        # A client's reset also ends a connection. `open` has the ends as a reply has them, so swap them.
         source, source_port, destination, destination_port = rule.ENDS[family]
         as_in_reply = rule.load(destination, destination_port, source, source_port)
         forget = as_in_reply + rule.delete_from(f"open{DIGIT[family]}")

@@ -1,10 +1,11 @@
 """Rules for stray TCP segments: those that conntrack finds invalid, such as one beyond the window. Pure.
 
-nf_tables does not translate such a segment. The host that gets it would answer with a reset that ends the
-connection, so the rules drop it.
+nf_tables does not translate such a segment. The host that gets it untranslated would answer with a reset that
+ends the connection, so the rules drop it.
 
-NAT by IPVS passes stray segments on, and the receiver drops them. There the rules mark them as untracked.
-Otherwise conntrack would take them for a new connection on their way out, and give them another port.
+NAT by IPVS is different: it translates stray segments and passes them on, and the receiver ignores them. For
+those services the rules mark the segment as untracked. Otherwise conntrack would take it for a new connection
+on its way out, and give it another port.
 """
 
 from __future__ import annotations
@@ -25,10 +26,16 @@ def table(
     servers: Collection[Endpoint],
     passed: Iterable[ServiceKey] = (),
 ) -> Objects:
-    """`local`: the local addresses of FULLNAT. `servers`: those of NAT with nftables. `passed`: the
-    services of NAT with IPVS."""
+    """Return the table.
+
+    - `services` are the services whose stray segments are dropped.
+    - `local` are the local addresses of FULLNAT.
+    - `servers` are the real servers of plain NAT with the nftables dataplane.
+    - `passed` are the services of NAT with IPVS, whose stray segments pass untracked.
+    """
     built = Objects()
-    # A SYN cannot end a connection, and the answer to one is invalid if the node sees only that direction.
+    # Segments with SYN are exempt. They cannot end a connection, and a good SYN-ACK is invalid too if the
+    # node has not seen its SYN.
     is_stray = rule.has_bits(rule.STATE, rule.STATE_INVALID) + rule.of_protocol(Protocol.TCP)
     is_stray += rule.tcp_flags(0, rule.SYN)
     own = [key for key in services if key.protocol in (Protocol.TCP, None)]

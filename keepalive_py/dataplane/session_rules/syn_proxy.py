@@ -1,17 +1,18 @@
 """SYN cookies for services that get more SYNs than a rate. Pure.
 
-The kernel's synproxy answers such a SYN, and keeps nothing. For an ACK with a valid cookie it sends a SYN in
-the client's name, which is balanced like any other. Below the rate it is not used, because a connection fails
-if that ACK is lost.
+The kernel's synproxy answers such a SYN with a cookie, and keeps no state. For an ACK with a valid cookie it
+sends a SYN in the client's name, which is balanced like any other. Below the rate the proxy is not used,
+because a proxied connection fails if that ACK is lost.
 
-The proxy drops an ACK without a valid cookie, and takes any ACK of a young connection for its first one if
-both sides have sent the same number of bytes. So the rules note each client that got a cookie in the set
-`waiting`, and give the proxy only one ACK of that client. Only when that set is full does the proxy get all
-ACKs without a session.
+The proxy must not see other ACKs. It drops an ACK without a valid cookie. And it mistakes any ACK of a young
+connection for the end of the handshake if both sides have sent the same number of bytes. So the rules record
+each client that got a cookie in the set `waiting`, and give the proxy only one ACK of that client. Only when
+that set is full does the proxy get all ACKs without a session.
 
-Conntrack makes an entry for each of these packets, and discards it with the packet. Its mark, PROXIED, tells
-the later chains what to do. So no setting of the kernel changes, and a firewall sees an ordinary new SYN. The
-ACK is tested before the firewall: its cookie shows that the SYN was accepted.
+Conntrack makes a temporary entry for each packet that goes to the proxy, and discards it with the packet. The
+first chain sets the mark PROXIED on that entry, which tells the later chains to pass the packet to the proxy.
+So no setting of the kernel changes, and a firewall sees an ordinary new SYN. The ACK goes to the proxy before
+the firewall sees it: its cookie proves that the firewall has accepted the SYN.
 """
 
 from __future__ import annotations
@@ -37,8 +38,11 @@ IS_ACK: Final = rule.tcp_flags(rule.ACK, HANDSHAKE_FLAGS)
 
 
 def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool) -> Objects:
-    """Return the table. Without services it still makes the kernel adjust the timestamps of connections that
-    were proxied earlier."""
+    """Return the table.
+
+    The table is useful even without services: it makes the kernel go on adjusting the TCP timestamps of
+    connections that were proxied earlier.
+    """
     built = Objects()
     choices = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
     for kind, name in add_service_sets(built, "services", services):
@@ -57,6 +61,8 @@ def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool
     hooks = {"input": (Hooks.PROXY_ACK_IN, Hooks.PROXY_SYN_IN)}
     if not in_ipvs:
         hooks["forward"] = Hooks.PROXY_ACK, Hooks.PROXY_SYN  # the node need not have the virtual address
+        # Translate the destination of a marked packet to itself. Conntrack then counts it as translated, so
+        # the dataplane does not choose a server for it.
         unchanged = (
             is_marked + rule.only(family) + rule.load(rule.DESTINATION[family])
             + rule.translate_destination(family, with_port=False)
@@ -72,9 +78,12 @@ def table(services: Iterable[ServiceKey], settings: GlobalDefs, *, in_ipvs: bool
 
 
 def _protect_resets(built: Objects) -> None:
-    """The kernel takes each reset of a server for the refusal of the proxy's SYN, also on a copy of a
-    connection, and gives it the first sequence number: the client would ignore it. So the reset of an
-    established connection passes the proxy's hook as SYN and FIN."""
+    """Add the chains that hide the reset of an established connection from the proxy.
+
+    The kernel takes each reset of a server for the refusal of the proxy's SYN, also on a replicated
+    connection, and gives it the first sequence number. The client would ignore such a reset. So one chain
+    changes the flag RST to SYN and FIN before the proxy's hook, and another changes it back afterwards.
+    """
     among = rule.SYN | rule.FIN | rule.RST
     is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
     rest = is_reply + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED) + rule.toggle_tcp_flags(among)
@@ -101,6 +110,7 @@ def _add_choice(built: Objects, kind: Kind, rate: int) -> str:
     key = rule.load(*kind.in_packet)
     ends = rule.load(*rule.ENDS[kind.family])
     is_above = key + rule.exceeds_rate(rates, rate) if rate else b""
+    # Adding to a full set fails and ends its rule. So the last rule is reached only if `waiting` is full.
     built.chains[f"{chain}_cookie"] = Chain(
         (
             mark,

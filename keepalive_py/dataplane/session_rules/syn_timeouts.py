@@ -12,8 +12,9 @@ An answer that comes after its entry has expired is lost. Two rules keep that fr
   then have the usual timeout, so its further clients are not delayed. A fast server also answers late when
   it repeats a SYN-ACK that was lost. So its next prompt answer ends the exemption.
 
-Two sets count the entries. They know a connection by the client's port and the sequence number, which all its
-SYNs have in common. If two connections have the same, or a set is full, an entry only lasts longer.
+The sets TRIED_ONCE and TRIED_TWICE count the entries that a connection has had. They identify a connection by
+the client's port and the sequence number, which all its SYNs have in common. If two connections have the same
+key, or a set is full, the only effect is that an entry lasts longer.
 """
 
 from __future__ import annotations
@@ -43,7 +44,9 @@ MAX_SLOW_SERVERS: Final = 1 << 16
 PROMPT_TIME: Final = 0.5  # s within which an answer shows that its server is not slow
 
 CONNECTION: Final = (rule.SOURCE_PORT, rule.SEQUENCE)
-# The SYN proxy never repeats the SYN that it sends to a server. That SYN has a cookie as its acknowledgement.
+# Matches only the SYNs that a client sends itself. The SYN proxy never repeats the SYN that it sends to a
+# server, so that entry must not expire early. Its SYN is recognized by the cookie in the acknowledgement
+# number, which is 0 otherwise.
 IS_CLIENTS_SYN: Final = (
     rule.of_protocol(Protocol.TCP)
     + rule.tcp_flags(rule.SYN, rule.SYN | rule.ACK)
@@ -61,8 +64,11 @@ def is_wanted(vs: VirtualServer) -> bool:
 def add_shared_objects(table: Objects) -> None:
     """Add the sets that `rules` uses, and the chain that notes the slow servers.
 
-    Conntrack finds a SYN-ACK without an entry invalid. One with another cause, or a forged one, only leaves
-    the clients of its source to the daemon. The packet may not be ours, so it passes."""
+    A late answer is recognized as a SYN-ACK that conntrack finds invalid, because its entry is gone. A
+    SYN-ACK that is invalid for another reason, or forged, does little harm: its source counts as slow, so the
+    daemon and not the kernel has to move that server's clients. The packet may not be ours, so it is not
+    dropped.
+    """
     for name in (TRIED_ONCE, TRIED_TWICE):
         table.sets[name] = Set(CONNECTION, flags=SET_DYNAMIC | SET_TIMEOUT)
     is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
@@ -85,7 +91,9 @@ def add_shared_objects(table: Objects) -> None:
 def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) -> list[bytes]:
     """Return the rules for the first packet of an entry, whose destination is the server by then.
 
-    The arguments end a rule: they give the entry its timeouts. A third entry matches none of the rules."""
+    Each argument is the end of a rule, which gives the entry its timeouts. The third entry of a connection
+    matches none of these rules, and gets the usual timeouts from the caller's rules.
+    """
     exemptions = []
     for family in Family:
         server = rule.load(rule.DESTINATION[family], rule.DESTINATION_PORT)

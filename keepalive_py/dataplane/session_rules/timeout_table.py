@@ -24,7 +24,11 @@ class TimeoutTable(NamedTable):
             if chain is not None and digests == [digest(rule) for rule in chain.rules]:
                 present.chains[name] = chain
             else:
-                present.chains[name] = Chain((b"",))  # no wanted chain has this rule
+                # Describe the chain with a dummy rule that equals no wanted rule, so that it is rewritten or
+                # deleted.
+                present.chains[name] = Chain((b"",))
+        # A set or timeout object that is not wanted gets an empty placeholder. Only its name is needed to
+        # delete it.
         for name in found.sets:
             present.sets[name] = wanted.sets.get(name, Set(()))
         for description in self.describe(nft.GET_OBJECT, nft.OBJECT):

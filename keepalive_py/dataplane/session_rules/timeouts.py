@@ -1,15 +1,19 @@
 """The timeouts of connection tracking for the sessions of the services. Pure.
 
-A translated session must last as long as in IPVS, which deletes the tracked connection with its own.
-A closed connection keeps its entry, and with it its local port, for as long as its server remembers it.
+The entry of a translated session must last at least as long as the session in IPVS, which deletes the
+conntrack entry together with its own. A closed connection keeps its entry, and with it its local port, for as
+long as its server remembers the connection.
 
-Each service jumps to the chain `usual`, or under pressure to one with shorter timeouts. Only that element of
-a map changes then, and a connection keeps the timeouts that it got with its first packet. Each chain
-has a twin for the services whose unanswered SYNs expire early (see `syn_timeouts`).
+Each service jumps to the chain `usual`, or to a chain with shorter timeouts while it is *under pressure* (see
+`capacity`). Switching changes only the service's element of a map, and a connection keeps the timeouts that
+it got with its first packet. Each chain has a second version for the services whose unanswered SYNs expire
+early (see `syn_timeouts`).
 
-With FULLNAT, IPVS leaves the connections of all services in conntrack. That sees no reply of DR and TUN, so
-the packets after the SYN would be invalid for a firewall. If the entry of the SYN expires at once, they are
-new, as they are without FULLNAT; with `notrack` a firewall that accepts new connections would drop them.
+DR and TUN (*direct*) services need timeouts too. Once FULLNAT is in use, IPVS leaves the connections of all
+services in conntrack. Conntrack sees no replies of DR and TUN, so it would find the packets after the SYN
+invalid, and a firewall would drop them. So the entry of the SYN expires at once. The later packets then count
+as new, as they do without FULLNAT. `notrack` would not do, because a firewall that accepts only new and
+established connections drops untracked packets.
 """
 
 from __future__ import annotations
@@ -29,7 +33,8 @@ from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.port_usage import closed_time
 
 SHORT_TIMEOUTS: Final = (60, 30, 15, 5)  # s; the steps for a service under pressure
-DIRECT_TIMEOUT: Final = 10  # s; an entry without replies serves nothing, and is made again by any packet
+# Seconds for the entry of a DR or TUN connection. It can be short, because any packet creates it again.
+DIRECT_TIMEOUT: Final = 10
 # enum ctattr_timeout_tcp, ctattr_timeout_udp
 SYN_SENT, SYN_RECV, ESTABLISHED, FIN_WAIT, CLOSE_WAIT, LAST_ACK, TIME_WAIT, CLOSE = range(1, 9)
 RETRANSMITTED, UNACKNOWLEDGED = 10, 11
@@ -50,8 +55,11 @@ def for_udp(seconds: int) -> Timeouts:
 
 
 def for_tcp(ipvs: LvsTimeouts | None, settings: dict[int, int]) -> Timeouts:
-    """Return the kernel's `settings`, raised to those of IPVS. An entry that awaits an acknowledgement lasts
-    like any other: with the time of IPVS, session replication would take it for a copy."""
+    """Return the kernel's TCP `settings`, raised to the timeouts of IPVS.
+
+    An entry that awaits an acknowledgement gets the same timeout as any established entry. If it got just the
+    timeout of IPVS, session replication would mistake it for a copy from another node.
+    """
     time_wait = settings.get(TIME_WAIT, TCP_DEFAULTS[TIME_WAIT])
     seconds = settings | {TIME_WAIT: closed_time(time_wait)}
     if ipvs is not None:

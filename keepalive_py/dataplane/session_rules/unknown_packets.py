@@ -1,11 +1,15 @@
 """Rules that reject the packets for a routed local address that belong to no session. Pure.
 
-A routed local address of FULLNAT is on none of the node's interfaces. The packets of a session have the
-client's address by the time they are forwarded. All other packets would go back to the router, and to and fro
-until their TTL ends. That includes the answers to the doctor's probes, which conntrack knows.
+A routed local address of FULLNAT is on none of the node's interfaces. A packet that belongs to a session has
+been translated to the client's address by the time it is forwarded. Any other packet for that address would
+go back to the router, and bounce between the two until its TTL ends. That includes the answers to the probes
+of `keepalive-ctl doctor`, although conntrack knows those.
 
-A segment that conntrack finds invalid may be a stray one of a live session, which a reset would end. Without
-a session, a FIN or SYN is invalid, too; it gets a reset unless the session may be on another node.
+- A TCP segment that conntrack takes for a new connection gets a reset.
+- A segment that conntrack finds invalid is dropped silently. It may be a stray segment of a live session,
+  which a reset would end.
+- A FIN or SYN without a session is invalid too, but gets a reset, and a datagram gets "port unreachable".
+  With session replication both are dropped silently, because their session may be on another node.
 """
 
 from __future__ import annotations
@@ -21,7 +25,10 @@ from keepalive_py.net import Address, Protocol, family_of
 
 
 def table(addresses: Collection[Address], ranges: Collection[Network] | None) -> Objects:
-    """`ranges`: the local addresses of all nodes, None without session replication."""
+    """Return the table for these routed local addresses.
+
+    `ranges` has the local addresses of all nodes with session replication, and is None without it.
+    """
     built = Objects()
     is_new = rule.has_bits(rule.STATE, rule.STATE_NEW)
     rules = [rule.has_bits(rule.STATUS, rule.STATUS_SNAT | rule.STATUS_DNAT) + rule.ACCEPT]

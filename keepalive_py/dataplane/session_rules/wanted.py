@@ -37,16 +37,26 @@ def udp_timeout(config: Config, ipvs: LvsTimeouts | None) -> int:
 def policies(
     config: Config, ipvs: LvsTimeouts | None, tcp_settings: dict[int, int]
 ) -> tuple[Timeouts, Timeouts]:
-    """Return the timeouts of TCP and UDP. Without IPVS, `lvs_timeouts` changes the settings of TCP."""
+    """Return the conntrack timeouts for TCP and for UDP.
+
+    `ipvs` is None with the nftables dataplane. There `lvs_timeouts` is written to the kernel's settings, so
+    `tcp_settings` already includes it.
+    """
     return timeouts.for_tcp(ipvs, tcp_settings), timeouts.for_udp(udp_timeout(config, ipvs))
 
 
 def server_inputs(
     config: Config, maybe_shared: Container[bytes], *, in_ipvs: bool
 ) -> list[tuple[set[tuple[Forwarding, Endpoint | None]], bool]]:
-    """Return what `Needs` reads of the real servers of each virtual server: their methods, and the endpoints
-    that can be in a set. With IPVS those are the shared servers, and with nftables those of plain NAT.
-    Their number matters only for whether the kernel redispatches."""
+    """Return the facts about real servers on which the tables depend, to detect whether a change matters.
+
+    For each virtual server these are:
+
+    - the forwarding methods of its servers;
+    - the endpoints that can appear in a set: with IPVS those of the servers that may be shared between
+      services, and with nftables those of plain NAT;
+    - whether the kernel redispatches, which is the only thing that depends on the number of servers.
+    """
     inputs = []
     for vs in config.virtual_servers:
         is_plain = not local_addresses(vs, config)
@@ -110,7 +120,8 @@ class Needs:
                 self.persistent.setdefault(key, vs.persistence_timeout)
         if vs.syn_proxy and methods and (vs.protocol is Protocol.TCP or vs.fwmark):
             for key in keys:
-                # The SYN that the kernel sends to the server has no firewall mark.
+                # The SYN that the proxy sends to the server has no firewall mark, so it would not find a
+                # service by mark.
                 if is_fullnat and key.endpoint:
                     self.proxied.append(key)
                 else:
@@ -135,7 +146,10 @@ class Needs:
                 self._pooled[key] = tuple(sorted({*earlier, *pool}, key=int))
 
     def _exclude_whole_addresses(self, keys: Iterable[ServiceKey]) -> None:
-        """A service for all ports would also answer the SYNs for the other services of its address."""
+        """Do not proxy a service for all ports if its address has other TCP services without the proxy.
+
+        The proxy would otherwise answer the SYNs for those services too.
+        """
         others = set(keys).difference(self.proxied)
         taken = {key.endpoint.address for key in others if key.endpoint and key.protocol is Protocol.TCP}
         for key in [key for key in self.proxied if key.endpoint and key.endpoint.address in taken]:
@@ -150,7 +164,9 @@ class Needs:
             return {}
         settings = self._config.global_defs
         tables = {TIMEOUTS: self.timeout_table(ipvs, tcp_settings, {})}
-        # conntrack sees one direction of DR and TUN, and finds good segments invalid.
+        # Conntrack sees only one direction of DR and TUN, and so finds their good segments invalid. The rules
+        # must not drop those. So leave out each service that has such servers, and, if any service has them,
+        # the services by mark or for all ports, whose rules could match the same packets.
         tracked = [key for key in self.translated if has_port(key) or not (self.direct or self._mixed)]
         tracked = [key for key in tracked if key not in self._mixed]
         tables[STRAY] = stray_segments.table(tracked, self.local, self.nat_servers, self._by_ipvs_nat)
@@ -172,7 +188,7 @@ class Needs:
     def timeout_table(
         self, ipvs: LvsTimeouts, tcp_settings: dict[int, int], limits: Mapping[ServiceKey, int]
     ) -> Objects:
-        """`limits` has the shorter timeouts of the services that are under pressure."""
+        """Return the table of timeouts. `limits` has the shorter timeouts of the services under pressure."""
         usual = policies(self._config, ipvs if self._in_ipvs else None, tcp_settings)
         return timeouts.table(self.translated, usual, self.direct, limits, self.redispatched)
 

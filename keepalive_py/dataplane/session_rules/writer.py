@@ -74,13 +74,16 @@ class RuleWriter:
         self.syn_proxy_status: dict[str, Any] = {}
         self._namespace = namespace
         self._in_ipvs = in_ipvs
-        self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None  # with its inputs
+        # Three levels of cache, each stored with its inputs: `_needs` follows from the configuration,
+        # `_wanted` from `_settings`, and the final table of timeouts also from `_limits` and `_checked`.
+        self._needs: tuple[Config, FwmarkAllocation, Needs] | None = None
         self._settings: tuple[Needs, LvsTimeouts, dict[int, int]] | None = None  # the inputs of `_wanted`
         # The shortened timeouts and the targets of checks that the wanted table of timeouts has.
         self._limits: Mapping[ServiceKey, int] = {}
         self._checked: Targets = {}
         self._wanted: dict[str, Objects] = {}
-        self._usual_timeouts = NOTHING  # the table of timeouts without these two
+        # The table of timeouts without shortened timeouts and without the rules for checks.
+        self._usual_timeouts = NOTHING
         self._generation: int | None = None  # of the kernel's tables at the last search for problems
         self._problems: list[Problem] = []
         names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
@@ -124,7 +127,9 @@ class RuleWriter:
         return [*refusals.values(), *self._problems]
 
     async def close(self, *, keep_table: bool) -> None:
-        if keep_table and self._limits:  # no daemon would be there to end the shorter timeouts
+        # The table stays, but no daemon will be there to end the shortened timeouts. So restore the usual
+        # ones.
+        if keep_table and self._limits:
             await self._apply_timeouts({}, self._checked)
             with contextlib.suppress(KeepaliveError, OSError):
                 await self._tables[TIMEOUTS].write(self._wanted[TIMEOUTS], self._namespace)
@@ -145,7 +150,9 @@ class RuleWriter:
         def build() -> dict[str, Objects]:
             wanted = needs.tables(timeouts, tcp)
             if needs.translated and SYN_PROXY not in wanted and has_table(SYN_PROXY):
-                wanted[SYN_PROXY] = needs.syn_proxy_table()  # for connections that were proxied earlier
+                # No service uses the proxy any more, but connections that were proxied earlier still need its
+                # table.
+                wanted[SYN_PROXY] = needs.syn_proxy_table()
             return wanted
 
         if self._settings != (needs, timeouts, tcp):
