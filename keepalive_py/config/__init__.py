@@ -23,4 +23,7 @@ Terms that the whole package uses:
 - A *loss* is a setting that is written but ignored (`Diagnostic.is_loss`). A reload refuses new losses.
 
 Sources of facts: keepalived.conf(5), keepalived(8), linux/ip_vs.h, and tests with keepalived 2.2.7 and 2.4.
+
+The package imitates `keepalived -t`, keepalived's test of a configuration, down to its exit status. "Ours"
+and "our own" mark the keywords that keepalived does not have.
 """

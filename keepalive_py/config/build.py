@@ -2,13 +2,19 @@
 
 The side file (`keepalive_py.conf` beside the main file, or `--extra-file`) holds extensions, so that
 keepalived can still read the main file. It may have any block. If one of its `virtual_server` blocks has the
-same head (address and port, firewall mark, or group) as a block of the main file, it adds extension keywords
-to that block, and checks to its real servers. The side file does not see the definitions (`$NAME=`) of the
-main file.
+same head (address and port, firewall mark, or group) as a block of the main file, it *extends* that block: it
+adds our own keywords (those that keepalived does not have) to the block, and checks to its real servers. The
+side file does not see the definitions (`$NAME=`) of the main file.
 
-The parser turns each block into a `Draft`. This module joins the drafts of both files, builds the model, and
-runs the checks that concern several blocks. At a reload, a virtual server with unchanged text is not parsed
-again: a `KnownBlock` takes the place of its draft (see `known_blocks`).
+A load has three steps:
+
+1. The parser turns each block of both files into a `Draft`, a block that is not yet complete.
+2. `_Reading.join_files` merges the virtual servers of the side file into those of the main file.
+3. `_build_config` builds the model, and runs the checks that concern several blocks.
+
+At a reload, a virtual server with unchanged text is not parsed again: a cached `KnownBlock` takes the place
+of its draft (see `known_blocks`). If steps 2 or 3 find that a cached block is stale, they raise
+`ContextChanged`, and the load starts again without that block.
 """
 
 from __future__ import annotations
@@ -141,9 +147,11 @@ def _load(
 ) -> Loaded:
     diagnostics = Diagnostics()
     top = Draft(Config, "", None, diagnostics)
+    # `written` records the lines of each real server, so it needs them parsed and not copied.
     reading = _Reading(source, options, language(registry), top, known, repeats=written is None)
     files = reading.read_main(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
+    # `content` is None if the main file could not be read. The side file is then skipped.
     content = source.read(side) if files else None
     # A side file that was named explicitly is read in any case, so that a missing one is reported.
     if isinstance(content, bytes) or (extra_file and content not in (None, SourceProblem.NULL)):
@@ -155,6 +163,7 @@ def _load(
         for draft in top.values.get("virtual_servers", ()):
             written.note(draft)
     config = _build_config(top, tuple(files), reading)
+    # keepalived exits at once on an error of this class, so such a configuration is not run.
     fatal = any(diagnostic.exit_class is ExitClass.MISSING_PARAMETER for diagnostic in diagnostics)
     watched = tuple(dict.fromkeys([*reading.watched, side]))
     return Loaded(
@@ -194,6 +203,7 @@ def _check_keyword(registry: Registry, kind: str) -> Keyword:
 
 
 def _extra_keyword(name: str) -> Keyword:
+    """Return the keyword of an extension block. The first line of its class's docstring describes it."""
     block = EXTRA_BLOCKS[name]()
     return Keyword(name, block, _first_line(block), repeated=True, since="ours", into=f"{EXTENSION}{name}")
 
@@ -203,7 +213,10 @@ def _first_line(kind: Block) -> str:
 
 
 class _Reading:
-    """The state of one load: it parses the main file and the side file into the draft `top`."""
+    """The state of one load: it parses the main file and the side file into the draft `top`.
+
+    Call `read_main`, then `read_side` if there is a side file, then `join_files`, and finally `build` for
+    each virtual server."""
 
     def __init__(
         self,
@@ -224,8 +237,10 @@ class _Reading:
         self.copies = ServerCopies()
         self.known = known  # the cache of the last load
         self.known_next = None if known is None else KnownBlocks()  # the cache for the next load
-        self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
-        self.extended: dict[Service, ExtendedText] = {}  # likewise for services that are in both files
+        # The cache keys of what this load has parsed and may cache: for each draft by its `id`, and for each
+        # service that is in both files by its head.
+        self.texts: dict[int, BlockText] = {}
+        self.extended: dict[Service, ExtendedText] = {}
         self.main: list[Draft | KnownBlock] = []  # the virtual servers of the main file
         self.side: list[Draft | KnownBlock] = []  # those of the side file
 
@@ -243,6 +258,8 @@ class _Reading:
     def read(self, path: str, known: KnownBlocks | None, *, is_side_file: bool) -> list[str]:
         """Read a file with its includes; return the paths of all."""
         reader = LineReader(path, self.source, self.options, self.top.diagnostics)
+        # The keyword `include_check` finds the reader's include checks there, and changes them during the
+        # parsing.
         self.top.context = reader.include_level
         finder = None if known is None else BlockFinder(known, reader)
         servers = RepeatedServers(reader) if self.repeats else None
@@ -257,13 +274,18 @@ class _Reading:
         """Extend the virtual servers of the main file by those of the side file. Raises ContextChanged."""
         main = _by_head(self.main)
         side = _by_head(self.side)
+        # A cached block already contains what the side file added to it. It cannot be extended again, so it
+        # must be parsed anew if any block with its head has changed.
         changed = {head for head, blocks in main.items() if _is_extended_anew(blocks, side.get(head, []))}
         if changed:
             assert self.known is not None
             raise ContextChanged(self.known.without(changed))
         services = self.main
-        unrepeatable = set()  # the heads that the next load must parse again
+        # The heads that are not cached: those that the side file introduces, and those with a diagnostic from
+        # the merge, which the next load must report again.
+        unrepeatable = set()
         for draft in self.side:
+            # The cached virtual server of the main file already contains this block.
             if isinstance(draft, KnownBlock):
                 continue
             same_head = main.setdefault(draft.head, [])
@@ -291,7 +313,11 @@ class _Reading:
         *,
         is_repeatable: bool,
     ) -> None:
-        """Cache a service that is in both files under all of its texts, or else not at all."""
+        """Record the cache key of a service that the side file mentions.
+
+        The key consists of the texts of all its blocks in both files. If one of these blocks cannot be
+        cached, or `is_repeatable` is false, forget the texts of the main file's blocks, so that the service
+        is not cached at all."""
         texts = ExtendedText(self._texts_of(main), self._texts_of(side))
         if is_repeatable and len(texts.main) == len(main) and len(texts.side) == len(side):
             self.extended[head] = texts
@@ -320,6 +346,7 @@ class _Reading:
             key = id(draft)
             server = build_virtual_server(draft, context, self.copies)
             text = self.texts.pop(key, None)
+            # Return without caching. A diagnostic, for example, must be reported again by the next load.
             if server is None or self.top.diagnostics.count != problems or not depends_on_text_only(server):
                 return server
         if text is not None and self.known_next is not None:
@@ -335,7 +362,8 @@ def _by_head(blocks: list[Draft | KnownBlock]) -> dict[Service, list[Draft | Kno
 
 
 def _known_in_side_file(main: list[Draft | KnownBlock]) -> KnownBlocks:
-    """Return the blocks that have extended the unchanged virtual servers of the main file."""
+    """Return the cache for reading the side file: its blocks that have extended the cached blocks in
+    `main`."""
     known = KnownBlocks()
     for block in main:
         if isinstance(block, KnownBlock) and block.extended is not None:
@@ -349,11 +377,13 @@ def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBl
 
     `main` and `side` are the blocks with that head in each file."""
     known = [block for block in main if isinstance(block, KnownBlock)]
+    # The side file has no such block now. A cached block is stale if it was extended before.
     if not side:
         return any(block.extended is not None for block in known)
     if not known:
         return False
     known_side = [block for block in side if isinstance(block, KnownBlock)]
+    # Cached and newly parsed blocks cannot be merged with each other.
     if len(known) < len(main) or len(known_side) < len(side):
         return True
     texts = ExtendedText(tuple(block.text for block in known), tuple(block.text for block in known_side))
@@ -369,7 +399,15 @@ def _extended_by(side: Draft, same_head: list[Draft | KnownBlock]) -> list[Draft
 
 
 def _add_own_keywords(side: Draft, servers: list[Draft]) -> None:
-    """Apply a `virtual_server` of the side file to the matching virtual servers of the main file."""
+    """Apply a `virtual_server` of the side file to the matching virtual servers of the main file.
+
+    - Backup servers and DNS pools are added.
+    - A real server extends the same server of the main file.
+    - Our own keywords replace those of the main file. Only access lists add up.
+    - `lb_kind FNAT` is applied: the keyword is keepalived's, but the value is ours.
+    - `protocol` has only selected the matching virtual servers.
+    - Any other keyword is an error.
+    """
     own = {keyword.into for keyword in keywords_of(side.block) if keyword.since == "ours"}
     members = _by_endpoint(servers) if "real_servers" in side.written else {}
     for name in side.written:
@@ -429,6 +467,7 @@ def _extend_real_server(side: Draft, members: Mapping[Endpoint, list[Draft]]) ->
     for server in members.get(side.context.server, ()):
         assert side.where is not None
         assert server.parent is not None
+        # `RepeatedServer` only serves to copy the draft here: each matching server needs checks of its own.
         copy = RepeatedServer(side, side.context.server, side.title, side.where).draft(server.parent)
         server.context = copy.context  # this context has the tracked files and BFD sessions of both files
         server.values.setdefault("checks", []).extend(copy.values.get("checks", ()))
@@ -460,9 +499,11 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     values = top.values
     global_defs = _build_global_defs(top)
     context = _build_context(values, global_defs)
+    # Reversed, so that `pop` below returns the drafts in the order of the file.
     drafts = values.pop("virtual_servers", [])[::-1]
     if reading.known is not None and reading.known_next is not None:
         reading.known_next.context = context
+        # Groups, lists or global defaults have changed, so every cached virtual server may be stale.
         if reading.known.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
             raise ContextChanged(KnownBlocks())
     servers = []
@@ -510,7 +551,10 @@ def _build_global_defs(top: Draft) -> GlobalDefs:
 
 
 def _build_context(values: Mapping[str, Any], global_defs: GlobalDefs) -> BuildContext:
+    """Collect what virtual servers depend on outside their own blocks. `values` are those of the top
+    level."""
     defaults: dict[str, Any] = {}
+    # The more specific `smtp_alert_checker` comes last, so it wins if both are set.
     for alert in (global_defs.smtp_alert, global_defs.smtp_alert_checker):
         if alert is not None:
             defaults["smtp_alert"] = alert

@@ -1,8 +1,12 @@
 """Distinguish a damaged configuration file from one with an ordinary mistake. Pure.
 
-At a start, an ordinary mistake is skipped, as keepalived does. Damage is worse: the file is truncated or
-cannot be read to its end, a whole block is dropped, or an access list is broken. Only *new* damage counts, so
-each function compares two configurations.
+When the daemon starts, it skips an ordinary mistake and runs the rest of the file, as keepalived does. It
+must not start with files that a reload has refused for damage (`is_damaged` in
+`daemon/reload/reload_checks.py`). Damage means that a file is truncated or cannot be read to its end, that a
+whole block is dropped, or that an access list is broken.
+
+Only *new* damage counts, so each function compares the running configuration with the new one. A *loss* is a
+diagnostic about a setting that is written but ignored (`Diagnostic.is_loss`).
 """
 
 from __future__ import annotations
@@ -20,11 +24,13 @@ from keepalive_py.config.tools.diff import service_name
 
 __all__ = ["has_new_damage", "has_new_unreadable_file", "loses_access_list"]
 
+# The codes of the diagnostics which show that part of a file is missing or was not read.
 NOT_READ_TO_THE_END: Final = frozenset({
     "bad-sequence", "carriage-return", "definition-too-long", "encoding", "endless-definition",
     "extra-brace", "include-too-wide", "missing-brace", "not-text", "nul-byte", "stray-brace",
     "too-deep", "too-many-files", "too-many-lines", "unfinished-block",
 })  # fmt: skip
+# These paths have no content that could have been lost.
 WITHOUT_TEXT: Final = (SourceProblem.MISSING, SourceProblem.NULL, SourceProblem.DIRECTORY)
 BROKEN_LIST: Final = frozenset({"empty-allow-list", "incomplete-list"})
 ACCESS_KEYWORDS: Final = frozenset(
@@ -45,8 +51,10 @@ def has_new_unreadable_file(before: Mapping[str, SourceProblem], after: Mapping[
 
 
 def _is_in_cut_line(loss: Diagnostic, texts: Mapping[str, bytes]) -> bool:
-    """Return whether the mistake is in a last line without a line feed. The file was then cut between two
-    blocks."""
+    """Return whether the loss is an unknown keyword in a last line that has no line feed.
+
+    Such a word is taken for the stump of a keyword in a truncated file. If the cut lies between two blocks,
+    no brace is missing, so no other diagnostic shows the truncation."""
     if loss.subject is None or loss.code != "unknown-keyword":
         return False
     text = texts.get(loss.subject.file)
@@ -56,7 +64,9 @@ def _is_in_cut_line(loss: Diagnostic, texts: Mapping[str, bytes]) -> bool:
 def _is_damage(loss: Diagnostic) -> bool:
     if loss.drops_block or loss.code in NOT_READ_TO_THE_END or loss.code in BROKEN_LIST:
         return True
-    return loss.replacement in ACCESS_KEYWORDS  # a misspelt keyword, so that a list is not attached
+    # `replacement` is the suggested spelling. If a keyword that attaches an access list is misspelt, the
+    # service runs without that list.
+    return loss.replacement in ACCESS_KEYWORDS
 
 
 def loses_access_list(old: Config, new: Config) -> bool:

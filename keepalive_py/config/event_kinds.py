@@ -1,4 +1,7 @@
-"""The kinds of events that a webhook can select. A test compares them with the code. Pure."""
+"""The kinds of events that a webhook can select. Pure.
+
+A test checks that this list has the kinds that the code emits, and that the manual mentions each of them.
+"""
 
 from __future__ import annotations
 

@@ -1,9 +1,13 @@
 """Top-level blocks that keepalived does not have. Pure.
 
-Add a block: declare a dataclass with `keyword()` fields (see `schema/declarations.py`) and register it here.
-Its values are in `Config.extensions`, a tuple for each keyword. Its module is imported when a file has it.
+To add a block, declare a dataclass with `keyword()` fields (see `schema/declarations.py`), and register a
+function that returns its `Block` in `EXTRA_BLOCKS`. The function imports the block's module, so that the
+module is loaded only when it is needed. The first line of the class's docstring describes the block in the
+reference.
 
-The main file and the side file may have them. With a `head`, its value is in `draft.head` of `on_finish`.
+These blocks may be in the main file or in the side file (`keepalive_py.conf`). `Config.extensions` has a
+tuple of the parsed blocks for each keyword. If a `Block` has a `head`, such as the NAME of `webhook NAME`,
+the class's `on_finish` finds that value in `draft.head`.
 """
 
 from __future__ import annotations

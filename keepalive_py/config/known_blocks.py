@@ -3,11 +3,15 @@
 Parsing a virtual server takes a hundred times longer than comparing its text. The key of a cached ("known")
 block is its text, and the definitions (`$NAME=`) above it.
 
-A block is never cached if anything else can change its meaning: an include, a random number, a script, or a
-file or BFD session that it refers to. Nor is a block that makes definitions, or one with diagnostics, which
-must be reported again. If the side file extends a service, its blocks in both files are cached only together.
+A block is never cached in these cases:
 
-A cached block keeps the position (`where`) that it had when it was parsed.
+- Something besides the key can change its meaning: an include, a random number, a script, or a tracked file
+  or BFD session that the block refers to.
+- It makes definitions, which later lines would miss if the block were skipped.
+- It has diagnostics, which each load must report again.
+
+If the side file (`keepalive_py.conf`) extends a service, the blocks of that service in both files are cached
+only together. A cached block keeps the position (`where`) that it had when it was parsed.
 """
 
 from __future__ import annotations
@@ -49,7 +53,7 @@ class ExtendedText(NamedTuple):
 
 
 class KnownBlock(NamedTuple):
-    """A virtual server and the text that it was made of."""
+    """A cached virtual server and its cache key. `extended` is set if the side file has extended it."""
 
     text: BlockText
     value: VirtualServer
@@ -61,11 +65,14 @@ class KnownBlock(NamedTuple):
 
 
 class KnownBlocks:
-    """The virtual servers of one reading by their text. `context` is the rest of the configuration, as far as
-    virtual servers depend on it."""
+    """The cache: the virtual servers of one load, by their text.
+
+    `context` is the `BuildContext` of that load: the rest of the configuration, as far as virtual servers
+    depend on it. The cached blocks are valid only for an equal context."""
 
     def __init__(self) -> None:
         self.context: Any = None
+        # By the text of the block's first line (`BlockText.head`), not by the parsed `KnownBlock.head`.
         self.by_head: dict[str, list[KnownBlock]] = {}
         self.ids: set[int] = set()  # the `id` of each cached `VirtualServer`
 
@@ -74,6 +81,7 @@ class KnownBlocks:
         self.ids.add(id(block.value))
 
     def without(self, heads: Collection[Service]) -> KnownBlocks:
+        """Return a copy without the blocks of these services."""
         others = KnownBlocks()
         others.context = self.context
         for blocks in self.by_head.values():
@@ -84,14 +92,18 @@ class KnownBlocks:
 
 
 class BlockFinder:
-    """The parser's access to the cache: it looks up the block at the reader's position, and records new
-    ones."""
+    """The parser's access to the cache.
+
+    At the first line of a virtual server the parser calls `find`. On a hit it calls `skip`. Otherwise it
+    parses the block and calls `remember`, which adds the block's key to `texts`."""
 
     def __init__(self, known: KnownBlocks, reader: LineReader) -> None:
         self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
         self._known = known
         self._reader = reader
-        # The last arguments and the result of `_is_defined` and of `_uses_variable`.
+        # One-entry caches for `_is_defined` and `_uses_variable`: their last arguments and result.
+        # Consecutive blocks share one mapping of definitions, so comparing identities avoids nearly all the
+        # work.
         self._compared: tuple[Definitions | None, Definitions | None, bool] = (None, None, False)
         self._checked: tuple[Definitions | None, bool] = (None, False)
 
@@ -108,7 +120,8 @@ class BlockFinder:
         return None
 
     def _is_defined(self, text: BlockText) -> bool:
-        """Check that the definitions are those of the last reading, if the block refers to any."""
+        """Return whether the current definitions equal those with which the block was cached. A block without
+        `$` does not depend on them."""
         if text.definitions is None:
             return True
         before = text.definitions

@@ -1,8 +1,9 @@
 """Ask the operator for a `rule` where several services share an address that BGP announces. Pure.
 
-With a single site, the address should stay announced while any port works. With several sites, it should move
-to another site. The daemon cannot know which case applies, so this is only a note. Any `rule` in
-`bgp_announcer` removes the note, even `rule auto`.
+The `rule` says how many services of an address must work for the address to stay announced. With a single
+site, the address should stay announced while any port works. With several sites, the address should be
+withdrawn when one port fails, so that its clients move to another site. The daemon cannot know which case
+applies, so it only shows a note. Any `rule` in `bgp_announcer` removes the note, even `rule auto`.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ REMEDY: Final = (
 
 
 def rule_requests(config: Config) -> list[Problem]:
-    """Return one note for all addresses that lack a rule, or none."""
+    """Return a list with one merged note for all addresses that lack a rule, or an empty list."""
     notes = []
     for block in config.extensions.get("bgp_announcer", ()):
         if isinstance(block, BgpAnnouncer) and not block.has_rule:
@@ -35,7 +36,8 @@ def rule_requests(config: Config) -> list[Problem]:
 
 
 def rule_notes(config: Config | None) -> list[str]:
-    """Return the requests as lines for `-t` and a reload."""
+    """Return the notes of `rule_requests` as lines of text, for the configuration test (`-t`) and a
+    reload."""
     return [] if config is None else [f"{note}; {note.remedy}" for note in rule_requests(config)]
 
 
@@ -57,6 +59,7 @@ def _shared_addresses(config: Config, block: BgpAnnouncer) -> list[Address]:
         for address, count in counts.items()
         if any(address in prefix for prefix in block.prefixes)
     }
+    # A `vip` block announces its address even outside the prefixes. If it lists services, only those count.
     for vip in block.vips:
         if vip.rule is None:
             announced[vip.address] = len(vip.services) or counts[vip.address]

@@ -143,6 +143,7 @@ class Config:
         on_duplicate=OnDuplicate.REFUSED,
         doc="A BFD session.",
     )
+    # The keywords of the VRRP fields are declared in `VRRP_KEYWORDS`.
     vrrp_instances: Mapping[str, VrrpInstance] = field(default_factory=dict)
     vrrp_groups: Mapping[str, SyncGroup] = field(default_factory=dict)
     vrrp_scripts: Mapping[str, TrackScript] = field(default_factory=dict)
@@ -153,11 +154,14 @@ class Config:
     static_rules: tuple[VirtualRule, ...] = ()
     garp_groups: tuple[GarpGroup, ...] = ()
     link_delays: tuple[LinkDelay, ...] = ()
+    # The top-level blocks that keepalived does not have, by their keyword (see `extensions.py`).
     extensions: Mapping[str, tuple[object, ...]] = field(default_factory=dict)
-    # The heads of the virtual servers that are left out because they have no real server.
+    # The virtual servers that are left out because they have no real server. Only their address and port,
+    # firewall mark or group are set.
     empty_services: tuple[VirtualServer, ...] = field(default=(), compare=False, repr=False)
     files: tuple[str, ...] = field(default=(), compare=False)
-    # If the members of pools were filled into this model: the original model of the files.
+    # A running daemon replaces each pool by its current members. In the resulting model, this is the original
+    # model of the files.
     filled_from: Config | None = field(default=None, compare=False, repr=False)
 
     def has_python_checks(self) -> bool:
@@ -170,7 +174,9 @@ class Config:
         return [check for script in self.vrrp_scripts.values() for check in script.checks]
 
     def all_checks(self) -> Iterator[CheckConfig]:
-        """Yield the checks of servers and trackers, and those that an empty pool will give its servers."""
+        """Yield the checks of real servers and of VRRP trackers. The checks of the original model are
+        included, because a pool that is empty now will give them to its future members. So a check may be
+        yielded twice."""
         if self.filled_from is not None:
             yield from self.filled_from.all_checks()
         yield from (check for vs in self.virtual_servers for rs in vs.real_servers for check in rs.checks)

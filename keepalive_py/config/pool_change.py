@@ -17,7 +17,8 @@ __all__ = ["PoolChange", "have_same_settings"]
 class PoolChange:
     """The virtual servers whose pools change, through DNS, a registration or the end of a drain.
 
-    All virtual servers keep their position, their services in the table, and their `ServiceState`."""
+    No virtual server is added, removed or moved. Each keeps its index in the configuration, its services in
+    the dataplane, and its `ServiceState`."""
 
     config: Config  # the whole configuration after the change
     indexes: tuple[int, ...]  # the positions of the changed virtual servers in `config`
@@ -40,8 +41,9 @@ class PoolChange:
     def alters(self, derive: Callable[[Config], object]) -> bool:
         """Return whether the change can alter what a component derives from the configuration.
 
-        `derive` sees only the changed virtual servers, so it must treat each one independently. Its results
-        are compared, so it must not return an iterator."""
+        `derive` is called with `before` and with `after`, and the two results are compared. It sees only the
+        changed virtual servers, so it must treat each one independently. It must not return an iterator,
+        because two iterators never compare equal."""
         return derive(self.before) != derive(self.after)
 
     def concerns(self, is_relevant: Callable[[VirtualServer], object]) -> bool:
@@ -55,12 +57,18 @@ def have_same_settings(first: Config, second: Config) -> bool:
 
 
 def _without_services(config: Config) -> Config:
-    """Also reset `allow_empty`: a template sets it while a pool is empty, and only the parser reads it."""
+    """Return the settings outside the virtual servers, for a comparison.
+
+    `allow_empty` is reset, because it can change together with a pool: a template sets it while a pool is
+    empty. Only the parser reads it, so the difference does not matter to components."""
     return replace(config, virtual_servers=(), global_defs=replace(config.global_defs, allow_empty=False))
 
 
 def without_pool(vs: VirtualServer) -> VirtualServer:
-    """Leave out the real servers, and what the parser derives from their number."""
+    """Return the virtual server without its real servers, for a comparison.
+
+    `allow_empty`, `quorum` and `hysteresis` are reset too, because they can change with the real servers. For
+    example, the parser lowers a quorum that is above the total weight."""
     return replace(vs, real_servers=(), allow_empty=False, quorum=1, hysteresis=0)
 
 

@@ -1,4 +1,9 @@
-"""The reasons for which a reload is refused, or needs the operator's confirmation. Pure."""
+"""The reasons for which a reload is refused, or needs the operator's confirmation. Pure.
+
+Files are *on hold* if the daemon must not run them again by itself, for example after a rollback. A *trial*
+is a reload that the daemon watches, and undoes if it does harm. A *loss* is a setting that is written but
+would be ignored.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +23,13 @@ class ReasonKind(enum.Enum):
     ROLLBACK = enum.auto()  # the files are on hold, because of a rollback
     FAILED_TEST = enum.auto()  # the file has `reload_check_config`, and would fail `-t`
     LOSS = enum.auto()  # a setting would be ignored
-    HOST_LOSS = enum.auto()  # the same, but only the running daemon can detect it
+    # A setting would be ignored on this host. Only the running daemon can detect that, and not the parser.
+    HOST_LOSS = enum.auto()
     BEHAVES_DIFFERENTLY = enum.auto()  # a setting would work differently; this does not stop a rollback
     REMOVALS = enum.auto()  # more than `--max-removals` allows
 
-    # A warning that goes with another reason: its text names a running service that would serve no client.
+    # A warning that accompanies another reason, and does not refuse a reload by itself. Its text names a
+    # running service that would serve no client.
     OUTAGE = enum.auto()
 
 
@@ -32,8 +39,8 @@ FINAL_KINDS: Final = (ReasonKind.NEEDS_RESTART, ReasonKind.OBSTACLE)  # no confi
 class Reason(NamedTuple):
     """One reason against a reload.
 
-    If `text` is only a summary, `digest` identifies the files, so that a confirmation applies only to
-    them."""
+    If `text` only summarizes the changes, other files could give the same text. `digest` is then the hash of
+    the files, so that the operator's confirmation applies only to these files."""
 
     kind: ReasonKind
     text: str

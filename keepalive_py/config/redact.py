@@ -4,6 +4,13 @@ The search is textual and does not use the parser, because lines that a conditio
 secrets too. A keyword that is secret in one block is therefore hidden in every block: the `key` of
 `auth_hmac`, and also the `key` of `SSL`. The value is also hidden after a word that looks like a mistyped
 secret keyword, or like another program's name for a password. The parser's messages use the same search.
+
+The search has two steps. `_as_keyword` rates how much each word looks like a secret keyword (`_Likeness`).
+`_find_values` then decides by the word's position whether it counts, so that prose stays readable:
+
+    pasword abc          hidden: a typo of a long keyword counts anywhere
+    # key abc            hidden: a setting that is commented out
+    # the key is new     shown: an ordinary word amid a comment
 """
 
 from __future__ import annotations
@@ -25,9 +32,11 @@ SECRET_KEYWORDS: Final = (
 )  # fmt: skip
 _USUAL_NAMES: Final = ("auth", "pass", "pw", "pwd", "secret", "token")  # of a password in other programs
 _USUAL_ENDINGS: Final = ("authorization", "passwd", "password", "requirepass", "_pass", "_header")
-_DISTINCT_LENGTH: Final = 8  # no other word begins with a keyword of this length, unless a `_` follows
-# A value ends with its line. A backslash at the end continues it (keepalived.conf(5)), and so may a quote
-# that is still open.
+# A keyword of at least this length is unmistakable. A word that begins with it is that keyword with its value
+# glued on, unless a `_` follows, as in `password_file`.
+_DISTINCT_LENGTH: Final = 8
+# A value ends with its line. It continues on the next line after a final backslash (keepalived.conf(5)), or
+# if it has an open quote that the next line closes.
 _VALUE: Final = r'((?:[^\n]*\\\r?\n|[^\n"]*"[^\n"]*\n(?=[^\n"]*"[^\n"]*$))*[^\n]*)'
 # What is not a secret after such a keyword: the brace of a block, and `password ID file PATH`.
 _NO_SECRET: Final = r"[{}](?:\s|$)|\{[a-z_]+[ \t]|\{\}|\d+[ \t]+file[ \t]+\S"
@@ -39,8 +48,10 @@ _AFTER_FIRST_WORD: Final = re.compile(rf"""["']?[\s:=]*+(?!{_NO_SECRET}|\Z){_VAL
 _AFTER_WORD: Final = re.compile(rf"""["']?(?:[^\S\r\n]|[:=])++(?!{_NO_SECRET}|\r?$){_VALUE}""", re.MULTILINE)
 # The text of the line before its first word: perhaps a condition, or anything up to a brace.
 _BEFORE_FIRST_WORD: Final = re.compile(r"""(?:.*[{}])?[ \t]*(?:@\S+[ \t]+)?["']?""")
-# The text before a word that is not prose: marks of a comment, or words without such a mark or an open quote.
-# In a line that begins with a definition, a condition or a sequence ($, @, ~), a keyword may be anywhere.
+# Matches the text before a word if that word may be a setting, and is not prose. That text is one of these:
+# - Comment marks and blanks, optionally followed by text that ends with a brace.
+# - Text that begins with a definition, a condition or a sequence ($, @, ~). A keyword may be anywhere in it.
+# - Text in which no comment has begun and no quote is open.
 _BEFORE_SETTING: Final = re.compile(r"""[ \t#!]*(?:[$@~].*|.*[{}][ \t]*)?["']?|(?:[^#!"]|"[^"]*")*+""")
 _REFERENCE: Final = re.compile(r"\$\{?(\w+)")
 
@@ -66,6 +77,7 @@ def _as_keyword(word: str) -> tuple[int, _Likeness] | None:
                 return None
             return len(name), _Likeness.DISTINCT
     if lowered in SECRET_KEYWORDS or lowered in _USUAL_NAMES:
+        # A capitalized word such as "Key" is more likely the start of a sentence.
         return len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY
     meant = nearest(lowered, SECRET_KEYWORDS) or ""
     if len(meant) >= _DISTINCT_LENGTH or lowered.endswith(_USUAL_ENDINGS):
@@ -82,6 +94,7 @@ def _find_values(text: str) -> Iterator[Span]:
         length, likeness = keyword
         line_start = text.rfind("\n", 0, word.start()) + 1
         before = text[line_start : word.start()]
+        # As the first word of a line, any likeness counts. Elsewhere it must be stronger.
         if _BEFORE_FIRST_WORD.fullmatch(before):
             after = _AFTER_FIRST_WORD
         elif likeness is _Likeness.DISTINCT or (

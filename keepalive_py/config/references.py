@@ -1,4 +1,8 @@
-"""The interfaces, addresses and files that a configuration expects of its host. Pure."""
+"""The interfaces, addresses and files that a configuration expects of its host. Pure.
+
+Before a reload, the daemon looks these up on the host (`daemon/reload/loading.py`). An empty name stands for
+a setting that is not written, and the callers skip it.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +28,7 @@ class Reference(NamedTuple):
     user: str  # the block or keyword that refers to it (not an account)
     where: Span | None = None
     lack: str = ""  # why the host cannot provide it; "" if it can
+    # The file need not exist, because the daemon creates it (`init_file`).
     is_optional: bool = False
 
 
@@ -32,6 +37,7 @@ class PlacedAddress(NamedTuple):
 
     address: Address
     interface: str
+    # The block or keyword that asks for the address.
     user: str
     where: Span | None = None
 
@@ -61,6 +67,8 @@ def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
         for address, vs in _service_addresses(config):
             if address.version == 6 and any(address in prefix for prefix in block.prefixes):
                 yield PlacedAddress(address, block.interface, "bgp_announcer", vs.where)
+    # With DPVS, or with IPVS in another network namespace, the remaining addresses do not go to the
+    # interfaces of this namespace.
     if "dpvs" in config.extensions or config.global_defs.net_namespace_ipvs is not None:
         return
     for address, vs in _service_addresses(config):
@@ -68,6 +76,7 @@ def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
             yield PlacedAddress(address, vs.vip_device, "vip_bind_dev", vs.where)
     for name, group in config.local_address_groups.items():
         for span in group.addresses:
+            # Only a range whose line names an interface (`LocalSpan`) has that attribute.
             yield PlacedAddress(span.first, getattr(span, "interface", ""), f"local_address_group {name}")
 
 
@@ -81,9 +90,11 @@ def _service_addresses(config: Config) -> Iterator[tuple[Address, VirtualServer]
 
 
 def references(config: Config) -> Iterator[Reference]:
-    """Yield each use of an interface or a file. Keys and passwords have diagnostics of their own."""
+    """Yield each use of an interface or a file. The files with VRRP keys and BFD passwords are not included,
+    because they have diagnostics of their own."""
     places = {f"vrrp_instance {name}": instance.where for name, instance in config.vrrp_instances.items()}
     for name, user in used_interfaces(config):
+        # `user` reads like "vrrp_instance NAME, track_interface". The part before the comma names the block.
         yield Reference("interface", name, user, places.get(user.partition(",")[0]))
     default = config.global_defs.default_interface
     if default != GlobalDefs().default_interface:

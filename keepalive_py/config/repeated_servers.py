@@ -27,8 +27,9 @@ from keepalive_py.net import Endpoint, family_of, parse_address
 
 __all__ = ["RepeatedServer", "RepeatedServers", "ServerCopies"]
 
-# With these, the same body can mean something else in another block. `connect_ip` could name this very
-# server.
+# A body with one of these cannot be a template, because the same text can mean something else in another
+# block: references, sequences, conditions, continued lines and includes. A `connect_ip` could equal the
+# template's own address, and a copy would then replace it wrongly by the address of the new server.
 _VARIABLE: Final = re.compile(r"[$~@\\]|include|connect_ip")
 # The first line of a block. The groups are the indentation, the address and the port.
 _HEAD: Final = re.compile(
@@ -37,7 +38,9 @@ _HEAD: Final = re.compile(
 _PORT_GROUP: Final = 3
 
 MAX_TEMPLATES: Final = 1000  # limits the memory if all blocks differ
-MAX_MISSES: Final = 16  # after so many blocks in a row without a template, only one in `SAMPLE` is recorded
+# Recording templates that never recur wastes time. So after MAX_MISSES blocks in a row without a matching
+# template, only every SAMPLE-th block is recorded, until a template matches again.
+MAX_MISSES: Final = 16
 SAMPLE: Final = 61
 
 
@@ -96,7 +99,10 @@ class _Template(NamedTuple):
 
 
 class RepeatedServers:
-    """The templates that the parser has recorded, by port and body."""
+    """The templates that the parser has recorded, by port and body.
+
+    At each `real_server` line the parser calls `take`. If that returns nothing, it parses the block and calls
+    `remember`."""
 
     def __init__(self, reader: LineReader) -> None:
         self._reader = reader
@@ -131,6 +137,8 @@ class RepeatedServers:
             ):
                 template = self._templates.get((port, *_lines_of_block(lines, body_start)))
                 template_port = port
+            # A real server copies the forwarding method of its virtual server, so that must be the same too.
+            # In each case that breaks the loop, the parser reads the block in the ordinary way.
             if template is None or template.method != method:
                 break
             try:
@@ -156,6 +164,7 @@ class RepeatedServers:
         lines = self._reader.lines_around(line)
         if lines is None or closing is None or draft.where is None:
             return
+        # The block must consist of whole lines of one file, because `take` compares and skips lines.
         match = _HEAD.fullmatch(lines[line.span.line - 1])
         body = _lines_of_block(lines, line.span.line)
         if (
@@ -178,8 +187,10 @@ def _method(service: Draft) -> tuple[object, object]:
 
 
 def _is_independent(server: Draft) -> bool:
-    """Tell whether a real server has no scripts, which have a position of their own, and only checks that do
-    not refer to other blocks."""
+    """Return whether copying a real server to another address and line gives a correct result.
+
+    A script has a position of its own, which a copy would not update. Only network checks qualify, because
+    other checks can have scripts or refer to other blocks."""
     if not all(issubclass(check.block, NetworkCheckConfig) for check in server.values.get("checks", ())):
         return False
     return not any(isinstance(value, Script) for value in server.values.values())
@@ -210,7 +221,11 @@ class _Model(NamedTuple):
 
 
 class ServerCopies:
-    """The finished models of templates. They are valid while the virtual servers have equal settings."""
+    """A cache of the finished models of templates.
+
+    A real server inherits from its virtual server, so the models are valid only while consecutive virtual
+    servers have equal settings. Call `use_settings` for each virtual server. Then call `copy` for each
+    repeated server; if that returns None, build the server from a draft and `add` it."""
 
     def __init__(self) -> None:
         self._settings: Mapping[str, Any] = {}
@@ -220,6 +235,7 @@ class ServerCopies:
         """Forget the servers if this virtual server has other settings than the last one."""
         endpoint = service.head.endpoint
         port = None if endpoint is None else endpoint.port
+        # The virtual address and the index in a group do not affect real servers, so they are not compared.
         settings = {**service.values, "endpoint": port, "group_index": 0}
         if settings != self._settings:
             self._settings = settings

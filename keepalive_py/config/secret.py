@@ -17,17 +17,21 @@ from keepalive_py.text import decode_text, encode_text
 __all__ = ["HIDDEN", "Secret", "hide", "hide_in_reply", "secrets_of"]
 
 HIDDEN: Final = "********"
-# A whole key as one pattern would take seconds to compile, so a secret is matched piece by piece.
-PIECE: Final = 12  # the characters that one pattern consumes
-OVERLAP: Final = 4  # the characters of the next piece for which it looks ahead
+# A whole key as one pattern would take seconds to compile, so a secret is matched piece by piece. Each
+# pattern consumes PIECE characters of the secret. There is no backtracking into an earlier piece, so a
+# pattern also looks ahead for the next OVERLAP characters, to end where the next piece can begin.
+PIECE: Final = 12
+OVERLAP: Final = 4
 MIN_PART: Final = 8  # characters; a shorter part of a secret is more likely an ordinary word
-BACKSLASH: Final = r"\\{1,4}"  # an escaped text may be escaped again
+# An escaped text may be escaped again: a backslash is then doubled, and a `%` becomes `%25`.
+BACKSLASH: Final = r"\\{1,4}"
 PERCENT: Final = "%(?:25){0,2}"
-# Between two letters or digits, or at a dot of a number or an address.
+# Matches at a position inside a word: between two letters or digits, or next to a dot between digits.
 INSIDE_WORD: Final = re.compile(r"(?<=[^\W_])[^\W_]|(?<=\d)\.\d|(?<=\d\.)\d")
 # An escape such as `\n` or `%20` ends with a letter or digit, but the text after it may begin a word.
 ESCAPE_AT_END: Final = re.compile(r"(?:\\[nrtbf]|(?:\\x|\\u..|%(?:25)?)[0-9a-fA-F]{2})\Z")
 LONGEST_ESCAPE: Final = 6  # characters
+# Further spellings of some characters, as regular expressions: in Python and JSON, URLs, HTML and SQL.
 OTHER_FORMS: Final = {
     "\n": BACKSLASH + "n", "\r": BACKSLASH + "r", "\t": BACKSLASH + "t", "\b": BACKSLASH + "b",
     "\f": BACKSLASH + "f", " ": r"\+|%2B", "+": " |%20",
@@ -61,6 +65,7 @@ def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
     forms: set[str] = set()
     for secret in filter(None, secrets):
         forms.update((secret, _unquote(secret)))
+    # Longest first, so that hiding a short secret does not break up a longer one that contains it.
     for form in sorted(forms, key=len, reverse=True):
         parts = []
         copied = 0  # the text before this index is in `parts`
@@ -76,6 +81,7 @@ def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
                 copied = end
                 position = end
         text = "".join([*parts, text[copied:]])
+        # Also replace any literal occurrence that the piecewise search has missed.
         if not is_short:
             text = text.replace(form, HIDDEN)
     return text
@@ -87,7 +93,11 @@ def _is_inside_word(text: str, start: int, end: int) -> bool:
 
 
 def hide_in_reply(text: str, secrets: Iterable[str], shortest_word: int = MIN_PART) -> str:
-    """Hide secrets in a text with a server's reply, which may quote only a word or the start of a secret."""
+    """Hide secrets in a text that contains a server's reply.
+
+    A reply may quote only part of a secret. So this also hides each word of a secret that has at least
+    `shortest_word` characters, and the start of a secret if at least MIN_PART characters of it are in the
+    text."""
     parts = []
     lowered = text.lower()
     for secret in secrets:
@@ -141,7 +151,10 @@ def _pattern(characters: str) -> re.Pattern[str]:
 def _forms(character: str) -> str:
     """Return a regular expression for one character, plain or escaped."""
     code = ord(character)
-    units = [code] if code <= 0xFFFF else [0xD7C0 + (code >> 10), 0xDC00 + (code & 0x3FF)]  # UTF-16
+    # JSON writes a character beyond U+FFFF as a UTF-16 surrogate pair.
+    units = [code] if code <= 0xFFFF else [0xD7C0 + (code >> 10), 0xDC00 + (code & 0x3FF)]
+    # The three entries: its UTF-8 bytes as in a URL or Python, its UTF-16 units as in JSON, and its code
+    # point as in Python, a URL or HTML.
     escapes = [
         "".join(f"(?:{PERCENT}|{BACKSLASH}x){byte:02x}" for byte in Secret(character).encode()),
         "".join(f"{BACKSLASH}u{unit:04x}" for unit in units),
@@ -149,5 +162,6 @@ def _forms(character: str) -> str:
     ]
     if character in OTHER_FORMS:
         escapes.append(OTHER_FORMS[character])
+    # Punctuation may be escaped by backslashes in front of it.
     quoting = "" if character.isalnum() else r"\\{0,3}"
     return f"(?:{'|'.join(escapes)}|{quoting}{re.escape(character)})"

@@ -1,4 +1,8 @@
-"""The limit for the whole table, which groups of addresses can exceed with a few lines. Pure."""
+"""A limit for the number of entries in the dataplane's table. Pure.
+
+Each address of a `virtual_server_group` becomes a service with its own copy of every real server. So a few
+lines with address ranges can ask for millions of entries.
+"""
 
 from __future__ import annotations
 
@@ -13,6 +17,7 @@ MAX_ENTRIES: Final = 2_000_000  # services and their destinations
 
 def check_table_size(config: Config) -> Iterator[Diagnostic]:
     """Yield a fatal error at the virtual server that exceeds the limit."""
+    # With `nftables_ipvs`, a whole group is served by a firewall mark, so it counts as one service.
     groups = {} if config.global_defs.nftables_ipvs else config.groups
     services: dict[str, int] = {}  # the number of services of each group
     for name, group in groups.items():
@@ -24,6 +29,8 @@ def check_table_size(config: Config) -> Iterator[Diagnostic]:
                 services[name] += int(member.addresses.last) - int(member.addresses.first) + 1
     total = 0
     for vs in config.virtual_servers:
+        # Each service has one entry for itself and one for each real server. Without a group there is one
+        # service.
         total += services.get(vs.group or "", 1) * (1 + len(vs.real_servers))
         if total > MAX_ENTRIES:
             yield Diagnostic(

@@ -1,7 +1,9 @@
 """Texts that are written for people, and that the daemon also recognizes. Pure.
 
-Saved configurations and operators' copies of a template hold these texts, and have no field that says the
-same. So they are a stored format, and their wording must not change.
+Saved configurations and operators' copies of a template contain these texts, and no other field carries the
+same information. So the texts are a stored format, and their wording must not change.
+
+A template is rendered with a file of *values* to give a configuration (see `sources/`).
 """
 
 from __future__ import annotations
@@ -10,11 +12,13 @@ from typing import Final
 
 __all__ = ["DEFAULT_MARKER", "KNOWN_KEYS_MARKER"]
 
-# Ends a rendered line whose value the template has chosen, because the values have none. cluster.conf.j2
-# marks `protocol` with it, in the line below the head of a virtual server. The template spells it out, so
-# that nodes of an older release can render it too.
+# A template appends this comment to a line if the values lack the setting and the template has used its
+# default. cluster.conf.j2 does so for `protocol`, in the line below `virtual_server`. A reload looks for the
+# comment to detect a forgotten protocol (`daemon/reload/absences.py`). The template contains the text
+# literally, so that nodes of an older release can render it too.
 DEFAULT_MARKER: Final = "  # by default"
 
-# In the warning about an unknown key of the values, it precedes the list of known keys. A warning has that
-# list only if the key resembles none of them.
+# The warning about an unknown key in the values lists the known keys after this text, but only if the unknown
+# key resembles none of them. `sources/rendered.py` then takes the key for one of the operator's own and not
+# for a typo.
 KNOWN_KEYS_MARKER: Final = "the keys are"

@@ -24,9 +24,10 @@ def twin_key(vs: VirtualServer) -> Hashable:
 
 
 def with_joint_checks(services: list[VirtualServer]) -> list[VirtualServer]:
-    """Give a real server in each twin the checks that it has in all twins, so that they agree on its
-    health."""
+    """Give a real server that is in several twins the union of its checks from all of them, so that the twins
+    agree on its health."""
     counts = Counter(map(twin_key, services))
+    # For each service and real server: its checks from all twins, by their identity.
     joint: dict[Hashable, dict[Hashable, CheckConfig]] = {}
     for vs in services:
         if counts[twin_key(vs)] <= 1:
@@ -99,8 +100,11 @@ def _claims_of(vs: VirtualServer, position: int, config: Config) -> Iterator[tup
 
 
 def _overlaps(claims: list[_Claim], config: Config) -> Iterator[tuple[_Claim, _Claim]]:
-    """Yield the pairs of overlapping claims in which the second adds a further name to a service."""
-    by_name: dict[str | None, _Claim] = {}  # the earlier claims that reach the start of the current one
+    """Yield the pairs of overlapping claims in which the second claim adds a further name to a service.
+
+    This sweeps over the claims in the order of their first address."""
+    # For each name, the earlier claim that ends last. It is dropped once it ends before the current claim.
+    by_name: dict[str | None, _Claim] = {}
     for claim in sorted(claims, key=lambda other: other.first):
         by_name = {name: other for name, other in by_name.items() if other.last >= claim.first}
         name = config.virtual_servers[claim.position].name

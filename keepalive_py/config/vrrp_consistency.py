@@ -1,6 +1,10 @@
 """Keywords of a VRRP instance that do not fit together, as `-t` of keepalived reports them. Pure.
 
-keepalived 2.2.7 and 2.4.3 both end with status 5 for each of these. The instance still runs.
+keepalived 2.2.7 and 2.4.3 both end their configuration test (`-t`) with status 5 for each of these. The
+instance still runs.
+
+Some findings are *losses*: settings that are ignored although they were meant to take effect. A reload that
+adds a loss is refused. An *owner* is an instance with priority 255.
 """
 
 from __future__ import annotations
@@ -35,6 +39,10 @@ def is_strict(instance: VrrpInstance, defs: GlobalDefs) -> bool:
 
 
 def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
+    """Return the VRRP version that the instance uses.
+
+    `native_ipv6`, and IPv6 in strict mode, force version 3. Otherwise the instance's own `version` counts.
+    Its default is 3 for IPv6, and `vrrp_version` for IPv4."""
     if instance.native_ipv6 or (instance.family is Family.INET6 and is_strict(instance, defs)):
         return 3
     default = 3 if instance.family is Family.INET6 else defs.vrrp_version
@@ -42,7 +50,7 @@ def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
 
 
 def check_vrrp(config: Config) -> Iterator[Diagnostic]:
-    """Yield a warning for each keyword without effect. A keyword that another line overrules is no loss."""
+    """Yield a diagnostic for each inconsistency in the VRRP blocks."""
     vmacs: dict[str, str] = {}  # the first instance with each VMAC interface
     for instance in config.vrrp_instances.values():
         texts = [*_preemption(instance), *_packets(instance, config.global_defs), *_interfaces(instance)]
@@ -51,6 +59,7 @@ def check_vrrp(config: Config) -> Iterator[Diagnostic]:
         vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
         if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
             texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
+        # A finding is a text, and whether it is a loss. A keyword that another line overrules is not a loss.
         findings = [(text, False) for text in texts] + list(ignored_weights(instance, config))
         findings += [(text, True) for text in _beyond_version(instance, config.global_defs)]
         for text, loses in (*findings, *unknown_services(instance, config)):
@@ -77,6 +86,7 @@ def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
     for instance in config.vrrp_instances.values():
         if not instance.is_complete:
             continue
+        # A path is how adverts travel: a pair of source and unicast peer, or else the multicast group.
         paths = [f"{instance.source} {peer.address}" for peer in instance.unicast_peers]
         if not paths:
             paths = [str(instance.multicast_group or groups[instance.family])]
@@ -172,6 +182,8 @@ def _strict_mode(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
         yield "keepalived refuses unicast_peer in strict mode, and ends: add `strict_mode off`"
     if instance.virtual_mac is not None and instance.virtual_mac.address is not None:
         yield "strict mode has only the MAC address of the RFC"
+    # The keywords that strict mode overrules, each with a true value if it is set. The RFC fixes
+    # `down_timer_adverts` at 3.
     values = {
         "preempt_delay": instance.preempt_delay,
         "down_timer_adverts": first_set(instance.down_timer_adverts, defs.vrrp_down_timer_adverts) != 3,

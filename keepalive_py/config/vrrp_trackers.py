@@ -1,8 +1,17 @@
 """Which tracked objects count for a VRRP instance, and with which weight, by the rules of keepalived. Pure.
 
+A tracker with a weight changes the instance's priority. A tracker with weight 0 puts the instance into the
+state FAULT when it fails.
+
 The members of a sync group should have the same priority, and an address owner always has priority 255. So
-some weights of such an instance do not count: they are *restricted*. The weights of the sync group count for
-all members, unless a member is an address owner.
+the instance's own weights are *restricted* if it is an owner, or if its sync group lacks
+`sync_group_tracking_weight`. Then:
+
+- Interfaces and processes keep their weights, and trackers with weight 0 are unchanged.
+- A file with weight 1, the default, counts as with weight 0.
+- Any other tracker with a weight is ignored.
+
+The trackers of a sync group count for all its members. If any member is an owner, they count with weight 0.
 """
 
 from __future__ import annotations
@@ -79,9 +88,10 @@ def tracked_name(vs: VirtualServer) -> str:
 
 
 def unknown_services(block: StateKeywords, config: Config) -> Iterator[tuple[str, bool]]:
-    """Yield a warning for each tracked service that does not exist, and whether that is a loss.
+    """Yield a warning for each tracked service that does not exist, and whether that warning is a loss.
 
-    It is no loss if the service is only left out for its empty pool: a pool may be emptied."""
+    A loss makes a reload be refused. A service that is left out only because it has no real servers is not a
+    loss, because the operator must be able to empty a pool."""
     for entry in block.track_service:
         if not _has_service(entry.name, config):
             close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
@@ -100,7 +110,8 @@ def _has_service(name: str, config: Config) -> bool:
 
 
 def _restriction(instance: VrrpInstance, group: SyncGroup | None) -> str:
-    """Return the remedy if the instance's own weights are restricted."""
+    """Return "" if the instance's own weights are not restricted, and otherwise the advice for the
+    warning."""
     if group is not None and not group.tracking_weight:
         return f"track it in the group {group.name}, or give that sync_group_tracking_weight"
     return NO_OWNER if priority_of(instance) == OWNER else ""
@@ -120,7 +131,10 @@ def _has_owner(group: SyncGroup, config: Config) -> bool:
 
 
 def _written(block: StateKeywords, config: Config) -> Iterator[Tracker]:
-    """Yield the trackers as a block lists them. Weight and `reverse` default to the object's definition."""
+    """Yield the trackers that a block lists, without those whose object does not exist.
+
+    If a line has no weight or `reverse`, that of the object's definition applies, such as its `vrrp_script`.
+    """
     for field in TRACK_FIELDS:
         for entry in getattr(block, field):
             weight = 0

@@ -1,6 +1,9 @@
 """`allow_address_group NAME { }`, `deny_address_group NAME { }`, and the keywords that attach them. Pure.
 
 They come from the keepalived of DPVS. As there, the deny list wins, and a list without lines has no effect.
+
+A list *fails closed*: if one of its lines is invalid or may have been lost, the virtual servers that use the
+list serve nobody. Skipping that line could admit clients that the operator meant to deny.
 """
 
 from __future__ import annotations
@@ -20,6 +23,7 @@ from keepalive_py.net import AddressRange, parse_address
 ALLOW: Final = "allow_address_group"
 DENY: Final = "deny_address_group"
 NOT_SERVED: Final = "a virtual server whose list cannot be installed is not served"
+# A placeholder entry for lost lines. Like every entry that is a `str`, it marks the list as broken.
 UNREAD: Final = "not-read-whole"
 LIST_FIELDS: Final = {"allow_list": ALLOW, "deny_list": DENY}  # of a virtual server
 EVERYBODY: Final = {
@@ -54,6 +58,7 @@ class ClientLine(Kind):
                 raise BadValue("the sets of DPVS cannot be used", expected="the addresses of the set", word=0)
             return EVERYBODY[text] if text in EVERYBODY else read_range(text)
         except BadValue as bad:
+            # Keep the invalid line as a text entry, which marks the list as broken.
             bad.used = " ".join(line.texts)
             bad.notes = (NOT_SERVED,)
             raise
@@ -67,10 +72,12 @@ def _made(head: str, entries: list[Any], report: Report) -> AccessList:
 
 
 def _checked(access_list: AccessList, draft: Draft, loss: str, has_empty_include: bool) -> AccessList:
-    """Mark a list that may have lost lines. See `Lines.checked`."""
-    if (
-        has_empty_include and not access_list.entries and draft.title.startswith(ALLOW)
-    ):  # it would admit everybody
+    """Return the list, with the entry UNREAD if it may have lost lines.
+
+    The parser calls this after the block (see `Lines.checked`). `loss` says why lines may be lost, or is "".
+    """
+    # An allow list without entries admits everybody. That is not intended if its `include` matched no file.
+    if has_empty_include and not access_list.entries and draft.title.startswith(ALLOW):
         loss = loss or "its `include` matches no file"
     if loss:
         draft.report("incomplete-list", f"{draft.title} was not read whole: {loss}", NOT_SERVED)
@@ -140,6 +147,8 @@ def check_lists(draft: Draft, allow_lists: Mapping[str, bool], deny_lists: Colle
                     "unknown-group", f"there is no {LIST_FIELDS[into]} {name}", NOT_SERVED, field=into
                 )
     names = draft.values.get("allow_list", ())
+    # The allow lists of a service add up, so one list with lines is enough. An unknown list was reported
+    # above.
     if any(allow_lists.get(name, True) for name in names):
         return
     for name in names:

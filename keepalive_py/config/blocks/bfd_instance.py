@@ -115,7 +115,8 @@ class MethodWords(Choice):
 
 @dataclass(frozen=True, slots=True)
 class BfdKey:
-    """A password and its ID in packets. `secret` is None until `file` was read."""
+    """A password and its ID in packets. If the password is in a `file`, `secret` is None until the daemon has
+    read that file."""
 
     id: int
     secret: Secret | None = None
@@ -215,7 +216,9 @@ class BfdInstance:
         since="ours",
         doc="A password for `authentication`. The first one signs sent packets, all are accepted.",
     )
-    weight: int = 0  # of VRRP priorities
+    # These two come from the `weight` line. They change the priority of VRRP instances that track the
+    # session.
+    weight: int = 0
     reverse: bool = False
     where: Span | None = field(default=None, compare=False)
 
@@ -248,8 +251,10 @@ class BfdInstance:
 
 
 def _find_same_session(draft: Draft) -> BfdInstance | None:
-    """Return an instance above this one that would receive the same packets: it has the same neighbor,
-    and the same local address unless one of them has none."""
+    """Return an earlier instance that would receive the same packets as this one, or None.
+
+    Such an instance has the same neighbor and the same `multihop`. It also has the same `source_ip`, or one
+    of the two instances has no `source_ip`."""
     values = draft.values
     source = values.get("source")
     multihop = values.get("multihop", False)
@@ -263,8 +268,9 @@ def _find_same_session(draft: Draft) -> BfdInstance | None:
 
 
 def _find_key_mistake(values: Mapping[str, Any]) -> str:
-    """Describe why the keys cannot be used; return "" when they can. Without a usable key the session would
-    have to run without authentication."""
+    """Describe why the keys cannot be used; return "" if they can.
+
+    The caller then drops the instance, because the session would otherwise run without authentication."""
     method: Authentication | None = values.get("authentication")
     keys: Iterable[BfdKey] = values.get("keys", ())
     if method is None:

@@ -14,6 +14,10 @@ bgp_announcer {
 ```
 
 Write it to the side file, so that keepalived can still read the main one.
+
+The daemon does not speak BGP itself. It moves each address between three interfaces (`interface`,
+`drain_interface` and `not_announced_interface`), and a routing daemon such as BIRD exports the addresses
+accordingly. The *side file* is `keepalive_py.conf`. A *last resort* is a route with a low preference.
 """
 
 from __future__ import annotations
@@ -60,6 +64,8 @@ __all__ = [
 
 Network = IPv4Network | IPv6Network
 
+# Values of `not_announced_interface`. With "none", an address that is not announced is removed. The default
+# interface has no other use, so the announcer may keep it down.
 NO_INTERFACE: Final = "none"  # as not_announced_interface
 HOLD_INTERFACE: Final = "kahold"  # the default; it has no other use, so the announcer may keep it down
 STATE_DIRECTORY: Final = "/var/lib/keepalive_py"
@@ -84,9 +90,10 @@ class PrefixKind(Kind):
 
 @dataclass(frozen=True, slots=True)
 class QuorumRule:
-    """How many services of a virtual address need quorum.
+    """How many services of a virtual address must have their quorum for the address to be announced.
 
-    `at_least` is 0 for all of them, and None for `auto`: all services with the same `name`."""
+    `at_least` has two special values. 0 means all services. None means `auto`: it is enough that all services
+    with one `name` have their quorum."""
 
     at_least: int | None = 0
 
@@ -106,6 +113,7 @@ class RuleKind(Kind):
         if word == "auto":
             return QuorumRule(None)
         if word in ("all", "any"):
+            # `any` is stored as 1, and `all` as 0.
             return QuorumRule(int(word == "any"))
         if word == "at_least":
             return QuorumRule(Integer(1, 65535).read(line.text(2) or "", 2))
@@ -511,4 +519,5 @@ class BgpAnnouncer:
 def attributes_of(block: BgpAnnouncer | AnnouncedVip) -> RouteAttributes:
     """Return the attributes that the block itself names."""
     own = RouteAttributes(block.communities, block.large_communities, block.local_preference, block.med)
+    # Merging into empty attributes sorts the communities and removes duplicates.
     return RouteAttributes().merged(own)

@@ -1,4 +1,7 @@
-"""The BGP attributes of an announced address, and their syntax in the configuration and in the feed. Pure."""
+"""The BGP attributes of an announced address, and their syntax in the configuration and in the feed. Pure.
+
+The *feed* is the command `keepalive-ctl announcer feed`, which passes the addresses to a routing daemon.
+"""
 
 from __future__ import annotations
 
@@ -28,12 +31,12 @@ Community = tuple[int, ...]
 
 
 def parse_community(text: str) -> Community:
-    """Raises ValueError."""
+    """Parse `AS:N` or a well-known name such as `no-export`. Raises ValueError."""
     return WELL_KNOWN.get(text) or _numbers(text, 2, 65535)
 
 
 def parse_large_community(text: str) -> Community:
-    """Raises ValueError."""
+    """Parse `AS:N:N` (RFC 8092). Raises ValueError."""
     return _numbers(text, 3, MAX_NUMBER)
 
 
@@ -89,7 +92,9 @@ class RouteAttributes:
         )
 
     def draining(self) -> RouteAttributes:
-        """Return the attributes while draining. A high local preference would keep the traffic on the
-        node."""
+        """Return the attributes for an address that is being drained.
+
+        They have the community GRACEFUL_SHUTDOWN. A configured local preference becomes 0, because a high one
+        would keep the traffic on this node."""
         lowered = replace(self, local_preference=None if self.local_preference is None else 0)
         return lowered.merged(RouteAttributes((GRACEFUL_SHUTDOWN,)))

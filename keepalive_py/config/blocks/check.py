@@ -45,6 +45,7 @@ INTERVAL: Final = Seconds(0.000001, lenient=True)
 DELAY: Final = Seconds(0.0, lenient=True)
 TIMEOUT: Final = Seconds(0.000001, 4294.967295, lenient=True)
 
+# The keywords that schedule a check and count its results.
 TIMING: Final = (
     "delay_loop",
     "retry",
@@ -154,7 +155,10 @@ class CheckConfig:
         return (self.KIND,)
 
     def reload_identity(self) -> tuple[object, ...]:
-        """Return `identity()` without what may change at a reload: the target of a script's link."""
+        """Return the key by which a reload matches a check with its former version.
+
+        It equals `identity()`, except that a script is named by its configured path. The target of a symbolic
+        link may change without making it another check."""
         return self.identity()
 
     def label(self) -> str:
@@ -171,17 +175,22 @@ class CheckConfig:
         return self
 
     def carry_weight(self, former: CheckConfig, requested: int) -> int:
-        """Convert a weight that the `former` version of this check has requested to its present meaning."""
+        """Convert a weight that the `former` version of this check has requested, when a reload keeps the
+        check.
+
+        AGENT_CHECK overrides this: its agent asks for a share of the server's weight, which the reload may
+        change."""
         return requested
 
     def partial_delay(self) -> float:
-        """Return the seconds until the next part of a failed check that has several. HTTP_GET has its
-        urls, and returns 0 with `fast_recovery`."""
+        """Return the seconds between the parts of a check that is down, if the check has several parts.
+
+        The parts of HTTP_GET are its URLs. It returns 0 with `fast_recovery`."""
         return self.delay_loop
 
 
 def reachable(address: Address, draft: Draft) -> Address:
-    """Refuse a connect_ip that does not fit the bindto above it."""
+    """The `check` callback of `connect_ip`: refuse an address of another family than an earlier `bindto`."""
     source = draft.values.get("bindto")
     if source is not None and family_of(source) is not family_of(address):
         raise BadValue(
@@ -191,7 +200,8 @@ def reachable(address: Address, draft: Draft) -> Address:
 
 
 def same_family(address: Address, draft: Draft) -> Address:
-    """Refuse a bindto that does not fit the target as known at this line."""
+    """The `check` callback of `bindto`: refuse an address of another family than the target as known at this
+    line."""
     target = draft.values.get("connect_ip", draft.context.server.address)
     if family_of(address) is not family_of(target):
         raise BadValue(f"`{address}` cannot reach {target}", expected="an address of the same family")
@@ -199,15 +209,20 @@ def same_family(address: Address, draft: Draft) -> Address:
 
 
 class ServicePath(NamedTuple):
-    """How a client's packets reach a server: by DR, or through a `tunnel`."""
+    """The path of a client's packets to a server: to the `virtual` address, by DR or through a `tunnel`.
+
+    With `check_via_service`, the *relay* (`observer/relay.py`) sends the packets of a check along this path.
+    """
 
     virtual: Address
     tunnel: Tunnel | None
 
     @property
     def checksum(self) -> int:
-        """A number for the path in the identity of a check. It is in the saved health, so it must not
-        change."""
+        """A number that stands for the path in the identity of a check, in place of the check's `fwmark`.
+
+        The identity is part of the health state that the daemon saves, so this formula must not change. The
+        two masks once made the number a firewall mark, and remain only for that compatibility."""
         tunnel = self.tunnel and (self.tunnel.type.value, self.tunnel.port, self.tunnel.checksum.value)
         return zlib.crc32(self.virtual.packed + repr(tunnel).encode()) & 0x3FF33FFF | 0x40000000
 
@@ -235,7 +250,8 @@ class NetworkCheckConfig(CheckConfig):
     bindto: Address | None = keyword(
         "bindto", IpAddress(), default=None, check=same_family, doc="Source address of the check."
     )
-    is_bindto_optional: bool = field(default=False, compare=False)  # it comes from check_via_service
+    # `check_via_service` has chosen `bindto`. If the node lacks that address, the check runs without it.
+    is_bindto_optional: bool = field(default=False, compare=False)
     bind_port: int = keyword(
         "bind_port", Integer(1, 65535, lenient=True), default=0, doc="Source port; needs bindto."
     )
@@ -264,7 +280,8 @@ class NetworkCheckConfig(CheckConfig):
         """Return the token by which the check asks the relay for its `service_path`. Every process computes
         the same token."""
         name = repr((self.KIND, self.label(), self.target, self.service_path)).encode()
-        return zlib.crc32(name).to_bytes(4) + zlib.crc32(name[::-1]).to_bytes(4)  # hashlib would load OpenSSL
+        # Two CRCs give 8 bytes without importing hashlib, which would load OpenSSL.
+        return zlib.crc32(name).to_bytes(4) + zlib.crc32(name[::-1]).to_bytes(4)
 
     def identity(self) -> tuple[object, ...]:
         return (
@@ -289,7 +306,10 @@ def build_check(draft: Draft, outer: Sequence[Mapping[str, Any]]) -> CheckConfig
 
 
 def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, Any]]) -> None:
-    """Add inherited values and defaults to `values`."""
+    """Fill in the fields that `values` lacks.
+
+    An inheritable field comes from the first mapping in `outer` that has it. Otherwise a field gets the value
+    in the class's `DEFAULTS`, or else the default of its keyword."""
     later: list[tuple[str, str]] = []  # fields whose default is another field, which may not be set yet
     for name, inherits, value in _defaults(block):
         if name in values:
@@ -331,6 +351,7 @@ def _set_target(draft: Draft) -> bool:
     context = draft.context
     address = values.get("connect_ip", context.server.address)
     port = values.get("connect_port", context.server.port)
+    # Share the server's `Endpoint` object if the check has no target of its own.
     default_target = address is context.server.address and port == context.server.port
     target = context.server if default_target else Endpoint(address, port)
     values["target"] = target

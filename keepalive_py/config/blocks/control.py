@@ -44,7 +44,7 @@ __all__ = ["ControlApi", "EndpointKind", "UrlKind", "Webhook"]
 
 @dataclass(frozen=True, slots=True)
 class EndpointKind(Kind):
-    """ADDRESS:PORT with an IPv6 address in brackets, or both as words."""
+    """ADDRESS:PORT, with an IPv6 address in brackets, or ADDRESS and PORT as two words."""
 
     WORDS = 2
     name: str = "ADDRESS:PORT"
@@ -76,6 +76,7 @@ class UrlKind(Kind):
         text = only_word(line, self.name)
         try:
             parts = urlsplit(text)
+            # Reading `parts.port` raises ValueError for an invalid port. It is None if the URL has no port.
             good = parts.scheme in ("http", "https") and bool(parts.hostname) and parts.port != 0
         except ValueError:
             good = False
@@ -183,6 +184,7 @@ class Webhook:
         if not draft.values.get("url"):
             draft.refuse("no-url", f"webhook {draft.head} has no url: it is left out")
         for kind in draft.values.get("events", ()):
+            # The former name of a renamed kind is still accepted.
             if aliases.EVENT_KINDS.get(kind, kind) not in EVENT_KINDS:
                 close = nearest(kind, EVENT_KINDS)
                 hint = f"did you mean `{close}`?" if close else f"the kinds are {', '.join(EVENT_KINDS)}"

@@ -3,6 +3,9 @@
 In the model of the files, a pool is listed among the real servers, as the *pattern* for its members. So every
 rule for real servers applies to it, such as inheritance and script security. The package `pools` replaces the
 pattern by the members, and must do so before a table is computed from the model.
+
+A real server is identified by its address, which a pattern does not have. So each pattern gets a placeholder
+address from a range that no host uses.
 """
 
 from __future__ import annotations
@@ -109,7 +112,9 @@ class NameServerKind(Kind):
     def parse(self, line: LogicalLine) -> Endpoint:
         address = literal_address(only_word(line, "an IP address"))
         port = line.text(2)
-        if port is None and re.match(r"#(?!53\b)\d+\b", line.cut_text):  # dig and dnsmasq write ADDRESS#PORT
+        # dig and dnsmasq write ADDRESS#PORT, but here `#` begins a comment, so port 53 would be used
+        # silently. Refuse that spelling, unless the port is 53 anyway.
+        if port is None and re.match(r"#(?!53\b)\d+\b", line.cut_text):
             expected = f"a blank before the port or the comment, as in `nameserver {address} 8600`"
             raise BadValue(f"what follows `{address}` is a comment, and not a port", expected=expected)
         return Endpoint(address, DNS_PORT if port is None else PORT.read(port, 2))
@@ -128,7 +133,10 @@ class Percent(Integer):
 
 
 def _set_placeholder_address(draft: Draft, family: Family) -> None:
-    """Give the pattern a placeholder address that no server has. Like that of servers, it differs by pool."""
+    """Give the pattern a placeholder address that no server has.
+
+    The address is a hash of the pool's name and port. So two pools of a virtual server differ as two real
+    servers do, and a pool has the same address after a reload."""
     name = draft.values["name"]
     port = draft.values["port"]
     offset = zlib.crc32(encode_text(f"{name} {port}")) % UNUSED_ADDRESSES
@@ -137,7 +145,8 @@ def _set_placeholder_address(draft: Draft, family: Family) -> None:
 
 
 def _take_family(network: Network, draft: Draft) -> Network:
-    """Let the first network decide the family of the pool, and refuse those of the other one."""
+    """The `check` callback of `allowed_network`: the first network decides the address family of the pool,
+    and a later network of the other family is refused."""
     earlier = draft.values.get("allowed_networks")
     if earlier and earlier[0].version != network.version:
         notes = ("use one dns_pool for IPv4, and another for IPv6",)
@@ -234,6 +243,8 @@ class DnsPool(RealServer):
         family = service.values.get("family", Family.INET)
         draft.values["name"] = head.name
         draft.values["port"] = head.port
+        # `RealServer.on_open` expects an endpoint as the head, and creates the context. The final placeholder
+        # address is set afterwards, because it is stored in that context too.
         draft.head = Endpoint(FIRST_UNUSED_ADDRESS[family], head.port)
         RealServer.on_open(draft)
         draft.context.gets_port_later = head.port == 0
@@ -246,6 +257,8 @@ class DnsPool(RealServer):
             remedy = "the pool is left out: name the networks of its servers, so that DNS cannot name others"
             draft.refuse("no-allowed-network", f"{draft.title} has no allowed_network", remedy)
             return
+        # Every `nameserver` line was invalid. Do not fall back to the host's name servers, which were not
+        # meant.
         if "nameservers" in draft.invalid and "nameservers" not in values:
             remedy = "the pool is left out: correct the line, or remove it to ask those of the host"
             draft.refuse("bad-value", f"{draft.title} has no valid nameserver", remedy)
@@ -255,7 +268,11 @@ class DnsPool(RealServer):
 
 
 def _order_ttls(draft: Draft) -> None:
-    """Ensure min_ttl <= max_ttl. A default adapts to a written limit; two written limits are an error."""
+    """Ensure min_ttl <= max_ttl.
+
+    If only one limit is written, the default of the other one adapts silently. If both are written, that is
+    an error, and max_ttl is raised to min_ttl."""
+    # This instance only serves to read the defaults of the fields.
     defaults = DnsPool(endpoint=draft.head, name="")
     shortest = draft.values.get("min_ttl", defaults.min_ttl)
     longest = draft.values.get("max_ttl", defaults.max_ttl)

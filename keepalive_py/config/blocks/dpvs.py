@@ -1,4 +1,8 @@
-"""The extension block `dpvs { }`: the agent for `--dataplane dpvs`. Pure."""
+"""The extension block `dpvs { }`: the agent for `--dataplane dpvs`. Pure.
+
+DPVS is a load balancer that runs outside the kernel. The daemon configures it through the HTTP API of its
+agent, `dpvs-agent`.
+"""
 
 from __future__ import annotations
 
@@ -22,6 +26,7 @@ from keepalive_py.net import Address, parse_address
 __all__ = ["CONTROL_SOCKET", "DEFAULT_AGENT", "DpvsAddress", "DpvsAgent", "DpvsRoute"]
 
 DEFAULT_AGENT: Final = "http://127.0.0.1:6601"
+# The default path of DPVS's own control socket.
 CONTROL_SOCKET: Final = "/var/run/dpvs.ipc"  # of DPVS, by default
 SCHEMES: Final = ("http://", "https://", "unix:/")
 
@@ -36,6 +41,7 @@ class AgentAddress(Kind):
 
     def parse(self, line: LogicalLine) -> str:
         text = only_word(line, self.name)
+        # The second test refuses a scheme with nothing after it.
         if not text.startswith(SCHEMES) or text in SCHEMES:
             raise BadValue(f"`{text}` is not the address of an agent", expected=self.name)
         return text.rstrip("/")

@@ -48,9 +48,11 @@ from keepalive_py.net import Endpoint, Family
 __all__ = ["CHECK_DEFAULTS", "INHERITED", "REGISTERED", "Departure", "RealServer", "ServerHead", "read_port"]
 
 MAX_WEIGHT: Final = 2**31 - 1
+# The start of `RealServer.source` for a server that has registered itself. The name of its pool follows.
 REGISTERED: Final = "registered "  # the source of a registered server, before the name of its pool
 NO_BLOCKS: Final[Mapping[str, Any]] = {}
 PORT: Final = Integer(0, 65535)
+# Matches the common mistake ADDRESS:PORT, so that the message can show the right spelling.
 WITH_PORT: Final = re.compile(r"([0-9]+(?:\.[0-9]+){3}|\[[0-9A-Fa-f:.]+\]):([0-9]+)")
 LENIENT_PORT: Final = Integer(0, 65535, lenient=True)
 
@@ -78,6 +80,8 @@ class ServerHead(Kind):
         if joined := WITH_PORT.fullmatch(address):
             expected = f"a blank before the port: `{joined[1].strip('[]')} {joined[2]}`"
             raise BadValue(f"`{address}` is not an IP address", expected=expected, code="bad-address")
+        # Port and address can each be invalid and still have a substitute, such as 80 for `80;`. `used_as`
+        # turns that substitute into a whole endpoint, so that the server is reported but kept.
         with used_as(lambda used: Endpoint(first_address(address), used)):
             number = 0 if port is None else read_port(port, 2)
         with used_as(lambda used: Endpoint(used, number)):
@@ -87,6 +91,7 @@ class ServerHead(Kind):
         return f"{value.address} {value.port}" if value.port else str(value.address)
 
 
+# Keywords of both real and virtual servers. They have no field there: the checks inherit their values.
 CHECK_DEFAULTS: Final = (
     extra_keyword(
         "retry",
@@ -109,7 +114,13 @@ CHECK_DEFAULTS: Final = (
 
 class Departure(enum.Enum):
     """The removal state of a server that its source (DNS or etcd) no longer lists. The package `pools` sets
-    it."""
+    it.
+
+    - NONE: the server is listed, or is written in the configuration.
+    - STANDING_IN: it keeps serving until enough listed servers are up.
+    - DRAINING: it gets no new connections, and finishes the open ones.
+    - ENDED: it is still in use after `drain_timeout`, so its connections are ended.
+    """
 
     NONE = "none"
     STANDING_IN = "standing_in"
@@ -202,7 +213,8 @@ class RealServer:
     )
     checks: tuple[CheckConfig, ...] = ()
     is_backup: bool = False
-    unproven: bool = False  # a check with `alpha` cannot run on this host, so it never passes
+    # A check with `alpha` (down until the first success) cannot run on this host, so the server stays down.
+    unproven: bool = False
     checks_left_out: int = 0  # the number of checks whose scripts cannot run on this host
     source: str = ""  # the pool that it comes from, such as "dns NAME"; only a running daemon sets it
     departure: Departure = Departure.NONE
@@ -234,12 +246,14 @@ class RealServer:
 
     @property
     def counts_for_pool_size(self) -> bool:
-        """Whether it counts for the size of the pool, of which the guards take percentages."""
+        """Whether the server counts for the size of the pool. `depool_threshold` and `failover_threshold` are
+        percentages of that size."""
         return self.weight > 0 and not self.is_backup and self.departure is Departure.NONE
 
     @classmethod
     def on_open(cls, draft: Draft) -> None:
-        """Copy the forwarding method as it is at this line."""
+        """Copy the forwarding method as it is at this line, and create the context for the server's
+        checks."""
         service = draft.parent
         assert service is not None
         for name in ("forwarding", "tunnel"):
@@ -259,8 +273,16 @@ class RealServer:
 
     @classmethod
     def check_against_service(cls, draft: Draft, address: str) -> None:
-        """Refuse a server of another family than the virtual server's, unless a tunnel leads to it. NAT64
-        is validated later, when the whole file is known."""
+        """Validate the thresholds, and the server's address family. `address` is for messages.
+
+        If the virtual server has no family yet, this server sets it. A server of the other family is refused,
+        with two exceptions:
+
+        - A tunnel (TUN) can lead to either family.
+        - An IPv4 server with FNAT in an IPv6 service is NAT64. That needs a `dpvs` block, which may come
+          later in the file. So the draft only gets the entry "nat64_address", and `virtual_server_rules`
+          decides.
+        """
         if draft.values.get("lthreshold", 0) > draft.values.get("uthreshold", 0):
             draft.warn("thresholds", "IPVS refuses an lthreshold above the uthreshold", field="lthreshold")
         service = draft.parent

@@ -14,11 +14,15 @@ __all__ = ["DriftPolicy", "ForeignPolicy", "Reconcile", "reconcile_of"]
 
 
 class DriftPolicy(enum.Enum):
+    """What to do when another program has changed one of our services or virtual addresses."""
+
     REPAIR = "repair"
     REPORT = "report"
 
 
 class ForeignPolicy(enum.Enum):
+    """What to do with services in the IPVS table that are not in the configuration."""
+
     LEAVE = "leave"
     REMOVE = "remove"
 

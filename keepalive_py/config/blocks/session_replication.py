@@ -30,6 +30,8 @@ from keepalive_py.net import Address
 __all__ = ["LOCAL_INTERFACE", "SessionReplication", "session_replication_of"]
 
 PORT: Final = 4784
+# The routes to the local addresses (FULLNAT) lead to this interface. It is up while this node can take the
+# answers of real servers.
 LOCAL_INTERFACE: Final = "kalocal"  # is up while this node can take the answers of real servers
 
 
@@ -95,6 +97,7 @@ class SessionReplication:
         values = draft.values
         missing = [name for name in ("certificate", "key") if not values.get(name)]
         members = len(values.get("members", ()))
+        # Valid are two or more `member` lines, or a `member_network` without any `member`.
         if members < 2 and (members or not values.get("member_network")):
             draft.refuse("no-members", "session_replication needs two or more members: it is left out")
         elif missing:

@@ -29,6 +29,9 @@ toa {
     listen 10.0.0.11 6604                # `keepalive-py --role realserver`: health, metrics, /peer
 }
 ```
+
+A *layout* is a format of the TCP option (see `wire/toa.py`). A *flavour* is a vendor's variant of the kernel
+module, and decides which layouts the module is expected to read.
 """
 
 from __future__ import annotations
@@ -201,8 +204,10 @@ class ListenAddress(Kind):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ToaModule:
-    """A kernel module or eBPF program that reads the option. With `layouts` None, its flavour decides
-    them."""
+    """A kernel module or eBPF program that reads the option.
+
+    `layouts` is None without a `verify` line; the flavour then decides which layouts are verified. It is
+    empty for `verify none`."""
 
     name: str
     flavour: str = keyword(
@@ -275,7 +280,8 @@ class ToaModule:
             draft.warn("no-trust", "a kernel module trusts every sender: `trust` needs `source program`")
 
 
-# IANA assigns the kinds of TCP options from 0 up; 69 is the highest so far.
+# The number of the TCP option. IANA assigns these numbers from 0 up, and 69 is the highest so far. So lower
+# numbers are refused, because they could collide with a standard option.
 OptionKind: Final = Integer(70, 254)
 
 

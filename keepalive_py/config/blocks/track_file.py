@@ -30,7 +30,8 @@ WEIGHT_LIMIT: Final = 254
 
 @dataclass(frozen=True, slots=True)
 class WeightLine(Kind):
-    """NUMBER [reverse], as a pair. With another word after the number, the number is still used."""
+    """NUMBER [reverse], as the pair (weight, reverse). If any other word follows the number, that is an
+    error, but the number is still used."""
 
     WORDS = 2
     limit: int = WEIGHT_LIMIT
@@ -81,6 +82,7 @@ class InitLine(Kind):
         if errors:
             errors[0].used = value, overwrite
             raise errors[0]
+        # A value outside the range is reported, but is still used.
         if abs(value) > WEIGHT_LIMIT:
             raise BadValue(f"{value} is outside -{WEIGHT_LIMIT}..{WEIGHT_LIMIT}", used=(value, overwrite))
         return value, overwrite
@@ -100,6 +102,11 @@ def _keep_weight(weight: tuple[int, bool], draft: Draft) -> tuple[int, bool]:
 
 @dataclass(frozen=True, slots=True)
 class TrackFile:
+    """A `track_file` block.
+
+    The lines `weight` and `init_file` each set two fields. `on_finish` splits their values, and
+    `extra_values` joins them again when a configuration is written."""
+
     EXTRA_KEYWORDS: ClassVar[tuple[Keyword, ...]] = (
         extra_keyword(
             "weight",

@@ -3,6 +3,9 @@
 The order of lines matters: `lb_algo sh` before `sh-port`, `sorry_server` before its options, the forwarding
 method before the real servers that use it. `virtual_server_rules.py` resolves what depends on the rest of the
 file.
+
+A function that is passed as `check=` runs as soon as its line is read, and returns the value to store. So it
+sees only the lines above it, which is how these rules of order are implemented.
 """
 
 from __future__ import annotations
@@ -138,6 +141,7 @@ class SorryServer:
 
 
 def check_family(family: Family, draft: Draft) -> Family:
+    """Refuse an `ip_family` that contradicts the address of the virtual server or an earlier line."""
     known: Family = draft.values.get("family", family)
     if known is not family:
         raise BadValue("this virtual server is of the other family", code="family")
@@ -145,7 +149,12 @@ def check_family(family: Family, draft: Draft) -> Family:
 
 
 def read_granularity(text: str, draft: Draft) -> IPv4Address | int:
-    """Read a netmask or a prefix length, by the family as known so far. If it is not known, this sets it."""
+    """Parse `persistence_granularity`: a netmask for IPv4, or a prefix length for IPv6.
+
+    It has two side effects on the draft. If the family is not known yet, the form of the value sets it. And
+    persistence is switched on with the default timeout, unless a timeout is set.
+
+    A BadValue with `used` and without an exit class is only a warning: the mask still applies."""
     family = draft.values.setdefault("family", Family.INET if "." in text else Family.INET6)
     mask = Integer(1, 128).read(text) if family is Family.INET6 else _inet_aton(text)
     draft.values.setdefault("persistence_timeout", DEFAULT_PERSISTENCE)
@@ -201,6 +210,7 @@ def start_sorry_server(endpoint: Endpoint, draft: Draft) -> Endpoint:
     """Drop the options of an earlier sorry server, and copy the forwarding method as it is at this line."""
     for name in ("sorry_inhibit", "sorry_method"):
         draft.values.pop(name, None)
+    # `virtual_server_rules` builds the `SorryServer` from this entry and the other "sorry_" entries.
     draft.values["sorry_inherited"] = {
         name: draft.values[name] for name in ("forwarding", "tunnel") if name in draft.values
     }
@@ -265,9 +275,11 @@ class VirtualServer(
     only_marks: bool = field(default=False, compare=False)
     moves_flows: bool = field(default=False, compare=False)  # lvs_move_flows of global_defs
     has_nat64: bool = field(default=False, compare=False)  # its IPv6 addresses have IPv4 servers, for DPVS
-    # The written defaults for its servers and checks. They have already inherited them: this is for display.
+    # The defaults that the block sets for its servers and checks, such as `retry`. The servers and checks
+    # have already inherited them, so this field is only for display.
     defaults: tuple[tuple[str, float], ...] = field(default=(), compare=False, repr=False)
-    # The required fields that were not written, and got their default.
+    # Those of `protocol`, `scheduler` and `forwarding` that were not written and got their default. A reload
+    # uses this to detect a forgotten line.
     unwritten: tuple[str, ...] = field(default=(), compare=False, repr=False)
     family: Family = keyword(
         "ip_family",
@@ -405,7 +417,9 @@ class VirtualServer(
     has_dns_pools: bool = field(default=False, init=False, compare=False, repr=False)
     # Its `dns_pool` blocks have been replaced by their members.
     is_filled_from_dns: bool = field(default=False, compare=False, repr=False)
-    # Quorum and hysteresis before they were lowered to the total weight. Registered servers restore them.
+    # Quorum and hysteresis from before they were lowered to the total weight, or None if the quorum was not
+    # lowered. A virtual server with registered servers uses these values, because its weight is not in the
+    # file.
     written_quorum: tuple[int, int] | None = field(default=None, compare=False, repr=False)
 
     def __post_init__(self) -> None:
@@ -440,7 +454,9 @@ class VirtualServer(
 
     @classmethod
     def on_close(cls, draft: Draft) -> None:
-        """Drop the limits of SCTP, and a sorry server of another family than the one known now."""
+        """Drop the connection limits of an SCTP service, and a sorry server of the wrong address family.
+
+        A sorry server may have another family if a tunnel leads to it, or with NAT64."""
         refuse_limits_of_sctp(draft)
         values = draft.values
         sorry = values.get("sorry_endpoint")

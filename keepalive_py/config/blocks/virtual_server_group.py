@@ -31,7 +31,8 @@ FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
 PORT: Final = Integer(0, 65535)
 PREFIX_LENGTH: Final = re.compile(r"[0-9]{1,3}")
 FWMARK: Final = Integer(0, UINT32, lenient=True)
-MAX_SERVICES: Final = 65536  # of one line; of an IPv6 range keepalived counts the last 16 bits only
+# The most addresses that one line may have. keepalived counts only the last 16 bits of an IPv6 range.
+MAX_SERVICES: Final = 65536
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,8 +63,11 @@ class VirtualServerGroup:
 
 @dataclass(frozen=True, slots=True)
 class LocalSpan(AddressRange):
-    """Local addresses that the daemon, or DPVS, adds to an interface. Those of a line without an
-    interface must be on the node already, or routed to it."""
+    """A range of local addresses whose line names an interface. The daemon, or DPVS, adds them to that
+    interface.
+
+    A line without an interface is a plain `AddressRange`. Its addresses must be on the node already, or be
+    routed to it."""
 
     interface: str = ""
 
@@ -100,8 +104,8 @@ def _ordered(first: Address, last: Address, text: str, word: int) -> AddressRang
 
 
 def _read_short_range(first: Address, end: str, text: str, word: int) -> AddressRange:
-    """Read a range whose end is the last byte of an IPv4 address, or the last 16 bits of an IPv6 one in
-    hex."""
+    """Read a range such as `10.0.0.1-9`. `end` replaces the last byte of an IPv4 address, or, in hexadecimal,
+    the last 16 bits of an IPv6 address."""
     if isinstance(first, IPv4Address):
         base = 10
         mask = 0xFF
@@ -110,6 +114,7 @@ def _read_short_range(first: Address, end: str, text: str, word: int) -> Address
         base = 16
         mask = 0xFFFF
         digits = r"[0-9A-Fa-f]{1,9}"
+    # -1 stands for an invalid end, and fails the second test below.
     value = int(end, base) if re.fullmatch(digits, end) else -1
     if value > mask:
         raise BadValue(f"the end of `{text}` is too large", word=word, code="bad-range")
@@ -151,6 +156,8 @@ class MemberLine(Kind):
             elif fits:
                 number = read_port(port, 1)
             else:
+                # Read the port strictly. A substitute for an invalid port would keep the line with its
+                # oversized range.
                 number = PORT.read(port, 1)
         if fits:
             return GroupMember(addresses, number, where=line.span)
@@ -206,6 +213,7 @@ class LocalLine(Kind):
 
 
 def made_group(head: str, members: list[Any], report: Report) -> VirtualServerGroup | None:
+    """Build a `virtual_server_group` from its lines, or return None to drop it (see `Lines.made`)."""
     families = {member.addresses.family for member in members if member.addresses}
     if not members:
         report("empty-group", f"virtual_server_group {head} has no lines: it is removed")

@@ -2,6 +2,10 @@
 
 This applies the defaults and validates the keywords against each other. Invalid combinations are reported,
 and corrected in the same way as keepalived does. `config.build` calls `build_virtual_server` for each block.
+
+A *draft* is a parsed block whose `values` are still mutable. A *loss* is a setting that is written but
+ignored; a reload that adds a loss is refused. *NAT64* is FULLNAT from an IPv6 service to IPv4 servers, which
+only DPVS can do.
 """
 
 from __future__ import annotations
@@ -42,12 +46,17 @@ class BuildContext:
     server_defaults: Mapping[str, Any]
     allow_lists: Mapping[str, bool] = field(default_factory=dict)  # whether each has lines
     deny_lists: frozenset[str] = frozenset()
+    # The build fills these two: the number of virtual servers of each group so far, and the virtual servers
+    # that are left out because they have no real server.
     group_uses: Counter[str] = field(default_factory=Counter, compare=False)
     empty_services: list[VirtualServer] = field(default_factory=list, compare=False)
 
 
 def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopies) -> VirtualServer | None:
-    """Build the virtual server; return None if it is refused. Mistakes are repaired as in keepalived."""
+    """Build the virtual server; return None if it is refused. Mistakes are repaired as in keepalived.
+
+    The order of the steps matters. The service's own settings are completed first, because the real servers
+    inherit them. The quorum, the sorry server and the later steps need the finished real servers."""
     values = draft.values
     head = draft.head
     group = context.groups.get(head.group) if head.group is not None else None
@@ -66,7 +75,8 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         backup.values["is_backup"] = True
     servers = _drop_duplicates(draft, primaries + backups)
     if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
-        # This is no loss by itself: a server that was dropped for an error has its own diagnostic.
+        # This is a loss only if backup servers are dropped with the service. A pool may be empty on purpose,
+        # and a server that was dropped for an error has its own diagnostic.
         summary = f"{draft.title} has no real servers: it is left out"
         draft.report(
             "no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups), drops_block=True
@@ -96,6 +106,8 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     resolve_clients(draft, context.service_defaults, group)
     local = resolve_local_addresses(draft, context.local_groups)
     if local is not None and (values.get("check_from_local_address") or values["check_via_service"]):
+        # `check_via_service` only prefers a local address as the source of checks. The explicit keyword
+        # requires it.
         is_optional = not values.get("check_from_local_address")
         values["real_servers"] = list(check_sources(values["real_servers"], local, is_optional=is_optional))
     result: VirtualServer = build_block(draft)
@@ -109,7 +121,11 @@ def _build_servers(
     context: BuildContext,
     copies: ServerCopies,
 ) -> list[RealServer]:
-    """Build the real servers. Two may have the same endpoint only after their ports were repaired."""
+    """Build the real servers.
+
+    A `RepeatedServer` has the same body as an earlier server. It is copied from `copies` if possible, and is
+    otherwise built like any other draft. Duplicates were dropped before, but repairing the ports can make two
+    endpoints equal, so they are looked for again."""
     servers: dict[Endpoint, RealServer] = {}
     copies.use_settings(service)
     for repeated in drafts:
@@ -135,7 +151,8 @@ def _build_servers(
 
 
 def _without_nat64(servers: list[Any]) -> list[Any]:
-    """Refuse the IPv4 servers of an IPv6 service."""
+    """Report and drop the servers that would need NAT64. `RealServer.check_against_service` has marked
+    them."""
     kept = []
     for server in servers:
         address = server.values.get("nat64_address") if isinstance(server, Draft) else None
@@ -148,8 +165,10 @@ def _without_nat64(servers: list[Any]) -> list[Any]:
 
 
 def _is_nat64(draft: Draft, group: VirtualServerGroup | None) -> bool:
-    """Tell whether IPv6 addresses are served by FNAT to IPv4. An empty pool counts, because DPVS can get no
-    other servers for it."""
+    """Return whether the service forwards IPv6 addresses by FNAT to IPv4 servers.
+
+    An IPv6 service with FNAT and an empty pool counts too, because with DPVS its future servers can only be
+    IPv4 servers."""
     addresses = [member.addresses for member in group.members] if group else [draft.head.endpoint]
     if not any(address and address.family is Family.INET6 for address in addresses):
         return False
@@ -238,11 +257,15 @@ def _resolve_transport(draft: Draft, group: VirtualServerGroup | None) -> None:
 
 
 def _only_inet6_marks(group: VirtualServerGroup | None) -> bool:
-    """Tell whether keepalived is silent about a protocol: 2.2.7 ignores IPv6 marks there (observed)."""
+    """Return whether the group has only IPv6 firewall marks. keepalived 2.2.7 was observed not to report a
+    needless `protocol` for such a group, so we do not either."""
     return group is not None and all(member.family is Family.INET6 for member in group.members)
 
 
 def _set_default(draft: Draft, name: str, value: object, shown: str) -> None:
+    """Give a missing field its default, report that, and record the field in "unwritten".
+
+    If the line was written but is invalid, it has been reported already."""
     if name not in draft.values:
         word = {"protocol": "protocol", "scheduler": "lb_algo", "forwarding": "lb_kind"}[name]
         if name not in draft.invalid:
@@ -277,7 +300,13 @@ def _family_of_servers(servers: list[Draft | RepeatedServer]) -> Family:
 def _repair_port(
     draft: Draft, server: RealServer, service: Draft, group: VirtualServerGroup | None
 ) -> RealServer:
-    """Set the port that the kernel gets. Only NAT can change the port of a packet."""
+    """Return the server with the port that the kernel gets. Only NAT and FNAT can change the port of a
+    packet.
+
+    - In a group, the port stays. It is reported if DR or TUN would have to change a port of the group.
+    - With a firewall mark, DR and TUN get port 0.
+    - Otherwise the server gets the port of the service, if it has no port or uses DR or TUN.
+    """
     port = server.endpoint.port
     can_change = server.forwarding in NATS
     if group is not None:
@@ -308,14 +337,16 @@ def _repair_port(
 
 
 def _resolve_quorum(draft: Draft) -> None:
-    """Lower a quorum that the weights cannot reach. These are warnings, so that a reload which drains a
-    server by weight 0 is not refused."""
+    """Lower a quorum that the weights cannot reach, and a hysteresis that is not below the quorum.
+
+    These are warnings and not losses, so that a reload which drains a server by weight 0 is not refused."""
     values = draft.values
     quorum = values.get("quorum", 1)
     hysteresis = values.get("hysteresis", 0)
     weights = [server.weight for server in values["real_servers"] if not server.is_backup]
     if not weights:
-        return  # the quorum stays out of reach
+        # Lowering the quorum to 0 would give an empty pool its quorum.
+        return
     if any(server.is_pattern for server in values["real_servers"]):
         return  # DNS decides the total weight
     total = sum(weights)
@@ -352,6 +383,8 @@ def _build_sorry_server(draft: Draft, group: VirtualServerGroup | None) -> Sorry
     endpoint = values.get("sorry_endpoint")
     if endpoint is None:
         return None
+    # Each of these overrides the one before: the service's final method, its method at the `sorry_server`
+    # line, and `sorry_server_lvs_method`.
     method = {"forwarding": values["forwarding"], "tunnel": values.get("tunnel", Tunnel())}
     method.update(values["sorry_inherited"])
     own = values.get("sorry_method")
@@ -388,7 +421,9 @@ def _sorry_port(draft: Draft, port: int, forwarding: Forwarding, group: VirtualS
 
 
 def _sorry_inhibit(draft: Draft, endpoint: Endpoint) -> bool:
-    """Return the flag of the sorry server. A real server at the same endpoint decides it."""
+    """Return whether the sorry server stays in the table with weight 0 while it is not in use.
+
+    If it is also a real server, that server's `inhibit_on_failure` overrides `sorry_server_inhibit`."""
     inhibit: bool = draft.values.get("sorry_inhibit", False)
     for server in draft.values["real_servers"]:
         if server.endpoint == endpoint and server.inhibit_on_failure is not inhibit:

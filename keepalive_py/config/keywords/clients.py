@@ -19,9 +19,11 @@ from keepalive_py.net import Address, Endpoint, Protocol, family_of
 if TYPE_CHECKING:
     from keepalive_py.config.model import RealServer, VirtualServer, VirtualServerGroup
 
+# The fields of `ClientKeywords`. A virtual server gets their defaults from global_defs.
 NAMES: Final = ("observe_clients", "redispatch", "check_via_service")
 DIRECT: Final = (Forwarding.DR, Forwarding.TUN)
-NOT_RELAYED: Final = ("PING_CHECK", "AGENT_CHECK")  # an agent is not the service
+# These checks do not test the service itself, so they always go to the server's own address.
+NOT_RELAYED: Final = ("PING_CHECK", "AGENT_CHECK")
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -59,8 +61,13 @@ def path_to(virtual: Address, rs: RealServer) -> ServicePath:
 
 
 def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualServerGroup | None) -> None:
-    """Apply the defaults, and give the checks of DR and TUN their path."""
+    """Complete the three keywords in the draft of a virtual server, and set `service_path` in its relayed
+    checks.
+
+    `defaults` are the values of global_defs. `redispatch` implies `observe_clients`, and both need TCP. A
+    firewall mark can stand for any protocol, so a service with only marks keeps both."""
     values = draft.values
+    # An explicit `observe_clients off` also overrides a global `redispatch`, which would switch it on again.
     if values.get("observe_clients") is False:
         values.setdefault("redispatch", False)
     for name in NAMES:
@@ -76,7 +83,7 @@ def resolve_clients(draft: Draft, defaults: Mapping[str, Any], group: VirtualSer
 
 
 def relayed_checks(vs: VirtualServer) -> Iterator[tuple[NetworkCheckConfig, str]]:
-    """Yield each check that should reach a virtual address, and why it has no path, or ""."""
+    """Yield each check that should be relayed, together with the reason why it cannot be, or "" if it can."""
     if not vs.check_via_service:
         return
     for rs in vs.real_servers:
@@ -104,6 +111,8 @@ def _with_paths(rs: RealServer, endpoint: Endpoint | None, group: VirtualServerG
 
 
 def _is_relayed(check: NetworkCheckConfig, rs: RealServer) -> bool:
+    """Return whether `check_via_service` applies to the check. It does not if `connect_ip` names another
+    host."""
     return (
         rs.forwarding in DIRECT
         and not check.OVER_UDP

@@ -58,6 +58,7 @@ def check_failover(draft: Draft) -> None:
     """Report keywords that lack a backup server, and a backup that is also the sorry server."""
     values = draft.values
     backups = [server.endpoint for server in values["real_servers"] if server.is_backup]
+    # A pool from SRV records can supply backup servers later, so the keywords are not useless then.
     has_srv = any(isinstance(rs, DnsPool) and rs.has_srv_records for rs in values["real_servers"])
     for name in (field.name for field in fields(FailoverKeywords)):
         if name in draft.written and not backups and not has_srv:

@@ -52,7 +52,9 @@ class Tunnel:
 
 @dataclass(frozen=True, slots=True)
 class Method:
-    """A forwarding method with its tunnel. `tunnel` None: its options are invalid, the former ones stay."""
+    """The value of a `lvs_method` line: a forwarding method with its tunnel.
+
+    `tunnel` is None if the line's tunnel options are invalid. The block then keeps the tunnel that it had."""
 
     forwarding: Forwarding
     tunnel: Tunnel | None = None
@@ -137,7 +139,10 @@ def _tunnel_words(tunnel: Tunnel) -> list[str]:
 
 
 def split_method(method: Method, draft: Draft) -> Forwarding:
-    """Return the forwarding method, and store its tunnel in the draft if the line has a valid one."""
+    """The `check` callback of `lvs_method`, which sets two fields from one line.
+
+    It stores the tunnel in the draft if the line has a valid one, and returns the forwarding method as the
+    keyword's own value."""
     if method.tunnel is not None:
         draft.values["tunnel"] = method.tunnel
     return method.forwarding

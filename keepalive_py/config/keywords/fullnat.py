@@ -1,7 +1,8 @@
 """The FULLNAT keywords of a virtual server, as in the forks of keepalived that have FULLNAT. Pure.
 
-FULLNAT runs on a stock kernel, on a kernel with the FULLNAT patches, and on DPVS. A note tells the operator
-which keywords only some of them support.
+FULLNAT (`lb_kind FNAT`) replaces the client's address by a *local address* of the node, taken from a
+`local_address_group`. It runs on a stock kernel, on a kernel with the FULLNAT patches, and on DPVS. Some
+keywords work only with DPVS (`LIMITED_KEYWORDS`), and a note tells the operator so.
 """
 
 from __future__ import annotations
@@ -146,7 +147,10 @@ class FullnatKeywords:
 def resolve_local_addresses(
     draft: Draft, groups: Mapping[str, LocalAddressGroup]
 ) -> LocalAddressGroup | None:
-    """Return the local addresses of a virtual server, and warn of what FULLNAT cannot do with it."""
+    """Return the `local_address_group` of a virtual server, or None.
+
+    This also reports the settings that do not fit FULLNAT. It removes an unknown group and the flag `ops`
+    from the draft."""
     for field, (name, support) in LIMITED_KEYWORDS.items():
         if field in draft.written:
             summary = f"`{name}` {support}"
@@ -178,6 +182,7 @@ def _find_group(draft: Draft, groups: Mapping[str, LocalAddressGroup]) -> LocalA
 
 
 def _check_addresses(draft: Draft, group: LocalAddressGroup | None) -> None:
+    # Local addresses need the family of the real servers, which is IPv4 with NAT64.
     family: Family = Family.INET if draft.values.get("has_nat64") else draft.values["family"]
     if group is None:
         if "local_address_group" not in draft.written:  # an unknown group was reported already
@@ -209,7 +214,11 @@ def _clear_one_packet(draft: Draft) -> None:
 def check_sources(
     servers: Sequence[RealServer], group: LocalAddressGroup, *, is_optional: bool = False
 ) -> Iterator[RealServer]:
-    """Yield the servers. Checks of FNAT servers without `bindto` get a local address as source."""
+    """Yield the servers, with a local address as the source (`bindto`) of each network check of a FNAT
+    server.
+
+    A check that has its own `bindto` keeps it. With `is_optional`, a check falls back to the default source
+    address if the node does not have the local address."""
     for server in servers:
         if server.forwarding is Forwarding.FNAT:
             checks = tuple(_bind_check(check, server, group, is_optional) for check in server.checks)
@@ -227,7 +236,9 @@ def _bind_check(
 
 
 def _choose_address(group: LocalAddressGroup, family: Family, server: str) -> Address | None:
-    """Choose by a hash of the server, so that a reload keeps the address and many servers use all of them."""
+    """Choose a local address of `family` by a hash of the server's name, or return None if there is none.
+
+    The choice is reproducible, so a reload keeps it, and many servers spread over all addresses."""
     spans = [span for span in group.addresses if span.family is family]
     total: int = sum(map(len, spans))
     if not total:

@@ -1,7 +1,7 @@
-"""Keywords that protect a service from its own checks. Pure.
+"""Keywords that keep failing or flapping health checks from disrupting a service. Pure.
 
-All are off by default, as in keepalived. `health/` implements them: `depool`, `slow_start`, `damping`,
-`checker_state`.
+All are off by default, so that the daemon behaves like keepalived. The modules `depool`, `slow_start`,
+`damping` and `checker_state` of `health/` implement them.
 """
 
 from __future__ import annotations
@@ -47,6 +47,7 @@ class Percentage(Kind):
             return int(percent[1])
         if fraction:
             whole, decimals, bare = fraction.groups()
+            # The decimals are hundredths: `0.5` and `.50` both give 50.
             return 100 * int(whole or 0) + int((decimals or bare or "0").ljust(2, "0"))
         return None
 
@@ -56,7 +57,10 @@ class Percentage(Kind):
 
 @dataclass(frozen=True, slots=True)
 class Failures(Integer):
-    """Consecutive failures until a server is down. The value is one less, as for `retry`."""
+    """The value of `fall`: the consecutive failures until a server is down.
+
+    It is stored in the field of `retry`, which counts only the failures after the first. So `fall 3` gives 2.
+    """
 
     def read(self, text: str, word: int = 1) -> int:
         return Integer.read(self, text, word) - 1

@@ -30,7 +30,11 @@ class SchedulerFlag(enum.IntFlag):
 
 
 def sets_flag(flag: SchedulerFlag, scheduler: str = "") -> Check:
-    """Return a keyword's `check` that sets `flag`. If `scheduler` is given, it must be set above the line."""
+    """Return a keyword's `check` callback that adds `flag` to the virtual server's `scheduler_flags`.
+
+    If `scheduler` is given, the flag belongs to that scheduler, and `lb_algo` must come before the flag's
+    line. Otherwise the line is ignored: with a warning if the other hashing scheduler is set, and else with
+    an error."""
 
     def check(value: Any, draft: Draft) -> Any:
         known = draft.values.get("scheduler")
@@ -50,6 +54,8 @@ def flag(name: str, bit: SchedulerFlag, doc: str, scheduler: str = "", no_effect
     )
 
 
+# One keyword for each bit, for writing a configuration. These need no particular scheduler, unlike `sh-port`
+# and the like, which set the same bits.
 PLAIN_FLAGS: Final = {
     "ops": SchedulerFlag.ONE_PACKET,
     "flag-1": SchedulerFlag.SCHED1,

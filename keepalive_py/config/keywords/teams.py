@@ -11,7 +11,8 @@ from keepalive_py.config.schema.value_types import Integer, Word
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.net import Protocol
 
-# Without blanks, colons and brackets, and with a letter, a name cannot be taken for an address or a fwmark.
+# A name has at least one letter, and no blanks, colons or brackets. So it cannot be mistaken for an address
+# or a firewall mark.
 NAME: Final = re.compile(r"(?=.*[A-Za-z])[A-Za-z0-9][A-Za-z0-9._-]{0,62}")
 NAME_RULE: Final = "up to 63 letters, digits and . _ -, with at least one letter, such as shop-https"
 MAX_LIMIT: Final = 10_000_000
@@ -67,6 +68,7 @@ class TeamKeywords:
 
 
 def refuse_limits_of_sctp(draft: Draft) -> None:
+    """Report and remove the connection limits of an SCTP service. They work only for TCP and UDP."""
     if draft.values.get("protocol") is not Protocol.SCTP:
         return
     for name in LIMITS:

@@ -1,7 +1,10 @@
 """Keywords of `global_defs` that are accepted and have no effect. Pure.
 
-`NO_EFFECT_GLOBALS` concern the LVS side of keepalived. `UNSUPPORTED_GLOBALS` are for VRRP, BFD and other
-parts; how keepalived treats each of them without a value was observed with 2.2.7.
+They are declared so that a file written for keepalived loads, and `-t` gives the same exit status.
+
+- `NO_EFFECT_GLOBALS` concern the LVS side of keepalived. Their values are validated.
+- `UNSUPPORTED_GLOBALS` concern VRRP, BFD and other parts. Any value is accepted. They are grouped by how
+  keepalived 2.2.7 was observed to treat a line without a value.
 """
 
 from __future__ import annotations
@@ -26,7 +29,8 @@ __all__ = ["NO_EFFECT_GLOBALS", "UNSUPPORTED_GLOBALS"]
 DOC: Final = "Accepted for compatibility with keepalived."
 NO_LIMIT: Final = "the kernel would kill a busy daemon"
 SYSTEM_BUFFER: Final = "the buffer is large enough"
-REASONS: Final = {  # by the start of the keyword; the others set buffers
+# Why a keyword has no effect, by the start of its name. All other keywords set the size of a buffer.
+REASONS: Final = {
     "bfd_": "BFD runs in the main process",
     "iproute_": "the files of iproute2 are read at their usual places",
     "nftables_": "the nftables table of VRRP has a fixed layout and priority",
@@ -74,6 +78,7 @@ def _keywords() -> Iterator[Keyword]:
             kind = UnsupportedValue(required=on_missing is not OnMissingValue.QUIET)
             replacement = "nftables" if word in ("vrrp_iptables", "vrrp_ipsets") else ""
             reason = next((text for start, text in REASONS.items() if word.startswith(start)), SYSTEM_BUFFER)
+            # No field is named "elsewhere", so the value is discarded when the block is built.
             yield Keyword(
                 word, kind, doc=DOC, on_missing=on_missing, into="elsewhere", no_effect_reason=reason,
                 deprecated=replacement,

@@ -22,20 +22,23 @@ __all__ = ["BlockLines"]
 class BlockLines:
     """An iterator over logical lines, with one line of lookahead.
 
-    `depth` counts the open braces of the text. `open` has the blocks that the parser is in. The two differ
-    after an unknown block, or a stray or missing `{`. `is_out_of_sync` is set until they agree again.
-    """
+    `depth` counts the open braces of the text. `open` has the blocks that the parser is in; the parser itself
+    pushes and pops them. The two differ after an unknown block, or a stray or missing `{`. `is_out_of_sync`
+    is set until they agree again, and suppresses the follow-up errors meanwhile."""
 
     def __init__(self, lines: Iterable[LogicalLine], reporter: ParserDiagnostics) -> None:
         self.reporter = reporter
         self.depth = 0
         self.open: list[Draft] = []
+        # The blocks that were still open at the end of the text. It is None until the end is reached.
         self.open_at_end: tuple[Draft, ...] | None = None
         self.is_out_of_sync = False
         self.last_brace: LogicalLine | None = None
+        # The latest brace at the top level. A message about an unclosed `{` points there if no block is open.
         self.outermost_brace: Span | None = None
         self._lines = iter(lines)
         self._pushed_back: LogicalLine | None = None
+        # The unknown lines that were skipped without a message while out of sync.
         self._lost_lines = 0
 
     def next(self) -> LogicalLine | None:
@@ -57,7 +60,10 @@ class BlockLines:
         return self._pushed_back
 
     def skip_braces(self) -> None:
-        """Take the `{` of a block whose further lines the reader skips, `}` included."""
+        """Consume the `{` of a block that was taken from a cache.
+
+        The reader skips the rest of that block, so its `}` never arrives here. `depth` is corrected for that.
+        """
         self.next()
         self.depth -= 1
 
@@ -78,7 +84,8 @@ class BlockLines:
                 self.is_out_of_sync = True
 
     def take_brace(self, draft: Draft, *, is_required: bool = True) -> bool:
-        """Read the `{` of a block, if it comes next."""
+        """Consume the `{` of a block if it comes next, and return whether it did. Report a missing brace if
+        `is_required`."""
         line = self.next()
         self._pushed_back = line
         if line is not None and line.keyword == "{":

@@ -45,9 +45,12 @@ def misleading_characters(text: str) -> Iterator[tuple[int, str]]:
         return
     for run in re.finditer(r"[^\x00-\x7f]+", text):
         characters = run[0]
-        if re.fullmatch("[\udc91-\udc94\udca0]+", characters):  # bytes of Windows-1252, not a part of GBK
+        # These surrogates stand for the typographic quotes and the no-break space of Windows-1252. They count
+        # only if no other non-ASCII byte is next to them, because they could then be part of a GBK character.
+        if re.fullmatch("[\udc91-\udc94\udca0]+", characters):
             characters = encode_text(characters).decode("cp1252")
         for index, character in enumerate(characters, run.start()):
+            # After an even number of `"`, the character is outside double quotes.
             is_quote = character in QUOTES and text.count('"', 0, index) % 2 == 0
             if is_quote or unicodedata.category(character) in INVISIBLE:
                 yield index, name_of(character)

@@ -2,6 +2,9 @@
 
 The parser does not raise for a mistake in a file: it appends a `Diagnostic` and continues,
 so that one run reports all of them. `config.tools.render` turns them into text.
+
+A *loss* is a diagnostic about something that is written but ignored (`Diagnostic.is_loss`). A reload that
+adds a loss is refused. `-t` is the configuration test of keepalived, whose exit status we reproduce.
 """
 
 from __future__ import annotations
@@ -81,13 +84,15 @@ class Diagnostic:
     label: str = ""  # printed under the caret
     notes: tuple[str, ...] = ()  # what happens now, and what to do
     exit_class: ExitClass | None = None  # keepalived's class of the problem; None if keepalived is silent
-    # Only in a closing "and N more": the first omitted diagnostic with each summary. N is `omitted_count`.
+    # Set only in the closing "and N more" diagnostic that `Diagnostics` adds when there are too many of a
+    # kind. It has one example for each summary that was left out. N is `omitted_count`.
     omitted: tuple[Diagnostic, ...] = field(default=(), compare=False, repr=False)
     loses: bool | None = None  # if not None, decides `is_loss` in place of `harmless.py`
     keyword: str = ""  # the keyword that has an invalid value, gets its default, or is the topic of a note
     replacement: str | None = None  # a text for `subject` that fixes the problem; "" removes the line
-    # The problem concerns one line, and drops no block or entry. If the running file has it, a reload may add
-    # it again, as a generator does with each new server.
+    # The problem concerns one line, and drops no block or entry. If the running configuration already has
+    # this problem, a reload that adds it again is not refused: a generator repeats its mistake with each new
+    # server.
     may_recur: bool = False
     omitted_count: int = field(default=0, compare=False, repr=False)
     paths: tuple[str, ...] = ()  # the files or patterns of an include that the summary names
@@ -125,7 +130,8 @@ def exit_status(diagnostics: Iterable[Diagnostic], besides: ExitClass = ExitClas
 
 
 MAX_OF_A_KIND = 50
-MAX_OMITTED = 1000  # different summaries of a kind that are remembered beyond those
+# Of the diagnostics beyond MAX_OF_A_KIND, at most so many with different summaries are kept as examples.
+MAX_OMITTED = 1000
 
 
 @dataclass(slots=True)
@@ -138,9 +144,12 @@ class Diagnostics:
 
     kept: list[Diagnostic] = field(default_factory=list)
     count: int = 0  # including the diagnostics that are not kept
-    last: Diagnostic | None = None  # the latest warning or error
-    empty_includes: int = 0  # wildcards without a match, which is no problem by itself
-    secret_lines: set[tuple[str, int]] = field(default_factory=set)  # by file and number
+    # The latest warning or error, and the number of wildcard includes without a match, which are no problem
+    # by themselves. `LostLines` compares both before and after an access list.
+    last: Diagnostic | None = None
+    empty_includes: int = 0
+    # The source lines that may hold a secret, by file and line number. No output shows them.
+    secret_lines: set[tuple[str, int]] = field(default_factory=set)
     # By file and code: the count, the worst diagnostic that is not kept, and an example of each summary.
     _seen: dict[tuple[str, str], int] = field(default_factory=dict)
     _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
@@ -161,6 +170,7 @@ class Diagnostics:
             if first is None:
                 is_example = len(omitted) < MAX_OMITTED
             else:
+                # Prefer a loss as the example, so that a reload does not overlook it.
                 is_example = diagnostic.is_loss and not first.is_loss
             if is_example:
                 omitted[diagnostic.summary] = diagnostic
@@ -176,6 +186,8 @@ class Diagnostics:
             yield self._marked(_and_more(worst, self._seen[key] - MAX_OF_A_KIND, omitted))
 
     def _marked(self, diagnostic: Diagnostic) -> Diagnostic:
+        """Set `is_secret` if the diagnostic points to a secret line. This is done only when diagnostics are
+        read, because a line can be marked as secret after its diagnostic was added."""
         subject = diagnostic.subject
         if subject is not None and (subject.file, subject.line) in self.secret_lines:
             return replace(diagnostic, is_secret=True)

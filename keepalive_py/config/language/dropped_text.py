@@ -1,7 +1,10 @@
 """Warnings about the parts of a line that keepalived drops silently. Pure.
 
-These are extra arguments after the value, and the rest of a word after `!` or `#`, which begin a comment. The
-parser calls `dropped_text` for such a line. A warning is a loss only if the dropped text probably mattered.
+These parts are extra arguments after the value, and the rest of a word after `!` or `#`, which begin a
+comment. The parser calls `dropped_text` for such a line.
+
+A warning is a *loss*, for which a reload is refused, only if the dropped text probably mattered. So
+`delay_loop 5 seconds` is not a loss, but `delay_loop 5 minutes` is.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
     of its head, or of its entries."""
     extra_words = kind.extra_words(line)
     has_effect = not keyword.no_effect_reason
+    # For a free text such as a password, the dropped part was probably meant to belong to the value.
     cuts_text = is_text(kind) and not _is_full(line, kind)
     warning = partial(
         Diagnostic,
@@ -59,7 +63,9 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
 
 
 def is_foreign_comment(word: str) -> bool:
-    """Return whether a word begins a comment of another language, or is a BOM whose comment was removed."""
+    """Return whether a word begins a comment of another language.
+
+    A lone byte order mark counts too: it is what remains of a file's first line if that line is a comment."""
     return word.startswith(("//", "/*", ";")) or word == "\ufeff"
 
 
@@ -81,8 +87,9 @@ def _is_full(line: LogicalLine, kind: Kind) -> bool:
 def _has_value(line: LogicalLine, keyword: Keyword) -> bool:
     """Return whether the line has a value that a comment may have cut.
 
-    Entries of access lists (`checked`) do not count. They cannot contain `!` or `#`, and any warning in such
-    a list would make its services deny all clients."""
+    That is a line with words after its keyword, or an entry of a list block. Entries of access lists (the
+    lists with `checked`) do not count. They cannot contain `!` or `#`, and any warning in such a list would
+    make its services deny all clients."""
     return len(line.texts) > 1 or (isinstance(keyword.kind, Lines) and keyword.kind.checked is None)
 
 
@@ -91,14 +98,16 @@ def _unit(keyword: Keyword) -> str:
 
 
 def has_wrong_unit(line: LogicalLine, keyword: Keyword) -> bool:
-    """Tell whether a number that is not in seconds ends as if it were."""
+    """Return whether the value has the suffix `s` although the keyword's unit is not seconds, as in `min_rx
+    1s`."""
     return keyword.unit not in ("", "s") and bool(re.match(r"[0-9.]+s", line.text(1) or ""))
 
 
 def _has_meaning(words: list[str], kind: Kind, unit: str) -> bool:
-    """Return whether ignored words add information, unlike the unit in `delay_loop 5 seconds`.
+    """Return whether the ignored words add information, unlike the unit in `delay_loop 5 seconds`.
 
-    For a text they never do: the caller asks only if it has reached its maximum length."""
+    For a free text the answer is always False. The caller gets here only if the text has reached its maximum
+    length, so further words would be cut off anyway."""
     redundant = ["", unit]
     if unit == "s":
         redundant += ("sec", "secs", "second", "seconds")

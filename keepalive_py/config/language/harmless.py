@@ -1,7 +1,9 @@
 """The codes of the diagnostics that are not losses, each with the reason as documentation. Pure.
 
-A loss is a setting that is written but ignored, and a reload refuses new losses. Every warning or error with
-another code is a loss, unless its field `Diagnostic.loses` says otherwise.
+A *loss* is a setting that is written but ignored. A reload that adds a loss is refused. Every warning or
+error is a loss unless its code is listed here; the field `Diagnostic.loses` can override that either way.
+
+The program uses only the keys of `HARMLESS`. Each value tells the maintainer why that code is harmless.
 """
 
 from typing import Final

@@ -39,7 +39,9 @@ PLAIN = re.compile(r"""[^#!"$~@\\\0]*(?:"[^"$~@\\\0]*"[^#!"$~@\\\0]*)*""")
 # A brace, or the text up to one, from its first character that is no blank.
 _PLAIN_PART = re.compile(r"""[{}]|(?:[^ \t\r\n\v\f"{}]|"[^"]*")(?:[^"{}]+|"[^"]*")*""")
 _PLAIN_WORD = re.compile(r""""[^"]*"|[^ \t\r\n\v\f"]+""")
+# Blanks, or one of three groups: a quoted word, a bare word, or a quote that nothing closes.
 _WORD = re.compile(r"""[ \t\r\n\v\f]+|"([^"]*)"|([^ \t\r\n\v\f"]+)|(")""")
+# The text up to the first brace outside double quotes.
 _BEFORE_BRACE = re.compile(r"""(?:[^"{}]|"[^"]*(?:"|$))*""")
 _COMMENT_MARKS = re.compile(r"""["#!\\]""")
 
@@ -92,7 +94,7 @@ class Text:
 
 @dataclass(frozen=True, slots=True)
 class PhysicalLine:
-    """The physical line that is being read."""
+    """The position of the physical line that is being read. It converts parts of a `Text` into spans."""
 
     origin: Origin
     line: int
@@ -127,8 +129,10 @@ def uncomment(text: Text) -> tuple[Text, Text | None]:
         elif mark.group() == "\\":
             following = text.text[index + 1 : index + 2]
             if following not in {"#", "!"}:
+                # Skip the escaped character.
                 index += 1
             elif opened is None:
+                # Drop the backslash. The `#` or `!` moves to `index`, so the step below skips it.
                 text = text.without(index)
         elif opened is None:
             return text.cut(0, index).strip(), None
@@ -175,8 +179,10 @@ PlainPart = tuple[str, list[str], str, int, int]
 
 
 class PlainLine(LogicalLine):
-    """A logical line from the fast path. The positions of its words are computed only for diagnostics,
-    because they took half of the parsing time. Equal lines share `texts`."""
+    """A logical line from the fast path.
+
+    The positions of its words are computed only on demand, because computing them for every line took half of
+    the parsing time. Equal lines share one list `texts`, so do not modify it."""
 
     __slots__ = ("keyword", "texts")
     keyword: str

@@ -29,6 +29,8 @@ class LogicalLine:
     raw: str  # the text before it was split, for keywords with shell-like quoting (see `quoting`)
     span: Span
     brace: str = ""  # `{` or `}` if the line is that brace, unquoted
+    # If a `#` or `!` begins a comment in the middle of the last word, this is that comment. The parser then
+    # warns that the value may be cut.
     cut_text: str = ""  # a comment that begins within the last word
 
     @property

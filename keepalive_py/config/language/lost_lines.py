@@ -27,11 +27,15 @@ class LostLines:
         return self._diagnostics.empty_includes != self._empty_includes
 
     def cause(self, draft: Draft, entry: Kind) -> str:
-        """Return why lines may be lost; "" if none is, or if the block has an invalid line anyway."""
+        """Return why lines of the block may be lost, or "".
+
+        The result is also "" if the block has an invalid line, because that line already marks the list as
+        broken. `entry` is the type of the block's lines."""
         last = self._diagnostics.last
         closing = self._lines.last_brace
         if draft.invalid:
             return ""
+        # Any new warning or error within the block may mean that a line was dropped.
         if last is not None and last is not self._last:
             return last.summary
         if self._lines.open_at_end is not None or closing is None or draft.where is None:
@@ -39,14 +43,18 @@ class LostLines:
         return self._carriage_return(draft.where, closing.span) or self._early_end(entry)
 
     def _carriage_return(self, head: Span, end: Span) -> str:
-        """Look for a carriage return in the block. In a comment, it hides the rest of its line.
+        """Look for a stray carriage return in the block.
 
-        It was reported before the block, when the file was opened, so all diagnostics are searched."""
+        An editor may show it as a line break, but it does not end a line. So after a comment it hides the
+        next entry. Carriage returns are reported when the file is opened, before the block is read, so this
+        searches all diagnostics and not only the new ones."""
         for diagnostic in self._diagnostics:
             span = diagnostic.subject
             if diagnostic.code != "carriage-return" or span is None or span.file != head.file:
                 continue
-            # A closing "and N more" before the block may stand for lines inside the block.
+            # Beyond a limit, diagnostics are summed up in one "and N more" (`omitted`) with a single
+            # position. If that position is before the block, the summary may still stand for lines inside the
+            # block.
             if span.line <= end.line and (diagnostic.omitted or head.line <= span.line):
                 return "a carriage return does not end a line"
         return ""

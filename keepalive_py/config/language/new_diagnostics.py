@@ -33,7 +33,9 @@ class Mistake(NamedTuple):
 
 
 class NumberEffect(NamedTuple):
-    """What an invalid number does to its block, whatever its digits are."""
+    """The effect of an invalid number on its block, without the digits.
+
+    For example, two numbers above the limit have the same effect if both are clamped to that limit."""
 
     summary_without_digits: str
     block: str
@@ -47,7 +49,10 @@ class NumberEffect(NamedTuple):
 
 
 def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
-    """Return the diagnostics of `after` whose mistake `before` does not have as often in the same block."""
+    """Return the diagnostics of `after` that are new.
+
+    Each diagnostic of `before` cancels one of `after` with the same mistake in a block with the same title.
+    So a third occurrence of a mistake is new if `before` had it twice."""
     unmatched = Counter((Mistake.of(diagnostic), diagnostic.context_title) for diagnostic in before)
     new: list[Diagnostic] = []
     for diagnostic in after:
@@ -62,9 +67,12 @@ def new_diagnostics(before: Iterable[Diagnostic], after: Iterable[Diagnostic]) -
 def new_losses(before: Sequence[Diagnostic], after: Iterable[Diagnostic]) -> list[Diagnostic]:
     """Return the losses for which a reload from `before` to `after` is refused.
 
-    A generator makes the same mistake for each server that it adds. So a loss of a single line (`may_recur`)
-    is not new if the running file has that mistake in any block. Nor is an invalid number whose digits have
-    changed, if its block gets the same value from it as before."""
+    These are the new losses, with two exceptions for those that concern a single line (`may_recur`):
+
+    - The running configuration has the same mistake in any block. A generator makes the same mistake for each
+      server that it adds.
+    - An invalid number has other digits now, but its block gets the same value from it as before.
+    """
     old_losses = list(_losses(before))
     old_mistakes = {Mistake.of(loss) for loss in old_losses if loss.may_recur}
     old_effects = {
@@ -80,12 +88,17 @@ def new_losses(before: Sequence[Diagnostic], after: Iterable[Diagnostic]) -> lis
 
 
 def without_indexes(summary: str) -> str:
-    """Remove the positions in lists of values, which change when an entry is added."""
+    """Remove indexes such as the `[3]` of `servers[3]`. Messages about a template's values have them, and
+    they change when an entry is added to the list."""
     return re.sub(r"\[[0-9]+\]", "", summary)
 
 
 def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
-    """Yield the losses. Where possible, replace a closing "and 7 more" by the diagnostics that it sums up."""
+    """Yield the losses.
+
+    Beyond a limit, `Diagnostics` sums up the diagnostics of one kind in a closing "and 7 more". Where
+    possible, that summary is replaced by its examples (`omitted`), so that they can be compared one by one.
+    """
     for diagnostic in diagnostics:
         if not diagnostic.is_loss:
             continue
@@ -96,7 +109,9 @@ def _losses(diagnostics: Iterable[Diagnostic]) -> Iterator[Diagnostic]:
 
 
 def _can_unfold(diagnostic: Diagnostic) -> bool:
-    """Return whether `omitted` tells all that matters. It has only one diagnostic for each summary."""
+    """Return whether the examples in `omitted` can replace a closing "and N more" in a comparison.
+
+    There is only one example for each summary, so the examples may be fewer than N."""
     if not diagnostic.omitted:
         return False
     if len(diagnostic.omitted) == diagnostic.omitted_count:

@@ -2,6 +2,9 @@
 
 `block_lines` describes the recovery from unbalanced braces. Two optional caches let the parser skip text:
 `known_blocks` for unchanged virtual servers, and `repeated_servers` for real servers with equal bodies.
+
+A *draft* is a block that is still being read. The *head* of a block is the value after its keyword. `UNSET`
+as a result means that the line was invalid, has been reported, and is ignored.
 """
 
 from __future__ import annotations
@@ -85,11 +88,13 @@ class Parser:
             if line is None:
                 return
             word = line.keyword
+            # If the `{` is missing, report that, and read this line as the first line of the block.
             if wants_brace:
                 wants_brace = False
                 if word == "{":
                     continue
                 lines.miss_brace(line, draft)
+            # At the top level no block is open, so a `}` is reported below like an unknown word.
             if word == "}" and lines.open:
                 return
             if lines.is_out_of_sync:
@@ -132,6 +137,7 @@ class Parser:
         head = self._head(line, keyword, kind, parent)
         if head is UNSET:
             return
+        # A `merged` block, such as a second `global_defs`, continues the draft of the first one.
         draft = parent.values.get(keyword.into) if kind.merged else None
         if draft is None:
             draft = Draft(kind.block, title_of(line), line.span, self.diagnostics, head, parent)
@@ -167,6 +173,10 @@ class Parser:
         return head
 
     def _closed(self, line: LogicalLine, keyword: Keyword, kind: Block, draft: Draft, parent: Draft) -> None:
+        """Run `on_close`, and store the block in its parent.
+
+        A `merged` block is in the parent already. A `deferred` block is stored as a draft and is built later,
+        because its meaning depends on lines that follow."""
         run_hook(draft, "on_close")
         if draft.refused or kind.merged:
             return
@@ -188,6 +198,8 @@ class Parser:
             has_empty_include = losses.has_empty_include()
             known = parent.values.get(keyword.into, {})
             value = kind.checked(value, draft, losses.cause(draft, kind.entry), has_empty_include)
+            # A second list with the same name is ignored, so its lines are lost. Mark the first list as
+            # incomplete.
             if head in known:
                 known[head] = kind.checked(known[head], draft, "a second block has its name", False)
         if value is not None:
@@ -196,8 +208,9 @@ class Parser:
     def _open_lines(self, line: LogicalLine, parent: Draft, head: Any = None) -> Draft:
         """Open a block of lines, and consume its `{`.
 
-        keepalived's reader of such a block does not report a missing `{`, but another of its processes does.
-        The exception is global_defs, which only one process reads."""
+        A missing `{` is reported only for a block at the top level. keepalived's reader of such a block does
+        not report it, but another of keepalived's processes does. That does not happen within global_defs,
+        which only one process reads."""
         draft = Draft(object, title_of(line), line.span, self.diagnostics, head, parent)
         self.lines.open.append(draft)
         self.lines.take_brace(draft, is_required=parent.parent is None)
@@ -215,11 +228,14 @@ class Parser:
     # keywords
 
     def _value(self, line: LogicalLine, keyword: Keyword, draft: Draft) -> None:
-        # In a block with secrets, a word after the value may be one whose line break or keyword is missing.
+        # Keep the line out of all output. In a block with secrets, that includes a line with extra words:
+        # they may be a secret whose line break or keyword is missing.
         if keyword.secret or (len(line.words) > 2 and has_secret_keywords(draft.block)):
             self.reporter.hide(line)
         if keyword.since or keyword.deprecated:
             self.reporter.keyword(line, keyword, draft)
+        # The same text can belong to another keyword in another block, so the cache entry names its keyword.
+        # A line with a comment in its last word is always read, because it needs a warning.
         cached_keyword, value = self._shared.get(line.raw, (None, None))
         if cached_keyword is not keyword or line.cut_text:
             count_before = self.diagnostics.count
@@ -246,6 +262,7 @@ class Parser:
             if keyword.into not in draft.invalid:
                 draft.invalid += (keyword.into,)
             value = bad.used
+            # Extra words that the error has already reported need no second warning below.
             if value is UNSET or bad.code == "extra-words":
                 return value
         if line.cut_text or kind.extra_words(line):

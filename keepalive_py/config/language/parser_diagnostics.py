@@ -1,6 +1,10 @@
 """The messages of the parser: invalid values, unknown keywords and unbalanced braces. Pure.
 
 This module words each diagnostic, suggests what was meant, and keeps secrets out of the message.
+
+A *loss* is a diagnostic about a setting that is written but ignored; a reload that adds a loss is refused.
+`loses`, `may_recur` and `drops_block` are explained at the fields of `Diagnostic`. An `exit_class` of None
+makes a diagnostic a warning, which does not change the exit status of `-t`.
 """
 
 from __future__ import annotations
@@ -59,7 +63,11 @@ def opens_block(line: LogicalLine, keyword: Keyword) -> bool:
 
 
 def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
-    """Return whether the block gets the value that the invalid line was meant to give it."""
+    """Return whether an invalid line loses no setting.
+
+    That is so if the keyword has no effect anyway, or if the line is ignored and the block already has the
+    intended value, from an earlier line or as the default. An inherited default is not known yet, so it does
+    not count."""
     if keyword.no_effect_reason:
         return True
     if bad.meant is UNSET or bad.used is not UNSET:
@@ -69,7 +77,10 @@ def is_harmless(bad: BadValue, keyword: Keyword, draft: Draft) -> bool:
 
 
 def affects_one_setting(line: LogicalLine, bad: BadValue, keyword: Keyword) -> bool:
-    """Return whether an invalid line affects only one setting, and drops no block or entry."""
+    """Return whether an invalid line affects only one setting, and drops no block or entry.
+
+    An entry of a list qualifies only if a substitute is used for it, and the list is not an access list
+    (`checked`)."""
     kind = keyword.kind
     if isinstance(kind, Lines) and not opens_block(line, keyword):
         return bad.used is not UNSET and kind.checked is None
@@ -82,7 +93,8 @@ def is_plain(word: str) -> bool:
 
 
 class ParserDiagnostics:
-    """The parser's reporter. With `is_side_file`, keepalived need not understand the text."""
+    """The parser's reporter. `is_side_file` is true for `keepalive_py.conf`, which keepalived does not read.
+    Keywords that keepalived does not know need no note there."""
 
     def __init__(self, language: Language, diagnostics: Diagnostics, is_side_file: bool) -> None:
         self.language = language
@@ -90,9 +102,8 @@ class ParserDiagnostics:
         self.is_side_file = is_side_file
         self._reported: set[str] = set()
         self._unknown_words = 0
-        self._suspect: Draft | None = (
-            None  # the first block that contained a top-level block: it may lack `}`
-        )
+        # The first block in which a top-level block was found. It probably lacks its `}` (see `unclosed`).
+        self._suspect: Draft | None = None
 
     def add(
         self,
@@ -204,7 +215,10 @@ class ParserDiagnostics:
         )
 
     def hide(self, line: LogicalLine) -> None:
-        """Keep a line out of all outputs. If its value is missing or open, the next line may have it."""
+        """Mark a line as secret, so that no output shows it.
+
+        If the line has no value or an unclosed quote, the secret may be on the next line, which is marked
+        too."""
         lines = [(word.span.file, word.span.line) for word in line.words]
         if len(line.words) == 1 or line.raw.count('"') % 2:
             file, number = lines[-1]
@@ -229,12 +243,16 @@ class ParserDiagnostics:
         self._unknown_words += 1
         label = ""
         replacement = None
-        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines  # see `hide`
+        # `hide` has marked this line, so the word may be the value of a secret keyword in the line above.
+        is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
+        # Only the first unknown words get a suggestion.
         if self._unknown_words <= MAX_OF_A_KIND and not is_value:
             label, replacement = self._meant(word.text, known)
-        # `is_secret` hides the source line. `is_hidden` also keeps the word itself out of the summary.
-        # In a block with secrets, a word that resembles no keyword may be part of a value.
-        is_definition = "$" in word.text and "=" in line.raw  # it may define a password
+        # Two degrees of secrecy follow. `is_secret` hides the source line, and `is_hidden` also keeps the
+        # word itself out of the summary. The line is secret if it may define a password (`$NAME=`), or has a
+        # secret keyword or a typo of one. It is also secret if the block has secrets and the word resembles
+        # no keyword, because the word may then be part of a value.
+        is_definition = "$" in word.text and "=" in line.raw
         is_secret = (
             is_definition
             or has_secret(line.raw)
@@ -324,9 +342,14 @@ class ParserDiagnostics:
     def unclosed(self, missing: int, blocks: Sequence[Draft], brace: Span | None) -> None:
         """Report `missing` closing braces at the end of the text.
 
-        `blocks` are the open blocks, from the outside in. The message points to the innermost. But if a block
-        contained a top-level block, it points there: the `}` of one has then closed the other. `brace` is the
-        outermost open `{`, which is used if no block is open."""
+        `blocks` are the open blocks, from the outside in. The message points to the first of these that
+        exists:
+
+        1. A block in which a top-level block was found. That block probably lacks its own `}`, and was closed
+           by the `}` of the top-level block.
+        2. The innermost open block.
+        3. `brace`, the outermost open `{`.
+        """
         outermost = blocks[0] if blocks else None
         innermost = blocks[-1] if blocks else None
         culprit = self._suspect or innermost

@@ -13,9 +13,11 @@ from keepalive_py.config.schema.declarations import BadValue
 __all__ = ["argv", "regex_words", "shell_syntax", "shell_words", "split_list"]
 
 _BLANKS = " \t\r\n\v\f"
+# The groups: an octal byte, a hexadecimal byte, a control character, or any other escaped character.
 _ESCAPE = re.compile(r"\\(?:([0-7]{1,3})|x([0-9A-Fa-f]{1,2})|c(.)|(.))", re.DOTALL)
 _QUOTED = re.compile(r"""\\.|"(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""", re.DOTALL)
-# Not `&` or `|` inside of a word, which may be part of a URL or a pattern.
+# The operators of a shell. A single `&` or `|` inside a word does not count, because it may be part of a URL
+# or a pattern.
 _OPERATOR = re.compile(r"&&|\|\||(?<!\S)(?:\||\d?>>?|&>|<)|[&;](?!\S)|\$\(|`")
 _NAMED = {
     "a": "\a", "b": "\b", "E": "\x1b", "f": "\f", "n": "\n", "r": "\r", "t": "\t", "v": "\v",
@@ -43,7 +45,10 @@ def argv(command: str) -> tuple[str, ...]:
 
 
 def _unquoted(command: str) -> str:
-    """Return `command` with a letter for each character that is quoted or escaped."""
+    """Return `command` with each quoted or escaped character replaced by `x`.
+
+    The length stays the same, so the position of an operator in the result is also its position in `command`.
+    """
     return _QUOTED.sub(lambda match: "x" * len(match[0]), command)
 
 
@@ -59,6 +64,7 @@ def split_list(command: str) -> list[str]:
 
 def shell_syntax(command: str) -> str:
     """Return the first operator that only a shell would understand, or ""."""
+    # A command that begins with `<` tests whether a file can be opened. It does run in a shell.
     match = None if command.lstrip().startswith("<") else _OPERATOR.search(_unquoted(command))
     return match[0] if match else ""
 
@@ -118,6 +124,7 @@ def _escaped(raw: str, index: int) -> tuple[str, int]:
     octal, hexadecimal, control, other = match.groups()
     if octal or hexadecimal:
         byte = int(octal, 8) & 0xFF if octal else int(hexadecimal, 16)
+        # A byte above 127 becomes a lone surrogate, which is encoded as that byte again (see `text.py`).
         return bytes([byte]).decode("ascii", "surrogateescape"), match.end()
     if control:
         return chr(ord(control) & 0x1F), match.end()

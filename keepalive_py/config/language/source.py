@@ -64,7 +64,9 @@ WILDCARD = re.compile(r"[*?\[\\]")
 
 
 def matching_paths(pattern: str, names_in: ListDirectory, exists: Exists) -> list[str]:
-    """Match like glob(3), over directory listings. `names_in` returns nothing for other files."""
+    """Return the sorted paths that match `pattern`, like glob(3).
+
+    `names_in` lists a directory, and returns nothing for a path that is not a directory."""
     segments = [segment for segment in pattern.split("/") if segment]
     start = "/" if pattern.startswith("/") else ""
     return sorted({path for path in _descend(start, segments, names_in) if path and exists(path)})
@@ -82,6 +84,7 @@ def _names_matching(base: str, segment: str, names_in: ListDirectory) -> Iterabl
     if not WILDCARD.search(segment):
         return (segment,)
     rule = re.compile(_segment_rule(segment), re.DOTALL)
+    # As in glob(7), a name with a leading dot matches only if the pattern begins with a dot too.
     hidden = segment.startswith((".", "\\."))
     return (
         name
@@ -90,6 +93,7 @@ def _names_matching(base: str, segment: str, names_in: ListDirectory) -> Iterabl
     )
 
 
+# The groups: an escaped character, a `?`, the negation and the members of a `[...]`, any other character.
 _SEGMENT_PARTS = re.compile(r"\\(.)|(\?)|\[([!^]?)(\]?[^\]]*)\]|(.)", re.DOTALL)
 
 

@@ -49,6 +49,8 @@ class ConfigFiles:
         names = alternatives(pattern) or [pattern]
         paths = [path for name in names for path in self.source.glob(name)]
         self.watched.extend(names)
+        # Take the path literally if a file has exactly this name, or if nothing matches. In the second case
+        # `open_main` reports the missing file.
         if not paths or pattern in paths or self.source.read(pattern) is not SourceProblem.MISSING:
             return [pattern]
         if len(paths) > 1:
@@ -63,7 +65,15 @@ class ConfigFiles:
             self._open(path, content, None)
 
     def include(self, include: Include, span: Span) -> None:
-        """Find the files that the line at `span` includes."""
+        """Find the files that the `include` line at `span` names, and push them onto the stack.
+
+        The include checks (`include_check`, or a variant such as `includer`) decide what a missing file
+        means:
+
+        - A wildcard without a match is an error if its check is on, and otherwise is only counted.
+        - Any other missing file is an error if its check is on, and otherwise a warning.
+        - If a missing alternative of `{a,b}` is an error, the other alternatives are not read either.
+        """
         checks = self.include_level.checks | include.checks
         resolution = resolve(include.pattern, directory_of(self._stack.file.origin.file), self.source)
         if resolution is None:
@@ -92,8 +102,9 @@ class ConfigFiles:
             self._open_included(path, included)
 
     def _refusal(self, path: str, included_from: Span) -> Diagnostic | None:
-        """Return why the file must not be included, or None. keepalived detects no include loop: it runs out
-        of descriptors."""
+        """Return why the file must not be included, or None.
+
+        keepalived does not detect include loops; it runs out of file descriptors."""
         chain = [file.origin.file for file in self._stack.files]
         if path in chain:
             return preprocess_diagnostics.include_loop(path, included_from, chain[chain.index(path) :])
@@ -107,6 +118,7 @@ class ConfigFiles:
         content = self.source.read(path)
         if isinstance(content, SourceProblem):
             is_error = bool(included.checks & IncludeCheck.READ)
+            # A link to /dev/null is the usual way to switch a file off, so it needs no warning.
             if content is SourceProblem.NULL and not is_error:
                 return
             self._diagnostics.add(
@@ -123,6 +135,7 @@ class ConfigFiles:
         self._stack.append(OpenFile(origin, text, directory, self.include_level.checks))
 
     def close(self, file: OpenFile) -> None:
-        """Finish a file. Its `include_check` does not apply to the file that included it."""
+        """Finish a file, and restore the include checks: an `include_check` in a file does not apply to the
+        file that included it."""
         self._stack.pop()
         self.include_level.checks = file.checks_before

@@ -93,7 +93,10 @@ class Definitions:
         self.define(name, Definition((value,)))
 
     def snapshot(self) -> Mapping[str, Definition]:
-        """Return a copy that later definitions do not change."""
+        """Return a copy that later definitions do not change.
+
+        The same object is returned until the next definition, so callers can compare snapshots by identity.
+        """
         if self._snapshot is None:
             self._snapshot = dict(self._defined)
         return self._snapshot
@@ -117,6 +120,8 @@ class Definitions:
             at = text.cut(start, end)
             definition = self._resolve(match, directory)
             if definition is None:
+                # Leave an undefined reference as it is. Only `${NAME}` is a problem, because a bare `$NAME`
+                # may belong to a shell command or a pattern.
                 if match["braced"]:
                     is_quoted = text.text.count('"', 0, start) % 2 == 1
                     code = "undefined-in-quotes" if is_quoted else "undefined-reference"
@@ -124,13 +129,16 @@ class Definitions:
                 position = start + 1
             elif not definition.spread:
                 text = text.replace(start, end, definition.lines[0])
+                # Search the inserted value too, because it may contain references.
                 position = start
                 count += 1
                 used[name] = definition.lines[0]
                 if count > MAX_REFERENCES or len(text) > MAX_LINE_LENGTH:
                     code = "endless-definition" if _has_cycle(used) else "definition-too-long"
                     problems.append(ReferenceProblem(code, name, at))
+                    # The empty text makes the reader ignore the line.
                     return Expansion(text.cut(0, 0), True, None, tuple(problems))
+            # A multi-line definition can only be used at the end of a line.
             elif end == len(text):
                 use = Use(name, definition.lines, at)
                 return Expansion(text.cut(0, start), True, use, tuple(problems))

@@ -19,10 +19,14 @@ from keepalive_py.text import decode_text
 
 __all__ = ["decode"]
 
-ASCII_WORDS = re.compile(r"[ \t\r$-\[\]-~]*(?:[#!]|$)")  # without quotes and escapes, up to a comment
+# Matches a line that has only ASCII without quotes and backslashes, up to its end or a comment. Such a line
+# needs no search for misleading characters.
+ASCII_WORDS = re.compile(r"[ \t\r$-\[\]-~]*(?:[#!]|$)")
 
 
 def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
+    """Return the text of a file, and add its problems to `diagnostics`. A file in UTF-16 or UTF-32 is
+    reported, and gives an empty text."""
     if encoding := wide_encoding(content):
         diagnostics.add(preprocess_diagnostics.wide_encoding(Span(origin, 1, 1, 2), encoding))
         return ""
@@ -31,12 +35,15 @@ def decode(content: bytes, origin: Origin, diagnostics: Diagnostics) -> str:
         diagnostics.add(preprocess_diagnostics.byte_order_mark(Span(origin, 1, 1, 2)))
     if "\0" in text:  # a binary file; `PhysicalLines` reports that
         return text
+    # Most files are ASCII and have carriage returns only at the ends of lines. They need no search by line.
     if not text.isascii() or ("\r" in text and re.search("\r[^\r\n]", text)):
         diagnostics.extend(islice(_problems(text, origin), MAX_BROKEN_LINES))
     return text
 
 
 def _problems(text: str, origin: Origin) -> Iterator[Diagnostic]:
+    """Yield at most one problem for each line: a carriage return within the line, or the first misleading
+    character outside its comment."""
     for number, line in enumerate(split_lines(text), 1):
         if "\r" in line.strip(BLANKS):
             column = line.index("\r") + 1

@@ -1,8 +1,11 @@
 """Expand the macros of keepalived.conf(5): definitions (`$NAME=`), references and sequences (`~SEQ`). Pure.
 
-A sequence or a multi-line definition turns one line into several. Those are pushed onto the `ReadingStack` as
-`MadeLines`, and the `LineReader` reads them next. Before a large sequence is expanded, a second reader counts
-the lines of all files (`only_counts`), so that a configuration over the limit is refused early.
+A sequence or a multi-line definition turns one line into several. Those lines are pushed onto the
+`ReadingStack` as `MadeLines`, and the `LineReader` reads them next.
+
+A configuration may produce at most MAX_LINES_MADE such lines. To refuse a larger one early, a dry run
+precedes the first large sequence: `count_ahead` reads all files with a second `LineReader`, whose expander
+has `only_counts` set. That expander estimates the lines of a large sequence from its first row.
 """
 
 from __future__ import annotations
@@ -31,11 +34,12 @@ __all__ = ["Expander"]
 
 # The largest example of keepalived.conf(5) makes a million lines out of sequences.
 MAX_LINES_MADE = 2_000_000
-# Before sequences make more lines than this, those of all files are counted.
+# The dry run takes place only if sequences would produce more lines than this.
 MAX_UNCOUNTED = 20_000
-# While counting, only the first row of a sequence with more lines than this is expanded, and stands for all.
+# In the dry run, a sequence with more lines than this expands only its first row, which counts for all rows.
 MAX_COUNTED_ROWS = 100
-# A comment that comes from a definition can uncover a reference, which is resolved in the next pass.
+# An expansion can insert a comment. Removing that comment can leave a `$NAME` at the end of the line, where
+# it becomes a reference. So a line is expanded in passes until it no longer changes, up to this limit.
 MAX_PASSES = 100
 # Only so many bad references are reported, because each search for a similar name takes time.
 MAX_PROBLEMS = 1000
@@ -94,6 +98,7 @@ class Expander:
             return None
         text, values = line
         if self.only_counts:
+            # The line stands for all the skipped rows of the sequences that enclose it.
             self.lines_made += prod(level.weight for level in self._stack.made)
         else:
             self.lines_made += 1
@@ -111,7 +116,7 @@ class Expander:
     # Definitions
 
     def _define(self, text: Text) -> bool:
-        """Tell whether the text is a definition, and keep it."""
+        """If the text is a definition, record it with its continuation lines and return True."""
         parsed = parse_definition(text.text)
         if parsed is None:
             return False
@@ -122,6 +127,7 @@ class Expander:
             self._definitions.set(name, value)
             return True
         lines = [line for line in (value.removesuffix("\\").strip(BLANKS), *following) if line]
+        # A continued definition without any text is an ordinary empty value.
         self._definitions.define(name, Definition(tuple(lines) or ("",), spread=bool(lines)))
         return True
 
@@ -129,6 +135,7 @@ class Expander:
         """Push the lines of a multi-line definition. The first is appended to the text `before` the
         reference."""
         at = place.whole(use.at)
+        # The definition is being expanded already, so it refers to itself.
         if any(made.name == use.name for made in self._stack.made):
             self._diagnostics.add(preprocess_diagnostics.endless_definition(use.name, at))
         elif self._stack.is_too_deep:
@@ -155,8 +162,9 @@ class Expander:
                 self._report_problem(problem, at)
 
     def _report_problem(self, problem: ReferenceProblem, at: Span) -> None:
-        """Report a bad reference, once for each position: text after a brace, and each row of a
-        sequence, is expanded again."""
+        """Report a bad reference, and record its position so that it is reported only once.
+
+        The same text is expanded again after each brace of its line, and for each row of a sequence."""
         self._reported.add(at)
         diagnostic = preprocess_diagnostics.bad_reference(problem, at, self._definitions.names())
         if diagnostic is not None:

@@ -30,7 +30,13 @@ _DEEPEST_BRACES = 30
 
 
 class IncludeCheck(enum.IntFlag):
-    """Which problems of an include count as errors (keepalived.conf(5) `include_check`)."""
+    """Which problems of an include count as errors (keepalived.conf(5) `include_check`).
+
+    - READ: a file cannot be read.
+    - MATCH: a file that is named without a wildcard does not exist.
+    - WILDCARD: a wildcard matches no file.
+    - BRACE: an alternative of `{a,b}` does not exist.
+    """
 
     NONE = 0
     READ = 1
@@ -57,7 +63,10 @@ class IncludeLevel:
 
     def set(self, words: Sequence[str]) -> list[tuple[int, str]]:
         """Apply the words after `include_check`. Return the index of each bad word with its problem.
-        The man page says `readable`, but the program accepts only `read`."""
+
+        Without words, all checks are on. `+word` adds a check and `-word` removes one. A first word without a
+        sign replaces all checks by READ and that check. The man page says `readable`, but keepalived accepts
+        only `read`."""
         if not words:
             self.checks = IncludeCheck.ALL
         problems: list[tuple[int, str]] = []
@@ -143,6 +152,7 @@ def resolve(pattern: str, directory: str, source: Source) -> Resolution | None:
             unmatched.append((_kind_of_miss(name, looked_for, source), name))
     absent = tuple(name for kind, name in unmatched if kind is Missing.FILE)
     if absent:
+        # If the pattern has no braces, it is its own only alternative.
         kind = Missing.FILE if names == [pattern] else Missing.ALTERNATIVE
         return Resolution(paths, watched, kind, absent)
     if not paths:
@@ -157,6 +167,7 @@ def _kind_of_miss(name: str, looked_for: str, source: Source) -> Missing:
     """A wildcard in a directory that does not exist is a missing file, not an empty match."""
     if not _WILDCARD.search(name):
         return Missing.FILE
+    # Find the longest leading directory without a wildcard, and test whether it exists.
     fixed = looked_for
     while _WILDCARD.search(fixed):
         fixed = directory_of(fixed)

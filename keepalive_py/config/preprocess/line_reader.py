@@ -6,6 +6,9 @@ Files are read lazily, line by line, because the parser may change the include l
 Each line goes through these steps (keepalived.conf(5)): remove the comment, evaluate the condition, record a
 definition, expand a sequence, resolve references, remove a comment again, follow an include, split at braces.
 The text after a brace is a line of its own, and goes through all steps but the first.
+
+Most lines need none of these steps but the first and the last. They take the lexer's fast path
+(`_parts_if_plain`), whose results are cached.
 """
 
 from __future__ import annotations
@@ -50,10 +53,12 @@ __all__ = [
 # A longer line takes the general path, which checks the limit on its length.
 _MAX_PLAIN_LENGTH = 250
 
+# `@ID text` applies only on the node with that ID, and `@^ID text` on all other nodes.
 _CONDITION = re.compile(r"@(\^?)([^ \t\r\v\f]*)(?:[ \t\r\v\f]+(.*))?", re.DOTALL)
 
 
 def _lowest(low: int, high: int) -> int:
+    """The default of `ReadOptions.random`. It makes reading reproducible."""
     return low
 
 
@@ -114,7 +119,10 @@ class LineReader:
                         yield from self._line(text, top.place)
 
     def _count_ahead(self) -> int:
-        """Return how many lines the sequences and definitions of all files make, without making them."""
+        """Return how many lines the sequences and definitions of all files would produce.
+
+        This is a dry run with a second reader, which lets the `Expander` refuse a huge configuration early.
+        """
         reader = LineReader(self.path, self.files.source, self._options)
         reader._expander.only_counts = True
         for _ in reader:
@@ -154,6 +162,8 @@ class LineReader:
             text = self._physical_lines.uncomment(line, file)
             if text is not None:
                 yield from self._line(_close_up_backslash(text), file.place)
+            # The line has pushed an include or an expansion, which must be read first. `file.lines` is an
+            # iterator, so a later call continues after this line.
             if stack[-1] is not file:
                 return
         self.files.close(file)
@@ -181,6 +191,8 @@ class LineReader:
                 preprocess_diagnostics.trailing_backslash(place.part(text, len(text) - 1, len(text)))
             )
         if line is not None:
+            # A physical line can give several logical lines. If a comment began within a word, pass it on
+            # only to the logical line that ends there.
             cut = self._physical_lines.cut
             if cut is not None and cut == place.span(line.span.end_column, line.span.end_column):
                 line.cut_text = self._physical_lines.cut_text

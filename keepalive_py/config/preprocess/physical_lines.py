@@ -1,4 +1,8 @@
-"""Physical lines: comments, continuation, and lines that are not text. Pure."""
+"""Physical lines: comments, continuation, and lines that are not text. Pure.
+
+A line is *broken* if it has a NUL byte or an unclosed quote, is too long, or cannot be expanded. Broken lines
+are counted, so that the reader gives up early on a file that is not a configuration, such as a binary file.
+"""
 
 from __future__ import annotations
 
@@ -10,7 +14,7 @@ from keepalive_py.text import encode_text
 
 __all__ = ["HEAVY", "MAX_LINE_LENGTH", "PhysicalLines"]
 
-# Bytes of a physical line without its end, as keepalived's buffer has it.
+# The longest physical line that fits into keepalived's buffer, in bytes and without the line end.
 MAX_LINE_LENGTH = 1022
 # A file with so many broken lines is not a configuration, and the rest of it is not read.
 MAX_BROKEN_LINES = 1000
@@ -35,9 +39,12 @@ class PhysicalLines:
         if not self._is_acceptable(line, file):
             return None
         text, unclosed = uncomment(Text.of_line(line))
+        # `end` is the column after the last character of the text. Columns begin at 1, so the index of the
+        # following character is `end - 1`.
         end = text.ends[-1] if text.text else 0
         self.cut = file.place.span(end, end) if cuts_word(line, end - 1) else None
         self.cut_text = "" if self.cut is None else line[end - 1 :]
+        # The backslash may be before a comment or at the end of the comment.
         file.continued = text.text.endswith("\\") or line.rstrip(BLANKS).endswith("\\")
         if unclosed is not None:
             self.report_quote(unclosed, file.place)
@@ -56,8 +63,10 @@ class PhysicalLines:
         return again
 
     def continuation(self) -> list[str] | None:
-        """Read the further lines of a definition; None when it has none. An empty line ends it; a
-        line that holds only blanks or a comment does not."""
+        """Read the continuation lines of a definition. Return None if the last line did not end with a
+        backslash.
+
+        An empty line ends the definition. A line that has only blanks or a comment does not."""
         file = self._stack[-1]
         if not isinstance(file, OpenFile) or not file.continued:
             return None
@@ -89,7 +98,9 @@ class PhysicalLines:
         return length <= MAX_LINE_LENGTH
 
     def report_cut_definition(self) -> None:
-        """Report a comment within a word of the last line, which the parser will not see."""
+        """Warn if a comment begins within a word of the definition that was just read.
+
+        For other lines the parser gives this warning, but the parser never sees a definition."""
         if self.cut is not None:
             self._diagnostics.add(preprocess_diagnostics.cut_definition(self.cut))
 

@@ -1,7 +1,8 @@
 """The messages of the preprocessor. Each function returns a `Diagnostic` for a position. Pure.
 
-`exit_class` is what keepalived counts the same problem as; None where it is silent or
-where its message does not change the exit status of `-t`.
+`exit_class` is the class in which keepalived counts the same problem, and decides the exit status of its
+configuration test (`-t`). It is None where keepalived is silent, or where its message does not change that
+status.
 """
 
 from __future__ import annotations
@@ -161,7 +162,10 @@ def too_many_lines(subject: Span, limit: int) -> Diagnostic:
 
 
 def unreadable_main_file(path: str, problem: SourceProblem) -> Diagnostic:
-    """Describe the problem. keepalived's `-t` ends with 0 for all of them but an unreadable file."""
+    """Describe why the main file cannot be read.
+
+    keepalived's `-t` fails only if it cannot read an existing file. For a missing file, a directory and the
+    like it ends with status 0, so those problems have no exit class."""
     unreadable = problem in (SourceProblem.UNREADABLE, SourceProblem.TOO_LARGE)
     return Diagnostic(
         Severity.ERROR,

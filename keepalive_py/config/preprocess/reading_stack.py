@@ -20,8 +20,10 @@ CHUNK_SIZE = 65536  # characters; other threads can run between two chunks
 
 
 def split_lines(text: str) -> list[str]:
-    """Split at line feeds. Equal lines of a chunk share one object, which saves 4 MB with 10,000 real
-    servers."""
+    """Split at line feeds.
+
+    The text is split in chunks, so that other threads can run in between. Equal lines of a chunk share one
+    string object, which saves 4 MB with 10,000 real servers."""
     lines: list[str] = []
     start = 0
     while True:
@@ -29,10 +31,12 @@ def split_lines(text: str) -> list[str]:
         if end < 0:
             break
         chunk = text[start:end].split("\n")
-        if len(chunk) > CHUNK_SIZE // 2:  # Python shares strings of up to one character by itself
+        # The lines have less than one character on average. Python shares such short strings by itself.
+        if len(chunk) > CHUNK_SIZE // 2:
             lines += chunk
         else:
             first_occurrences: dict[str, str] = {}
+            # `setdefault(line, line)` returns the first string that was equal to this line.
             lines += map(first_occurrences.setdefault, chunk, chunk)
         start = end + 1
     lines += text[start:].split("\n")
@@ -57,6 +61,7 @@ class OpenFile:
         return line
 
     def abandon(self) -> None:
+        """Skip the rest of the file."""
         for _ in self.lines:
             pass
 
@@ -86,7 +91,8 @@ class MadeLines:
     place: PhysicalLine
     count: int
     name: str = ""
-    weight: int = 1  # how many lines each stands for, when they are only counted
+    # In the dry run that only counts lines (see `expander`), each line stands for so many lines.
+    weight: int = 1
 
 
 class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
@@ -108,6 +114,8 @@ class ReadingStack(list[OpenFile | IncludedFiles | MadeLines]):
 
     @property
     def is_too_deep(self) -> bool:
+        # Only files and expansions count as levels. The first test is a shortcut that avoids building the
+        # lists.
         return len(self) > MAX_NESTING and len(self.files) + len(self.made) > MAX_NESTING
 
     def abandon_line(self) -> None:

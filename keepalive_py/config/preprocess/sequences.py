@@ -1,4 +1,11 @@
-"""`~SEQ(…) text` and `~LST(…) text`: one line for each value. Pure."""
+"""`~SEQ(…) text` and `~LST(…) text`: one line for each value. Pure.
+
+The text after the parentheses is repeated for each row of values, with the names defined as `$NAME`:
+
+    ~SEQ(N,3)                N is 1, 2, 3
+    ~SEQ(N,10,5,20)          N is 10, 15, 20; ~SEQx gives the numbers in hexadecimal
+    ~LST({A,B},{1,x},{2,y})  A and B are 1 and x, then 2 and y
+"""
 
 from __future__ import annotations
 
@@ -86,6 +93,10 @@ def _number(text: str) -> int:
 
 
 def _range(numbers: list[int]) -> range:
+    """Return the range for the numbers of a `~SEQ`: END, or START and END, or START, STEP and END.
+
+    END is included. START defaults to 1, or to -1 for a negative END. STEP defaults to 1 or -1, towards END.
+    """
     if not 1 <= len(numbers) <= 3:
         raise ValueError("a sequence is ~SEQ(name,end), (name,start,end) or (name,start,step,end)")
     end = numbers[-1]
@@ -103,6 +114,7 @@ def _range(numbers: list[int]) -> range:
 
 
 def _count(steps: range) -> int:
+    # `len(steps)` would raise OverflowError for a huge range.
     count = abs(steps.stop - steps.start + (-1 if steps.step > 0 else 1)) // abs(steps.step) + 1
     if count > MAX_VALUES:
         raise ValueError(f"a sequence of {count} values; the most is {MAX_VALUES}")

@@ -118,12 +118,16 @@ class SameAs:
 
 
 class BadValue(ValueError):
-    """The words of a line are not a valid value.
+    """The words of a line are not a valid value. The parser turns this exception into a `Diagnostic`.
 
-    `word` is the index of the invalid word. `used` is the value to use instead, such as a clamped number or
-    the leading digits of a lenient number; without it the line is ignored. `expected` describes a valid value
-    and must not quote the line. `meant` is the value that the author evidently intended: if the keyword has
-    that value anyway, the error is no loss. `loses` is passed to the `Diagnostic`.
+    - `expected` describes a valid value. It must not quote the line, which may hold a secret.
+    - `word` is the index of the invalid word; the keyword is word 0.
+    - `exit_class` is how `keepalived -t` counts the problem. With None, the problem is only a warning.
+    - `used` is a substitute that the parser stores anyway, such as a clamped number or the leading digits of
+      a lenient number. Without it the line is ignored.
+    - `meant` is the value that the author evidently intended, such as 5 for `5;`. If the keyword has that
+      value anyway, the error is not a loss (a setting that is ignored, for which a reload is refused).
+    - `loses` says explicitly whether the error is a loss. With None, `Diagnostic.is_loss` decides.
     """
 
     def __init__(
@@ -153,8 +157,14 @@ class BadValue(ValueError):
 
 @contextlib.contextmanager
 def used_as(whole: Callable[[Any], Any]) -> Iterator[None]:
-    """For a parser of one part of a line: if it raises BadValue with a substitute (`used`), call `whole` to
-    turn that into the value of the whole line."""
+    """Convert the substitute of a BadValue from the value of one word to the value of the whole line.
+
+    Wrap this around the parsing of one part of a line. For example, the port `80;` raises BadValue with
+    `used=80`. The line's value is an endpoint, so its parser writes:
+
+        with used_as(lambda port: Endpoint(address, port)):
+            port = read_port(text, 2)
+    """
     try:
         yield
     except BadValue as bad:
@@ -181,7 +191,9 @@ class MissingValue(BadValue):
 class Kind:
     """A kind of value: how it is read from the words of a line, and how it is written."""
 
-    WORDS: ClassVar[int | None] = None  # how many `parse` reads after the first; None: it looks at all
+    # The number of words that `parse` reads after the first word of the line. The parser warns of further
+    # words. None means that `parse` examines all words itself.
+    WORDS: ClassVar[int | None] = None
     IS_TEXT: ClassVar[bool] = False  # blanks, `!` and `#` can be a part of the value
     name: str
 
@@ -215,8 +227,10 @@ class Custom(Kind):
 
 @dataclass(frozen=True, slots=True)
 class SecretKind(Kind):
-    """The kind of a keyword with `secret=True`. It makes a `Secret` of text, and its errors do not quote the
-    line. A value that is not text hides its secret part itself."""
+    """A wrapper for the kind of a keyword with `secret=True`. Its errors do not quote the line.
+
+    It wraps a parsed `str` in a `Secret`. Any other value, such as a key with an ID, must hide its secret
+    part itself."""
 
     kind: Kind
 
@@ -228,6 +242,7 @@ class SecretKind(Kind):
         return self.kind.extra_words(line)
 
     def parse(self, line: LogicalLine) -> Any:
+        # The text is a redacted copy. Its asterisks must not be taken for the password.
         if any(word.text == HIDDEN for word in line.words):
             raise BadValue(f"`{line.keyword}` has no value in this copy of the configuration")
         try:
@@ -254,6 +269,7 @@ class OnDuplicate(enum.Enum):
     REPLACES = "replaces"
     WARNS = "replaces, with a message"
     REFUSED = "is refused, the first is kept"
+    # keepalived is silent here. We add a warning, which does not change the exit status of `-t`.
     KEEPS = "is ignored silently"
 
 
@@ -344,9 +360,10 @@ def _collect_keywords(block: type) -> tuple[Keyword, ...]:
 
 @cache
 def has_secrets(block: type) -> bool:
-    """Return whether messages must hide an unknown word of the block, as it may be part of a secret.
+    """Return whether messages must hide an unknown word of the block, because it may be part of a secret.
 
-    A block in which such a word is far more likely an old keyword sets `QUOTES_UNKNOWN_WORDS`."""
+    That applies to blocks with a secret keyword. A block class opts out with `QUOTES_UNKNOWN_WORDS` if an
+    unknown word in it is far more likely an obsolete keyword."""
     return has_secret_keywords(block) and not getattr(block, "QUOTES_UNKNOWN_WORDS", False)
 
 
@@ -361,11 +378,15 @@ EXTENSION: Final = (
 
 
 class Draft:
-    """A block while it is being read.
+    """A block while it is being read. `finish_block` turns it into an instance of the dataclass `block`.
 
-    `values` holds the values by field, `written` the position of each line that set one. `head` is the value
-    after the block's own keyword, `parent` the enclosing block, `context` data from outside the block.
-    `in_extension`: keepalived does not know this block or an enclosing one.
+    - `title` is the text of the block's first line, and `where` is the position of that line.
+    - `head` is the parsed value after the block's own keyword, such as the address of a real server.
+    - `parent` is the draft of the enclosing block, and `context` is data from outside the block.
+    - `values` has the values by field name. Hooks may add defaults and temporary entries.
+    - `written` has the position of the line that set each field. So it tells written values from defaults.
+    - `in_extension` is true if keepalived does not know this block or an enclosing one.
+    - `refused` is true if the block is dropped because of an error.
     """
 
     __slots__ = (
@@ -464,7 +485,7 @@ class Draft:
         self.refused = True
 
     def is_second(self, name: str) -> bool:
-        """Tell whether the file already has the extension block `name`."""
+        """Return whether an extension block with the keyword `name` was read before this one."""
         return self.parent is not None and bool(self.parent.values.get(f"{EXTENSION}{name}"))
 
 

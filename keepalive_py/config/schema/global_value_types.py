@@ -59,7 +59,10 @@ class LvsTimeouts:
 
 @dataclass(frozen=True, slots=True)
 class LvsSyncDaemon:
-    """The IPVS sync daemon. `instance` None: both master and backup run."""
+    """The settings of the IPVS sync daemon.
+
+    `instance` names the VRRP instance whose state decides between the master and the backup daemon. With
+    None, both run."""
 
     interface: str
     instance: str | None = None
@@ -81,7 +84,8 @@ class LvsFlushOnStop(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class OptionalWord(Kind):
-    """A word, or `default` without one. A longer word than `limit` is cut, with an error."""
+    """One word, or `default` if the line has only the keyword. A word longer than `limit` is cut, with an
+    error."""
 
     WORDS = 1
     IS_TEXT = True
@@ -104,7 +108,7 @@ class OptionalWord(Kind):
 
 @dataclass(frozen=True, slots=True)
 class OptionalNumber(Kind):
-    """A number `low`..`high`, or `default` without one."""
+    """A number `low`..`high`, or `default` if the line has only the keyword."""
 
     WORDS = 1
     low: int
@@ -119,11 +123,12 @@ class OptionalNumber(Kind):
 
 @dataclass(frozen=True, slots=True)
 class Cpus(Kind):
-    """CPU numbers. With an invalid one the line is ignored."""
+    """CPU numbers. If any number is invalid, the whole line is ignored."""
 
     name: str = "CPU..."
 
     def parse(self, line: LogicalLine) -> tuple[int, ...]:
+        # This only raises MissingValue if the line has no number.
         only_word(line, "a CPU number")
         return tuple(
             Integer(0, 4095).read(word.text, index) for index, word in enumerate(line.words) if index
@@ -135,7 +140,7 @@ class Cpus(Kind):
 
 @dataclass(frozen=True, slots=True)
 class HostPort(Kind):
-    """HOST [PORT]. Names are resolved later."""
+    """HOST [PORT] of a mail server, with port 25 by default. Names are resolved later."""
 
     WORDS = 2
     name: str = "host [port]"
@@ -211,6 +216,7 @@ class TimeoutsLine(Kind):
             except BadValue as bad:
                 error = error or bad
         if error is not None:
+            # Report the first error, and still use the valid pairs.
             error.used = timeouts
             raise error
         return timeouts
@@ -250,6 +256,7 @@ class UmaskKind(Kind):
     def _number(self, text: str, has_extra_words: bool) -> int:
         octal = re.fullmatch(r"0[0-7]*", text)
         valid = octal or re.fullmatch(r"0[xX][0-9A-Fa-f]+|[1-9][0-9]*", text)
+        # -1 stands for an invalid text, and fails the test of the range below.
         value = int(text, 8 if octal else 0) if valid and len(text) < 12 else -1
         if has_extra_words or not 0 <= value <= 0o777:
             raise BadValue(f"`{text}` is not a umask", expected="0..0777")
@@ -294,7 +301,8 @@ class SyncDaemonLine(Kind):
             except BadValue as bad:
                 if isinstance(bad.used, LvsSyncDaemon):
                     daemon = bad.used
-                # Only one error is raised: the first, unless that is a mere warning or ignores nothing.
+                # Only one error can be raised. Keep the first, unless it is a mere warning, or it ignores no
+                # setting (`loses` is False, not None) and this one is a real error.
                 if error is None or error.exit_class is None or (error.loses is False and bad.exit_class):
                     error = bad
         if error is not None:
@@ -317,7 +325,8 @@ class SyncDaemonLine(Kind):
             if not text:
                 raise MissingValue(option, "a vrrp_instance", always_fatal=True)
             return self._instance(daemon, text, index)
-        if index == 2:  # the old form: IF NAME ID
+        # The old form, IF NAME ID, has no option names: word 2 is the instance, and word 3 is the ID.
+        if index == 2:
             return self._instance(daemon, option, index)
         if index == 3 and daemon.instance:
             _, id_kind = _SYNC_NUMBERS["id"]

@@ -17,7 +17,11 @@ Additions = Mapping[type, Mapping[str, Callable[[], Keyword]]]
 
 
 class Grammar:
-    """The keywords of one kind of block. The `additions` are created when they are first used."""
+    """The keywords of one kind of block.
+
+    `title` is the block's keyword, and `block` is its dataclass. `additions` are the keywords that other
+    modules contribute, such as the checks of a real server. Each of those is created when it is first used.
+    """
 
     def __init__(self, title: str, block: type, additions: Additions) -> None:
         self.title = title
@@ -29,6 +33,7 @@ class Grammar:
     @cached_property
     def _known(self) -> dict[str, Keyword]:
         """The declared keywords by name and alias, and the additions that `find` has created."""
+        # A block class lists in `WITHOUT` the inherited keywords that it does not accept.
         without = getattr(self.block, "WITHOUT", ())
         known = {}
         for keyword in keywords_of(self.block):
@@ -46,6 +51,8 @@ class Grammar:
         return keyword or self._find_former(word)
 
     def _find_former(self, word: str) -> Keyword | None:
+        """Look up a keyword of an earlier release. A removed keyword is accepted and ignored, and a renamed
+        keyword leads to its successor."""
         if reason := IGNORED_KEYWORDS.get(self.title, {}).get(word):
             return Keyword(word, Ignored(), since="ours", no_effect_reason=reason)
         return self._known.get(KEYWORDS.get(self.title, {}).get(word, ""))
@@ -67,7 +74,7 @@ class Grammar:
 
     @cached_property
     def current_names(self) -> list[str]:
-        """The names that a message may advise."""
+        """The names that a message may suggest: all that are not deprecated."""
         return [name for name, keyword in self.keywords.items() if not keyword.deprecated]
 
     @cached_property

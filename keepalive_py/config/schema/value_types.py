@@ -1,10 +1,12 @@
 """The types of values of keywords. Pure.
 
-Each type reads a value from the words of a line (`parse`) and writes it (`write`).
+Each type reads a value from the words of a line (`parse`) and writes it (`write`). `parse` raises `BadValue`
+for an invalid line. That exception may carry a substitute, `used`, which the parser stores after reporting
+the error. Its `meant` is the value that the author evidently intended (see `declarations.BadValue`).
 
-For a "lenient" number, keepalived uses the leading digits of an invalid word. We do the same, and report it.
-For a lenient time, the digits are used only if a `HARMLESS_TAIL` follows them. keepalived reads unsigned
-decimals only: no 0x, no exponent (keepalived.conf(5)).
+For a *lenient* number, keepalived uses the leading digits of an invalid word, such as 80 for `80;`. We do the
+same, and report it. For a lenient time, the digits are used only if a `HARMLESS_TAIL` follows them.
+keepalived reads unsigned decimals only: no 0x, no exponent (keepalived.conf(5)).
 """
 
 from __future__ import annotations
@@ -66,14 +68,16 @@ class Script:
     user: str | None = None  # None: the default user of scripts
     group: str | None = None  # likewise
     where: Span | None = field(default=None, compare=False)
-    link: str = field(default="", compare=False)  # the configured path, if `argv` has the target of this link
+    # If the configured program is a symbolic link and `argv` has its target, this is the configured path.
+    link: str = field(default="", compare=False)
     then: tuple[Script, ...] = ()  # the further commands of a list (`a; b`)
     # The variables that only this run gets.
     environment: tuple[tuple[str, str], ...] = field(default=(), compare=False, repr=False)
 
 
 def only_word(line: LogicalLine, expected: str) -> str:
-    """Return word 1, or raise MissingValue. The parser reports further words (`Kind.WORDS`)."""
+    """Return the word after the keyword, or raise MissingValue. Despite the name, further words are not an
+    error here: the parser reports them (`Kind.WORDS`)."""
     text = line.text(1)
     if text is None:
         raise MissingValue(line.keyword, expected)
@@ -98,8 +102,14 @@ HARMLESS_TAIL: Final = re.compile(r"(?:\.0+)?(?:s|secs?)?[^\w%]*(?://.*)?")
 
 @dataclass(frozen=True, slots=True)
 class Integer(Kind):
-    """An integer `low`..`high`. With `clamp` a number out of range becomes the nearest valid one.
-    `fallback` is used for any invalid value."""
+    """An integer `low`..`high`.
+
+    An invalid word is always reported. These options choose a substitute, without which the line is ignored:
+
+    - `lenient`: use the leading digits of a word such as `5x`.
+    - `clamp`: replace a number out of range by the nearest valid one.
+    - `fallback`: use this number if the other options give no substitute.
+    """
 
     WORDS = 1
     low: int = 0
@@ -122,6 +132,8 @@ class Integer(Kind):
         sign, digits = match.groups() if match else ("", "")
         value = int(digits[:MAX_DIGITS] or 0) * (-1 if sign == "-" else 1)
         in_range = self.low <= value <= self.high
+        # The number to use for the digits: the number itself if it is in range, else the clamped number or
+        # the fallback.
         nearest = min(max(value, self.low), self.high) if self.clamp or in_range else self.fallback
         if match and match.end() < len(text):  # something follows the digits
             used = nearest if digits and self.lenient else self.fallback
@@ -141,6 +153,7 @@ class Integer(Kind):
             used=UNSET if used is None else used,
             notes=() if used is None else (f"{used} is used",),
             meant=meant,
+            # If the substitute is what the author meant, no setting is lost, so a reload need not be refused.
             loses=False if used == meant else None,
         )
 
@@ -228,7 +241,7 @@ class Switch(Kind):
 
 @dataclass(frozen=True, slots=True)
 class Flag(Kind):
-    """True if the keyword is written. keepalived ignores words after it."""
+    """True if the keyword is written. keepalived ignores words after it, so even `off` switches it on."""
 
     name: str = "flag"
     options: tuple[str, ...] = ()  # arguments of keepalived that are accepted, because they always apply here
@@ -279,7 +292,8 @@ class LogOnly(Kind):
 
 @dataclass(frozen=True, slots=True)
 class Word(Kind):
-    """One word. A longer one than `limit` is cut, with an error. With `alone` no other word may follow."""
+    """One word. A word longer than `limit` is cut, with an error. With `alone`, a further word makes the line
+    invalid."""
 
     WORDS = 1
     IS_TEXT = True
@@ -382,6 +396,7 @@ def read_address(text: str, word: int = 1) -> Address:
         exit_class=None,
         used=address,
         notes=(f"{address} is used, as in keepalived",),
+        # Ignoring the length of a host's prefix loses nothing. Ignoring the rest of a range or network does.
         loses=not _is_host_with_prefix(address, text.partition("/")[2]),
     )
 
@@ -521,6 +536,7 @@ def _hex_words(line: LogicalLine, byte: re.Pattern[str]) -> list[str]:
     text = " ".join(word.text for word in line.words[1:])
     digits: list[str] = []
     position = 0
+    # The second condition makes an empty quoted word an error, and not an empty value.
     while position < len(text) or (len(line.words) > 1 and not digits):
         match = byte.match(text, position)
         if match is None:
@@ -593,11 +609,13 @@ class ScriptLine(Kind):
         parts = split_list(command) if self.lists else [command]
         if not parts or not argv(parts[0]):
             raise BadValue("the command is empty", code="empty-command", exit_class=None)
+        # Padded, because user and group are optional.
         account = (words[2:4] if self.account else []) + ["", ""]
         user = account[0] or None
         group = account[1] or None
         then = tuple(Script(argv(part), part, user, group, line.span) for part in parts[1:])
         script = Script(argv(parts[0]), command, user, group, line.span, then=then)
+        # Commands run without a shell. Warn of shell syntax, but still use the command as it is.
         syntax = next(filter(None, map(shell_syntax, parts)), "") or _shell_word(script)
         if syntax:
             raise BadValue(
@@ -615,7 +633,7 @@ class ScriptLine(Kind):
 
 
 def _shell_word(script: Script) -> str:
-    """Return the first program that is a word of the shell, or an assignment."""
+    """Return the first program name that is a shell keyword, a builtin or an assignment, or ""."""
     programs = (command.argv[0] for command in (script, *script.then))
     return next((word for word in programs if _SHELL_WORD.fullmatch(word)), "")
 
@@ -627,11 +645,11 @@ def _with_shell(keyword: str, command: str) -> str:
 
 
 def shell_quoted(text: str) -> str:
-    """Quote `text` for the first pass of the shell-like reader.
+    """Quote `text`, so that `quoting.shell_words` reads it back as one word.
 
-    That pass keeps backslashes, which protect a quote, so a command can have at most one kind of bare quote.
-    The double quotes of the lexer are read before.
-    """
+    That function keeps backslashes, so a quote cannot be escaped here. A command therefore has at most one
+    kind of unescaped quote, and the other kind can enclose it. The lexer runs first and knows only double
+    quotes, so a text with braces or comment characters needs those."""
     if _BARE.fullmatch(text) and "'" not in text:
         return text
     if "'" not in text and not re.search(r'["{}#!]', text):
@@ -706,9 +724,9 @@ class Lines(Kind):
     head: Kind | None = None
     keyed: bool = False  # as in Block
     name: str = "block of lines"
-    # For a block that must not lose a line: checked(value, draft, cause, has_empty_include) returns the value
-    # to keep. `cause` says why lines may be lost, or is "". `has_empty_include`: an `include` matched no
-    # file.
+    # An optional callback for a block that must not lose a line, such as an access list. It is called as
+    # `checked(value, draft, cause, has_empty_include)`, and returns the value to keep. `cause` says why lines
+    # may have been lost, or is "". `has_empty_include` is true if an `include` in the block matched no file.
     checked: Callable[[Any, Any, str, bool], Any] | None = None
 
 

@@ -1,6 +1,6 @@
 """An example and a guide for each block of the keyword reference. Pure.
 
-A test loads each example in its place of a configuration.
+A test loads each example within the blocks that must enclose it, so the examples stay valid.
 """
 
 from __future__ import annotations

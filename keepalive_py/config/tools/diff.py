@@ -50,7 +50,10 @@ class Change:
         return f"{line}: {self.field} {self.old} -> {self.new}" if self.field else line
 
     def subjects(self) -> dict[str, str]:
-        """Return the service, server or instance that changes, as the log names them."""
+        """Return the service, server or instance that changes, in the spelling of the log.
+
+        The names are parsed from the texts in `place`. For example, "virtual_server 10.0.0.1 80 TCP" gives
+        the service "[10.0.0.1]:tcp:80"."""
         names = {}
         for block in self.place:
             match block.split():
@@ -112,7 +115,10 @@ def _numbered(names: Iterable[Hashable], values: Iterable[Any]) -> dict[Hashable
 def _changed_services(
     old: Config, new: Config
 ) -> tuple[dict[Hashable, VirtualServer], dict[Hashable, VirtualServer]]:
-    """Return the virtual servers that are not the same objects in both: a reload keeps unchanged ones."""
+    """Index the virtual servers of both sides for `_pairs`, without those that are known to be unchanged.
+
+    A reload reuses the object of an unchanged virtual server, so identity finds those without a comparison.
+    """
     same = set(map(id, old.virtual_servers)) & set(map(id, new.virtual_servers))
     before = [service for service in old.virtual_servers if id(service) not in same]
     after = [service for service in new.virtual_servers if id(service) not in same]
@@ -259,11 +265,15 @@ def _named(old: Mapping[str, Any], new: Mapping[str, Any], keyword: str) -> Iter
 
 
 def _vrrp(old: Config, new: Config) -> Iterator[Change]:
-    """Compare the blocks of VRRP: those with a name, lines, and others as a whole."""
+    """Compare the top-level blocks of VRRP.
+
+    Lists such as `static_routes` are compared line by line, named blocks field by field, and all other blocks
+    as a whole."""
     for keyword in VRRP_KEYWORDS:
         before = getattr(old, keyword.into, None)
         after = getattr(new, keyword.into, None)
         kind = keyword.kind
+        # None means that the keyword has no field in `Config`, because it has no effect.
         if before == after or before is None or after is None:
             continue
         if isinstance(kind, Lines):
@@ -307,6 +317,7 @@ def _extension_changes(old: dict[Hashable, Any], new: dict[Hashable, Any]) -> It
         after = new.get(key)
         if before == after:
             continue
+        # The key is (keyword, count), from `_numbered`.
         place = (str(key[0]) if isinstance(key, tuple) else str(key),)
         if before is None:
             yield Change(ChangeKind.ADDED, place)
@@ -323,6 +334,7 @@ def _service_place(service: VirtualServer) -> ConfigPath:
 
 
 def _service_changes(old: VirtualServer, new: VirtualServer, place: ConfigPath) -> Iterator[Change]:
+    # The real servers are compared below. The other skipped fields make up the service's name.
     yield from _fields(old, new, place, skip=("real_servers", "protocol", "endpoint", "fwmark", "group"))
 
     def server_place(server: RealServer) -> ConfigPath:
@@ -346,8 +358,8 @@ def _matched(
 ) -> tuple[dict[Hashable, CheckConfig], dict[Hashable, CheckConfig]]:
     """Index the checks of both sides so that checks to be compared have the same key.
 
-    Checks that keepalived considers the same are paired first, and then the others by kind, in their
-    order."""
+    Checks with the same `identity()`, which keepalived considers the same check, are paired first. The
+    remaining checks are paired by kind, in their order."""
     before = list(old)
     after = list(new)
     old_by_key: dict[Hashable, CheckConfig] = {}

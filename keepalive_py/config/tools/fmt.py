@@ -47,6 +47,8 @@ def format_text(text: str, indent: str = "    ") -> str:
 
 
 def _laid_out(line: _Line, indent: str) -> str:
+    """Return the indented line. If indenting would make it too long for the reader, return the original
+    line."""
     if line.fixed or not line.text:
         return line.text
     laid_out = indent * line.depth + line.text
@@ -58,7 +60,8 @@ def _fits(line: str) -> bool:
 
 
 def _is_broken(line: str) -> bool:
-    """Return whether the reader skips the line."""
+    """Return whether the configuration's reader ignores the line, because it has a NUL byte or is too
+    long."""
     return "\0" in line or not _fits(line)
 
 
@@ -77,6 +80,7 @@ def _parsed(physical: list[str]) -> Iterator[_Line]:
         elif not text or text[0] in "#!":
             yield _Line(text, original, depth, depth, depth, comment=bool(text))
         elif _may_define_lines(original):
+            # A multi-line definition is kept exactly as it is. This consumes its further lines from `lines`.
             for kept in (original, *_further_lines(lines)):
                 yield _Line(kept, kept, depth, depth, depth, fixed=True)
         else:
@@ -148,6 +152,8 @@ def _plain_parts(text: str) -> tuple[str, str] | None:
     if not comment:
         return spaced_code, ""
     gap = code[len(code.rstrip(BLANKS)) :]
+    # Put a blank before the comment, unless it begins within a word. There a blank would silence the parser's
+    # warning that the value may be cut.
     if not gap and not cuts_word(text, len(code)):
         gap = " "
     return spaced_code, gap + comment
@@ -167,7 +173,9 @@ _WHOLE_LINE_VALUE = re.compile(r"(?:@\S*[ \t]+)?(?:include[rmwba]?[ \t]|\$[A-Za-
 
 
 def _shape(text: str) -> str:
-    """Reduce a line to its braces, with `w` for the words between them. Only the layout depends on this."""
+    """Reduce a line to its braces, with `w` for the words between them: `url { path / }` gives `w{w}`.
+
+    A run of words may give several `w`. Only the layout depends on the shape, and not the meaning."""
     if _WHOLE_LINE_VALUE.match(text):
         return "w"
     code = uncomment(Text.of_line(text))[0].text
@@ -253,6 +261,8 @@ def _wanted_blanks(lines: list[_Line]) -> set[int]:
     the comments just above it, and what follows such a block."""
     blank_before: set[int] = set()
     comments = 0
+    # Whether the previous line has closed a top-level block. `comments` counts the comment lines directly
+    # above.
     ended = False
     for index, line in enumerate(lines):
         if line.blank:

@@ -36,6 +36,7 @@ from keepalive_py.config.schema.value_types import (
 __all__ = ["as_plain", "own_settings", "schema"]
 
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
+# The JSON key for the head of a block: the words after its keyword, such as the address of a real server.
 HEAD: Final = "of"  # the words behind a block's keyword
 Json = dict[str, Any]
 
@@ -52,6 +53,7 @@ def schema(language: Language) -> Json:
 
 def _object(grammar: Grammar, blocks: dict[str, Json]) -> Json:
     properties: Json = {HEAD: {"type": "string", "description": "The words behind the keyword."}}
+    # `grammar.keywords` has an entry for each alias too. The inner dict leaves one entry for each keyword.
     for keyword in {keyword.name: keyword for keyword in grammar.keywords.values()}.values():
         properties[keyword.name] = _property(keyword, grammar, blocks)
     for former, present in KEYWORDS.get(grammar.title, {}).items():
@@ -72,9 +74,12 @@ def _property(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Js
 
 
 def _is_many(keyword: Keyword) -> bool:
+    """Return whether the keyword can occur several times, so that its JSON value is an array of
+    occurrences."""
     kind = keyword.kind
     if isinstance(kind, Lines):
-        return kind.head is not None  # without one, its lines are the values
+        # There can be several named lists. A list without a name is one array of its lines.
+        return kind.head is not None
     return keyword.repeated or (isinstance(kind, Block) and kind.keyed)
 
 
@@ -84,6 +89,7 @@ def _of_kind(keyword: Keyword, grammar: Grammar, blocks: dict[str, Json]) -> Jso
         inner = grammar.blocks[keyword.name]
         name = inner.block.__name__
         if name not in blocks:
+            # Reserve the name first, so that the block comes before its inner blocks in `$defs`.
             blocks[name] = {}
             blocks[name] = _object(inner, blocks)
         return {"$ref": f"#/$defs/{name}"}
@@ -119,6 +125,7 @@ def as_plain(config: Config) -> Json:
     """Convert a model to JSON values: all settings in force with their defaults; None is left out."""
     values = _block(config)
     extra_keywords = {keyword.name: keyword for keyword in Config.EXTRA_KEYWORDS}
+    # Some top-level keywords, such as `net_namespace`, are stored in `global_defs`.
     for keyword in extra_keywords.values():
         if hasattr(config.global_defs, keyword.into):
             values.setdefault(keyword.name, _value(keyword, getattr(config.global_defs, keyword.into), None))
@@ -191,6 +198,7 @@ def _block(block: Any, omitted: Collection[str] = ()) -> Json:
                 values[keyword.name] = value
     if isinstance(block, VirtualServer) and block.has_dns_pools:
         _separate_pools(values, block)
+    # Add the keywords that have no field of their own (see `schema/declarations.py`).
     if hasattr(block, "extra_values"):
         keywords = {keyword.name: keyword for keyword in keywords_of(type(block))}
         for name, value in block.extra_values():
@@ -232,6 +240,7 @@ def _value(keyword: Keyword, value: Any, owner: Any) -> Any:
     if isinstance(kind, Block):
         return _inner(keyword, kind, value)
     if isinstance(kind, Lines):
+        # A mapping holds named lists, which `as_plain` converts itself.
         return [kind.entry.write(item) for item in value] if not isinstance(value, Mapping) else None
     if keyword.repeated:
         return [_plain(kind, item, owner) for item in value]
@@ -260,6 +269,7 @@ def _plain(kind: Kind, value: Any, owner: Any) -> Any:
         return value if kind.low <= value <= kind.high else None  # a value out of range means "not set"
     if isinstance(kind, Choice):
         return next((word for word, meaning in kind.values.items() if meaning == value), None)
+    # The model has the forwarding method and its tunnel in two fields, but they are written as one line.
     if isinstance(kind, MethodKind) and not isinstance(value, Method):
         return kind.write(Method(value, owner.tunnel))
     return kind.write(value)

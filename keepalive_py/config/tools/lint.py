@@ -29,7 +29,8 @@ Rule = Callable[[Config, VirtualServer], Iterator[Diagnostic]]
 # Schedulers of ip_vs that use the value of a weight, and not only whether it is 0 (ipvsadm(8)).
 WEIGHING: Final = frozenset({"wrr", "wlc", "sed", "nq", "lblc", "lblcr", "fo", "ovf", "mh", "twos", "sh"})
 MAX_STEPS: Final = 10  # of a slow start
-ARP_TIMEOUT: Final = 3.0  # s until a router reports that a host does not answer
+# The seconds after which a router reports that a host does not answer ARP.
+ARP_TIMEOUT: Final = 3.0
 SHORTEST_INTERVAL: Final = 0.2  # s
 
 
@@ -94,7 +95,9 @@ def _very_short_interval(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _sibling_checked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    """A copied block has often kept the `connect_ip` of the original."""
+    """Warn if a server's checks go to another server of the pool, and none goes to the server itself.
+
+    A copied block has often kept the `connect_ip` of the original."""
     addresses = {rs.endpoint.address for rs in vs.real_servers}
     for rs in vs.real_servers:
         checks = [check for check in rs.checks if isinstance(check, NetworkCheckConfig)]
@@ -131,6 +134,7 @@ def _unbound_sources(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     group = config.local_address_groups.get(vs.local_address_group or "")
     if group is None or not vs.check_from_local_address:
         return
+    # Only a `LocalSpan` names an interface, to which the daemon adds the addresses.
     unbound = [span for span in group.addresses if not isinstance(span, LocalSpan)]
     if unbound:
         yield _warning(
@@ -157,6 +161,8 @@ def _udp_unchecked(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 def _silence_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
     for rs, check in _checks(vs):
+        # A UDP check without `require_reply` (None) passes if nothing comes back. Other checks lack the
+        # attribute; the default `()` only has to differ from None.
         takes_silence = getattr(check, "require_reply", ()) is None
         if takes_silence and isinstance(check, NetworkCheckConfig) and check.connect_timeout <= ARP_TIMEOUT:
             yield _warning(
@@ -168,11 +174,13 @@ def _silence_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _clients_stay(config: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+    """Warn of settings with which the clients of a failed server are not moved to another server."""
     checked = [rs for rs in vs.real_servers if rs.checks]
     if config.global_defs.lvs_move_flows or not checked:
         return
     inhibits = any(rs.inhibit_on_failure for rs in checked)
     flags = vs.scheduler_flags
+    # For these two schedulers, SCHED1 is the flag `sh-fallback` or `mh-fallback`.
     lacks_fallback = vs.scheduler in ("sh", "mh") and SchedulerFlag.SCHED1 not in flags
     members = config.groups[vs.group].members if vs.group is not None else ()
     if vs.is_udp_only(members) and SchedulerFlag.ONE_PACKET not in flags:
@@ -218,6 +226,9 @@ def _uneven_intervals(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
 
 
 def _checks_without_effect(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
+    """Warn if `depool_threshold` keeps every server in the pool.
+
+    The number of servers to keep is rounded up. For example, 70% of 3 servers is 2.1, so all 3 stay."""
     size = sum(rs.weight > 0 for rs in vs.primaries)
     if vs.depool_threshold and not vs.has_dns_pools and size * vs.depool_threshold > 100 * (size - 1):
         yield _warning(
@@ -228,7 +239,10 @@ def _checks_without_effect(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]
 
 
 def _idle_sorry_server(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    """Servers that `depool_threshold` keeps count for the quorum, in the worst case the lightest ones."""
+    """Warn if `depool_threshold` keeps so much weight in the pool that the quorum is never lost.
+
+    Servers that are kept although they have failed count for the quorum. The calculation assumes the worst
+    case, in which those are the servers with the lowest weights."""
     weights = sorted(rs.weight for rs in vs.primaries if rs.weight)
     kept_count = (len(weights) * vs.depool_threshold + 99) // 100  # rounded up
     kept_weight = sum(weights[:kept_count])
@@ -260,7 +274,10 @@ def _slow_start_without_steps(_: Config, vs: VirtualServer) -> Iterator[Diagnost
 
 
 def _damping_too_short(_: Config, vs: VirtualServer) -> Iterator[Diagnostic]:
-    """Three failures must fit into little more than a half life to be noticed."""
+    """Warn if flap damping can never take effect.
+
+    Damping begins when a server fails three times within little more than one half life. Between two failures
+    the server must recover, which takes `rise` checks. So three failures take at least two such pauses."""
     pauses = [check.delay_loop * check.rise for _, check in _checks(vs)]
     if vs.damping_half_life and pauses and vs.damping_half_life < 2 * min(pauses):
         yield _warning(
@@ -314,7 +331,11 @@ def _same_service_twice(config: Config) -> Iterator[Diagnostic]:
 
 
 def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
-    """Without a last resort, one service's failure withdraws the address of the others."""
+    """Warn if the failure of one virtual server can withdraw an address that other virtual servers use too.
+
+    With the default `rule auto`, an address that works only in part is announced as a last resort, with a low
+    preference. That needs a routing daemon that is set up for it, which is certain only if its configuration
+    is rendered from this block (`describes_routing_daemon`)."""
     for block in config.extensions.get("bgp_announcer", ()):
         if (
             not isinstance(block, BgpAnnouncer)
@@ -326,6 +347,8 @@ def _addresses_without_rule(config: Config) -> Iterator[Diagnostic]:
         decided = {vip.address for vip in block.vips if vip.rule is not None or len(vip.services) == 1}
         for address, names in _names_by_address(config).items():
             is_announced = address in named or any(address in prefix for prefix in block.prefixes)
+            # `rule auto` needs all virtual servers of one name. So only a name that occurs twice matters, and
+            # unnamed virtual servers count as having the same name.
             if is_announced and address not in decided and len(set(names)) < len(names):
                 yield _warning(
                     "address-without-rule",
@@ -360,7 +383,9 @@ def _addresses_outside_prefixes(config: Config) -> Iterator[Diagnostic]:
 
 
 def _misspelt_modules(config: Config) -> Iterator[Diagnostic]:
-    """Any module of the kernel may be required, so only a name that resembles one of `toa` is reported."""
+    """Warn of a `require_module` that looks like a misspelt module of the `toa` block.
+
+    Any kernel module may be required, so other unknown names are not reported."""
     blocks = (block for block in config.extensions.get("toa", ()) if isinstance(block, Toa))
     known = [module.name for block in blocks for module in block.modules]
     for block in config.extensions.get("bgp_announcer", ()):

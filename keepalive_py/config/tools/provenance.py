@@ -24,12 +24,16 @@ __all__ = ["Setting", "SettingSources", "explained"]
 
 @dataclass(slots=True)
 class SettingSources:
-    """Positions where the fields of each block were set, by the position of its head line."""
+    """The record of which line set which field. `config.build.load` fills it by calling `note`.
+
+    `blocks` maps the position of a block's first line to the positions of its written fields, by field name.
+    """
 
     blocks: dict[Span, dict[str, Span]] = field(default_factory=dict)
 
     def note(self, draft: Draft) -> None:
-        """Record a block before it is completed: completion fills in defaults."""
+        """Record a draft and the drafts in it. Call this before the block is built, because building removes
+        the inner drafts and fills in defaults."""
         if draft.where is not None:
             self.blocks[draft.where] = dict(draft.written)
         for name in ("real_servers", "backup_servers", "dns_pools", "checks"):
@@ -85,6 +89,8 @@ def _settings(block: Any, name: tuple[str, ...], scopes: Sequence[Scope]) -> Ite
 
 
 def _setting(block: Any, keyword: Keyword, name: tuple[str, ...], scopes: Sequence[Scope]) -> Setting:
+    """Find the origin of one value. `scopes` are the block itself and then its enclosing blocks, from the
+    inside out."""
     value = getattr(block, keyword.into)
     text = shown(value)
     (_, own), *outer = scopes

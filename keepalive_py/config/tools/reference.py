@@ -84,6 +84,7 @@ def _grammars(
     block or of its parents."""
     seen: set[type] = set()
     for inner in grammar.blocks.values():
+        # The checks of a `vrrp_script` are those of a real server, so they get no second section.
         is_described = grammar.title == "vrrp_script"  # its checks are those of a real server
         if inner.block not in seen and not is_described:
             seen.add(inner.block)
@@ -91,7 +92,8 @@ def _grammars(
             inner_since = grammar.keywords[inner.title].since or since
             heading = f"`{inner.title}` in `{path[-1]}`" if path else f"`{inner.title}`"
             yield heading, inner, inner_since
-            if inner.block is not DnsPool:  # its checks are those of a real server too
+            # The same holds for the checks of a `dns_pool`.
+            if inner.block is not DnsPool:
                 yield from _grammars(inner, names, inner_since)
 
 
@@ -100,6 +102,7 @@ def _show(example: Example) -> list[str]:
 
 
 def _about(block: type) -> list[str]:
+    """Return the paragraph that says which keywords a `dns_pool` or a check shares with other sections."""
     if block is DnsPool:
         return ["It also has the keywords and checks of `real_server`.", ""]
     if not issubclass(block, CheckConfig):
@@ -124,7 +127,7 @@ def _own_default(value: Any) -> str:
 
 
 def _own(grammar: Grammar) -> list[Keyword]:
-    """Return the keywords that have no table of their own."""
+    """Return the keywords for a block's table: all but those that another section lists."""
     shared = {keyword.name for keyword in UNSUPPORTED_GLOBALS}
     if issubclass(grammar.block, CheckConfig):
         shared = {keyword.name for keyword in keywords_of(NetworkCheckConfig)}
@@ -134,6 +137,7 @@ def _own(grammar: Grammar) -> list[Keyword]:
 
 
 def _unique(grammar: Grammar) -> list[Keyword]:
+    """Return each keyword once. `grammar.keywords` also has an entry for each alias."""
     return list({keyword.name: keyword for keyword in grammar.keywords.values()}.values())
 
 
@@ -151,7 +155,9 @@ def _table(keywords: Iterable[Keyword], since_of_block: str = "") -> list[str]:
 
 
 def row(keyword: Keyword) -> tuple[str, ...]:
-    """Return the cells of its row in the order of the header, and its status."""
+    """Return the facts of a keyword: names, value, unit, default, `since`, meaning and `status`.
+
+    The first six correspond to the columns of `HEADER`."""
     names = ", ".join(f"`{name}`" for name in (keyword.name, *keyword.aliases))
     about = (_value(keyword), keyword.unit, _default(keyword), keyword.since)
     return names, *about, _meaning(keyword), status(keyword)
@@ -194,7 +200,8 @@ def _default(keyword: Keyword) -> str:
     if default in (UNSET, None, (), "") or isinstance(kind, (Block, Lines)):
         return NONE
     if isinstance(kind, Integer) and not kind.low <= default <= kind.high:
-        return NONE  # stands for "not written"
+        # A default outside the valid range stands for "not written".
+        return NONE
     if isinstance(default, enum.Enum) and not isinstance(kind, Choice):
         return "off" if default.name == "NO" else f"`{default.name}`"
     text = kind.write(default)
@@ -202,6 +209,7 @@ def _default(keyword: Keyword) -> str:
 
 
 def status(keyword: Keyword) -> str:
+    """Return "does" if the keyword takes effect, and otherwise "no effect" with the reason."""
     return f"no effect: {keyword.no_effect_reason}" if keyword.no_effect_reason else "does"
 
 

@@ -61,18 +61,22 @@ def position(span: Span) -> str:
 
 
 def _excerpt(diagnostic: Diagnostic, lines: SourceLines, color: bool) -> Iterator[str]:
+    """Yield the source line and the caret line below it. Yield nothing if the source line may hold a
+    secret."""
     span = diagnostic.subject
     text = lines.line(span.file, span.line) if span else None
     if span is None or text is None or diagnostic.is_secret or has_secret(text):
         return
     if diagnostic.code == "cut-value":
-        return  # a definition may hold a password
+        # This line may be a definition (`$NAME=`) of a password, which `has_secret` does not recognize.
+        return
     start = span.column - 1
     end = max(span.end_column - 1, span.column)
     shown, marked, before = _window(text, start, end)
     label = f" {printable(diagnostic.label)}" if diagnostic.label else ""
     pointer = "^" * max(1, _cells(marked)) + label
     yield f"{span.line:>5} | {printable(shown)}".rstrip()
+    # Repeat the tabs of the source line, so that the caret is aligned with any tab width.
     pad = "".join(char if char == "\t" else " " * _cells(char) for char in before)
     yield f"      | {pad}{_painted(pointer, _COLOURS[diagnostic.severity]) if color else pointer}"
 

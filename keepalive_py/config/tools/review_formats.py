@@ -90,6 +90,9 @@ def _command(diagnostic: Diagnostic) -> str:
 
 
 def _escaped(text: str, more: str) -> str:
+    """Percent-encode `%`, line ends and the characters in `more`, as workflow commands require.
+
+    `%` comes first, so that the escapes of the other characters are not encoded again."""
     for char in f"%\r\n{more}":
         text = text.replace(char, f"%{ord(char):02X}")
     return text

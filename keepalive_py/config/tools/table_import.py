@@ -51,14 +51,17 @@ _TUNNELS = {"--tun-nocsum": "nocsum", "--tun-csum": "csum", "--tun-remcsum": "re
 
 
 def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnostic]]:
-    """Parse the output of `ipvsadm --save`. Return its services in order, and an error for each other
-    line."""
+    """Parse the output of `ipvsadm --save`. Return its services in order, and an error for each line that is
+    not understood.
+
+    A line with `-A` adds a service, and a line with `-a` adds a real server to an earlier service."""
     services: dict[str, Found] = {}
     reals: dict[str, list[Real]] = {}
     errors: list[Diagnostic] = []
     for number, line in enumerate(text.split("\n"), 1):
         try:
             words = shlex.split(line, comments=True)
+            # Refuse the line at its first invisible or typographic character.
             for _, character in misleading_characters(" ".join(words)):
                 raise ValueError(f"it has the character {character}")
             if words[:1] == ["-A"]:
@@ -67,6 +70,7 @@ def from_ipvsadm(text: str, file: str = "-") -> tuple[list[Found], list[Diagnost
                 reals[name] = []
             elif words:
                 reals[_service_of_real(words, services)].append(_real(words[3:]))
+        # IndexError and StopIteration come from reading past the last word of the line.
         except (ValueError, IndexError, StopIteration) as error:
             why = str(error) if isinstance(error, ValueError) else "a value is missing"
             summary = f"this is not understood: {line.strip()} ({why})"
@@ -160,12 +164,14 @@ def _real(options: list[str]) -> Real:
             raise ValueError(f"unknown option {option}")
     if not address:
         raise ValueError("no real server")
+    # ipip is the default tunnel, so its options are not written.
     words = [method, *tunnel] if method == "TUN" and tunnel[:2] != ["type", "ipip"] else [method]
     return Real(address, port, " ".join(words), weight, upper, lower)
 
 
 def _endpoint(text: str) -> tuple[str, int]:
-    """Raises ValueError."""
+    """Parse ADDRESS:PORT, with an IPv6 address in brackets. Without a port, the port is 0. Raises
+    ValueError."""
     if "%" in text:  # Python takes any text as the zone of an IPv6 address
         raise ValueError(f"{text} is no address")
     address, _, port = text.rpartition(":")
@@ -177,7 +183,8 @@ def _endpoint(text: str) -> tuple[str, int]:
 
 
 def _name(text: str) -> str:
-    """Refuse what would be more than a word in the configuration. Raises ValueError."""
+    """Return `text` if it is a plain word, and otherwise raise ValueError. It is copied into the
+    configuration unquoted, where blanks or braces would change the meaning."""
     if not re.fullmatch(r"[\w-]+", text):
         raise ValueError(f"{text} is no name")
     return text
@@ -196,7 +203,8 @@ def _head(text: str) -> str:
 
 
 def _granularity(text: str) -> str:
-    """A v4 mask stays one, a v6 prefix length is a number."""
+    """Validate the value of `-M`: a prefix length for IPv6, or a dotted netmask for IPv4. Raises
+    ValueError."""
     return text if text.isdecimal() else str(IPv4Network((0, str(IPv4Address(text)))).netmask)
 
 

@@ -116,7 +116,11 @@ def _extensions(config: Config) -> Iterator[list[str]]:
 def _lines(value: Any, skip: Mapping[str, Any] | None = None) -> Iterator[str]:
     """Yield a line for each keyword of the block `value`, unless its value is implied.
 
-    `skip` has the implied values by field. For other fields, the keyword's default is implied."""
+    A value is *implied* if the parser would give it to the block without the line. `skip` has the implied
+    values by field; for other fields, the keyword's default is implied. So a caller forces a line with UNSET
+    in `skip`, which equals no value, and suppresses a line with the field's own value.
+
+    Keywords without a field of their own are written from the block's `extra_values`."""
     extra_by_name: dict[str, Keyword] = {}
     fields = {field.name for field in dataclasses.fields(value)}
     extra_keywords = [
@@ -159,13 +163,16 @@ def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
     by_mark = service.fwmark is not None or (
         service.group is not None and config.groups[service.group].only_fwmarks
     )
-    skip = {  # UNSET equals no value, so that field is always written
+    # The implied values; see `_lines`. The real servers are suppressed here, and written below.
+    skip = {
         "family": service.family if service.endpoint is not None else UNSET,
         "protocol": service.protocol if by_mark else UNSET,
         "scheduler": UNSET,
         "forwarding": UNSET,
         "smtp_alert": _alert(config.global_defs, False),
-        "quorum": 1 if service.quorum else 0,  # a quorum of 0 results from weights that are all 0
+        # `quorum 0` is not a valid line. That value results from weights that are all 0, and will do so
+        # again.
+        "quorum": 1 if service.quorum else 0,
         "real_servers": service.real_servers,
         **{name: getattr(config.global_defs, name) for name in CLIENT_KEYWORDS},
     }
@@ -176,6 +183,8 @@ def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
 
 
 def _alert(defs: GlobalDefs, otherwise: bool) -> bool:
+    """Return the default that global_defs gives `smtp_alert` of virtual and real servers, or else
+    `otherwise`."""
     for alert in (defs.smtp_alert_checker, defs.smtp_alert):
         if alert is not None:
             return alert
@@ -193,6 +202,7 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
         _inherited_by_checks(service),
         {"log_all_failures": defs.checker_log_all_failures},
     )
+    # The address and port that a check uses without `connect_ip` and `connect_port`.
     base = server.endpoint
     if base.port == 0 and service.endpoint is not None:
         base = Endpoint(base.address, service.endpoint.port)
@@ -215,13 +225,15 @@ def _inherited_by_checks(block: RealServer | VirtualServer) -> dict[str, Any]:
 
 
 def _check(check: CheckConfig, base: Endpoint, outer: tuple[Mapping[str, Any], ...]) -> list[str]:
-    # The default of `warmup` is the check's own `delay_loop`, so derive the implied values from that. Only
-    # for `delay_loop` itself is the inherited value the implied one.
+    """Format a check. `base` is its default target, and `outer` are the settings that it can inherit."""
+    # `inherit` runs twice. The default of `warmup` is the check's own `delay_loop`, so the first run starts
+    # from that value. The second run starts empty, to find the `delay_loop` that the check would inherit.
     implied: dict[str, Any] = {"delay_loop": check.delay_loop}
     inherit(type(check), implied, outer)
     inherited: dict[str, Any] = {}
     inherit(type(check), inherited, outer)
     implied["delay_loop"] = inherited["delay_loop"]
+    # Suppress the keywords that this kind of check does not accept.
     implied.update({name: getattr(check, name) for name in check.WITHOUT if hasattr(check, name)})
     lines = [*_target_lines(check, base), *_lines(check, implied)]
     return _block_even_if_empty(check.KIND, lines)

@@ -26,6 +26,8 @@ from keepalive_py.dataclasses import dataclass
 
 __all__ = ["GlobalDefs", "Mail", "NotifyFifo", "TOP_LEVEL_GLOBALS"]
 
+# These keywords are written outside of `global_defs { }`. `config.build` copies their values into
+# `GlobalDefs`.
 TOP_LEVEL_GLOBALS: Final = (
     extra_keyword("net_namespace", Word(), **ONCE, doc="Network namespace of the daemon."),
     extra_keyword(
@@ -70,7 +72,7 @@ class GlobalDefs(
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
-        """Combine the values of keywords that set one field together."""
+        """Run the `on_finish` of every base class. Ordinary inheritance would call only the first one."""
         for subject in cls.__bases__:
             if hasattr(subject, "on_finish"):
                 subject.on_finish(draft)

@@ -21,8 +21,10 @@ __all__ = ["FileSettings"]
 
 
 def set_include_level(words: list[str], draft: Draft) -> list[str]:
-    """Change the reader's include checks at once, so that they apply to the includes that follow."""
+    """The `check` callback of `include_check`. It changes the reader's include checks at once, so that they
+    apply to the includes that follow. `words` is the whole line, with the keyword."""
     assert draft.parent is not None
+    # `config.build` has put the reader's `IncludeLevel` into the context of the top-level draft.
     level = draft.parent.context
     problems = level.set(words[1:]) if level is not None else []
     if problems:

@@ -25,11 +25,13 @@ TABLE_NAME_LIMIT: Final = 255
 
 
 def add_timeouts(timeouts: dict[str, int], draft: Draft) -> dict[str, int]:
+    """The `check` callback of `lvs_timeouts`: merge a line with the earlier lines, so that they add up."""
     return {**draft.values.get("timeouts", {}), **timeouts}
 
 
 def forget_options(table: str, draft: Draft) -> str:
-    """Drop the options above `nftables_ipvs`, which resets them."""
+    """The `check` callback of `nftables_ipvs`. That line resets its two options, so drop the values that
+    earlier lines gave them."""
     for name in ("nftables_ipvs_priority", "nftables_ipvs_start_fwmark"):
         draft.values.pop(name, None)
     return table
@@ -52,6 +54,7 @@ class IpvsSettings:
         ),
     )
 
+    # `on_finish` builds this from the `lvs_timeouts` lines, which are collected under the key "timeouts".
     lvs_timeouts: LvsTimeouts | None = None
     lvs_move_flows: bool = keyword(
         "lvs_move_flows",

@@ -1,4 +1,9 @@
-"""Mails, FIFOs, and what they report. Pure."""
+"""Mails, FIFOs, and what they report. Pure.
+
+Several keywords together make up one `Mail` or one `NotifyFifo`. They are declared in `EXTRA_KEYWORDS`, and
+leave their values in the draft under their `into`. `on_finish` assembles the objects from those values, and
+`extra_values` takes the objects apart again when a configuration is written.
+"""
 
 from __future__ import annotations
 
@@ -38,6 +43,8 @@ __all__ = ["Mail", "NotificationSettings", "NotifyFifo"]
 
 @dataclass(frozen=True, slots=True)
 class ExpectedProblem(Kind):
+    """The value of `expected_problem`: the kind of a problem, and optionally its locations."""
+
     name: str = "kind [place ...]"
 
     def parse(self, line: LogicalLine) -> tuple[str, ...]:
@@ -248,6 +255,7 @@ class NotificationSettings:
 def _mail(values: dict[str, Any]) -> Mail:
     host, port = values.get("smtp_server", (None, 25))
     server = None
+    # BadValue means that the host is a name and not an address. It is then kept in `server_name`.
     with suppress(BadValue):
         server = Endpoint(literal_address(host), port) if host else None
     return Mail(
@@ -262,6 +270,8 @@ def _mail(values: dict[str, Any]) -> Mail:
 
 
 def _fifo(draft: Draft, name: str, title: str) -> NotifyFifo | None:
+    """Build a FIFO with its script. `name` is its key in the draft, and `title` is its keyword, for
+    messages."""
     script = draft.values.get(f"{name}_script")
     if name not in draft.values:
         if script is not None:

@@ -31,6 +31,7 @@ class ProcessSettings:
         ),
     )
 
+    # The keywords of these four fields are at the top level of the file (`TOP_LEVEL_GLOBALS`).
     net_namespace: str | None = None
     net_namespace_ipvs: str | None = None  # "" is the default namespace
     use_pid_dir: bool = False
@@ -94,5 +95,6 @@ class ProcessSettings:
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
+        """Treat a process name without a value, which is parsed as "", as not set."""
         for name in ("process_name", "checker_process_name"):
             draft.values[name] = draft.values.get(name) or None

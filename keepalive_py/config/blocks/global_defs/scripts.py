@@ -30,6 +30,7 @@ class ScriptSettings:
         ),
     )
 
+    # `on_finish` sets these two from the `script_user` line, and `extra_values` joins them again for writing.
     script_user: str | None = None
     script_group: str | None = None
     set_supplementary_groups: bool = keyword(

@@ -21,6 +21,7 @@ from keepalive_py.net import Address, Family, family_of
 
 __all__ = ["VrrpSettings"]
 
+# Options for `keyword`: a line without a value is an error. `UNSET_ERROR` also makes None the default.
 ERROR: Final[dict[str, Any]] = {"on_missing": OnMissingValue.ERROR}
 UNSET_ERROR: Final[dict[str, Any]] = {"default": None, "on_missing": OnMissingValue.ERROR}
 DELAY: Final = Integer(0, 4294, lenient=True)
@@ -29,7 +30,7 @@ PAUSE: Final = Seconds(0.000001, 4294)
 
 
 def multicast(family: Family) -> Any:
-    """Return a check for a multicast group."""
+    """Return a keyword's `check` callback that accepts only a multicast address of `family`."""
 
     def check(value: Address, draft: object) -> Address:
         if family_of(value) is not family or not value.is_multicast:
@@ -41,7 +42,9 @@ def multicast(family: Family) -> Any:
 
 @dataclass(frozen=True, kw_only=True)
 class VrrpSettings:
-    """Defaults of instances (wherever they are written), and settings of the process. None: not set."""
+    """Defaults of VRRP instances, and settings of the VRRP process. None means that a keyword is not set.
+
+    A default applies to all instances, whether they are written before or after `global_defs`."""
 
     __slots__ = ()
 

@@ -3,6 +3,9 @@
 ADDRESS[/LENGTH] [brd ADDRESS|+|-] [dev INTERFACE] [scope SCOPE] [label LABEL] [peer ADDRESS]
 [preferred_lft SECONDS|forever] [home] [-nodad] [mngtmpaddr] [noprefixroute] [autojoin] [no_track] [use_vmac]
 [track_group NAME]
+
+In this file, `options.report` records a problem but keeps the address, and a raised error drops the line.
+`ends=False` says that a missing value only invalidates the line, and does not make keepalived exit.
 """
 
 from __future__ import annotations
@@ -78,7 +81,9 @@ class AddressLine(Kind):
         length = interface.network.prefixlen
         values: dict[str, Any] = {}
         if address.version == 6 and length == address.max_prefixlen:
-            values["preferred_lifetime"] = 0  # as keepalived: not a source of connections
+            # As in keepalived, a /128 address is deprecated by default, so that it is not chosen as a source
+            # address.
+            values["preferred_lifetime"] = 0
         if not self.is_static:
             values["where"] = line.span
         flags = set()
@@ -108,6 +113,7 @@ class AddressLine(Kind):
         elif word == "preferred_lft":
             _read_lifetime(options, values)
         elif word == "-nodad":
+            # `nodad` is the default for IPv6 addresses, so `-nodad` switches duplicate address detection on.
             values["detects_duplicates"] = True
         elif word == "no_track":
             values["is_tracked"] = False
@@ -116,6 +122,7 @@ class AddressLine(Kind):
         elif word == "track_group" and self.is_static:
             values["track_group"] = options.value("the name of a track_group", ends=False)
         else:
+            # Words after `//` or the like were meant as a comment, so ignoring them loses no setting.
             loses = not any(map(is_foreign_comment, options.line.texts[: options.index + 1]))
             options.report(f"`{word}` is not an option of an address", loses=loses)
 
@@ -146,6 +153,8 @@ class AddressLine(Kind):
 
 
 def _read_broadcast(options: OptionReader, address: Address, length: int) -> Address | None:
+    """Read the value of `brd`. As in ip-address(8), `+` sets all host bits of the address, and `-` clears
+    them."""
     text = options.value("an IPv4 address, + or -", ends=False)
     if address.version == 6:
         raise options.invalid("no broadcast address, because IPv6 has none")

@@ -46,7 +46,8 @@ class Authentication:
 
 @dataclass(frozen=True, slots=True)
 class HmacKey:
-    """A key and its ID in packets. `secret` is None until `file` was read."""
+    """A key and its ID in packets. If the key is in a `file`, `secret` is None until the daemon has read that
+    file."""
 
     id: int
     secret: Secret | None = None
@@ -123,6 +124,11 @@ def find_key_mistake(secret: Secret) -> str:
 
 
 def check_authentication(draft: Draft) -> None:
+    """Build and validate both authentication blocks in the draft of a `vrrp_instance`.
+
+    Repeated blocks are merged, so the parser has left them as drafts. This replaces each draft by the
+    finished block, or by None if the block is unusable. `auth_hmac` takes precedence over `authentication`.
+    """
     if "authentication" in draft.values:
         draft.values["authentication"] = finish_block(draft.values["authentication"])
     _check_hmac(draft)
@@ -146,7 +152,8 @@ def check_authentication(draft: Draft) -> None:
 
 
 def _check_hmac(draft: Draft) -> None:
-    """Build the block, and leave it out if adverts cannot be signed, as keepalived does."""
+    """Build the `auth_hmac` block. As in keepalived, leave it out if it has no usable key to sign adverts
+    with."""
     values = draft.values
     block = values.get("hmac")
     if block is None:
@@ -168,6 +175,8 @@ def _check_hmac(draft: Draft) -> None:
 
 
 def _usable_keys(hmac: HmacAuthentication, block: Draft) -> Iterator[HmacKey]:
+    """Yield the keys without invalid and duplicate ones, which are reported. A key in a file cannot be
+    validated yet, and is kept."""
     known = set()
     for key in hmac.keys:
         mistake = "" if key.secret is None else find_key_mistake(key.secret)

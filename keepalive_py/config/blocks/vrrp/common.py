@@ -14,6 +14,7 @@ from keepalive_py.dataclasses import dataclass
 
 __all__ = ["StateKeywords", "join_blocks"]
 
+# The options for `keyword` that all notify scripts share, and those that all `track_*` blocks share.
 SCRIPT: Final[dict[str, Any]] = {
     "default": None, "on_duplicate": OnDuplicate.REFUSED, "on_missing": OnMissingValue.ERROR,
 }  # fmt: skip
@@ -84,6 +85,7 @@ class StateKeywords:
     def scripts(self) -> Iterator[Script]:
         """Yield all scripts of the block."""
         for name in SCRIPT_FIELDS:
+            # Only an instance has the last two of these fields, and a sync group does not.
             script = getattr(self, name, None)
             if script is not None:
                 yield script
@@ -106,7 +108,10 @@ DEFINITIONS: Final = {
 
 
 def finish_trackers(draft: Draft) -> None:
-    """Keep the first line for each object that is defined above the block, as keepalived does."""
+    """Join the `track_*` blocks of a draft, and report and drop the lines that keepalived ignores.
+
+    A line is dropped if it repeats an earlier name, or if its object is not defined above this block.
+    Interfaces and services have no entry in `DEFINITIONS`, so their existence is not checked here."""
     assert draft.parent is not None
     join_blocks(draft, *TRACK_FIELDS)
     for field in TRACK_FIELDS:
@@ -128,6 +133,7 @@ def finish_trackers(draft: Draft) -> None:
                 f"{draft.title}: {text}",
                 field=field,
                 severity=Severity.WARNING,
+                # A repeated line loses no setting, because the object is tracked anyway.
                 loses=entry.name not in kept,
             )
         if field in draft.values:
@@ -135,7 +141,8 @@ def finish_trackers(draft: Draft) -> None:
 
 
 def join_blocks(draft: Draft, *names: str) -> None:
-    """Join the lines of several blocks with the same keyword."""
+    """Flatten the fields `names` of a draft. The parser has stored one list for each block with that keyword;
+    afterwards the field has one list with the lines of all these blocks."""
     for name in names:
         blocks = draft.values.get(name)
         if blocks:

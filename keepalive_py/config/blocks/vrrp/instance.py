@@ -1,6 +1,9 @@
 """The block `vrrp_instance NAME { }`. Pure.
 
 A field that is None was not written. The matching `vrrp_*` keyword of `global_defs` then gives its default.
+
+A function that is passed as `check=` runs as soon as its line is read. It sees only the earlier lines of the
+block, and returns the value to store or raises BadValue.
 """
 
 from __future__ import annotations
@@ -59,6 +62,7 @@ from keepalive_py.net import Address, Family, family_of
 __all__ = ["Ipvlan", "VirtualMac", "VrrpInstance"]
 
 NEWER: Final = "after 2.2.7"
+# The priority of the node that owns the addresses.
 OWNER: Final = 255
 ADDRESS_LINES: Final = Lines(AddressLine(), list_of)
 DEFAULT_PRIORITY: Final = 100
@@ -68,6 +72,7 @@ FAMILY_ADVICE: Final = {
     "virtual_addresses": "an advert has one family: move the line to virtual_ipaddress_excluded",
     "unicast_peers": "an advert has one family: write the peer's address of that family",
 }
+# The keys in `VrrpInstance.written` which show that the instance is meant to use unicast.
 UNICAST_KEYWORDS: Final = (
     "unicast_src_ip",
     "unicast_peers",
@@ -127,18 +132,24 @@ class StateWord(Kind):
             expected=self.name,
             used="BACKUP",
             notes=("BACKUP is used",),
+            # These words evidently mean "not the master", so BACKUP is what was intended, and no setting is
+            # lost.
             loses=not text.upper().startswith(("BACKUP", "SLAVE", "STANDBY", "EQUAL", "PEER")),
         )
 
 
 def _note_unicast(address: Address, draft: Draft) -> Address:
-    """Record that `unicast_src_ip` was written, because `mcast_src_ip` sets the same field."""
+    """Record in `written` that `unicast_src_ip` was used.
+
+    `mcast_src_ip` sets the same field, `source`, so the field alone does not show that unicast was intended.
+    """
     draft.written["unicast_src_ip"] = draft.written.get("source", draft.where)  # type: ignore[assignment]
     return address
 
 
 def _cancel(field: str) -> Check:
-    """Return the check of a flag that undoes an earlier line with its opposite."""
+    """Return a `check` callback that removes the opposite flag `field`: `preempt` undoes an earlier
+    `nopreempt`."""
 
     def check(value: bool, draft: Draft) -> bool:
         draft.values.pop(field, None)
@@ -148,6 +159,8 @@ def _cancel(field: str) -> Check:
 
 
 def _keep_master(state: str, draft: Draft) -> str:
+    """Refuse `state BACKUP` after `state MASTER`. After an invalid `state` line, which is read as BACKUP and
+    has been reported already, this rule does not apply."""
     if state == "BACKUP" and draft.values.get("state") == "MASTER" and "state" not in draft.invalid:
         raise BadValue("the state is already MASTER, and stays so: remove one of the lines")
     return state
@@ -156,6 +169,7 @@ def _keep_master(state: str, draft: Draft) -> str:
 def _keep_version(version: int, draft: Draft) -> int:
     """Refuse a version that differs from an earlier `version` line, and version 2 after an IPv6 address."""
     values = draft.values
+    # The blocks are not joined yet, so each of these fields is a list of lists.
     lists = (*values.get("virtual_addresses", ()), *values.get("unicast_peers", ()))
     first = next((entry.address for entries in lists for entry in entries), values.get("source"))
     is_ipv6 = values.get("native_ipv6") or (first is not None and first.version == 6)
@@ -477,7 +491,8 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         "lvs_sync_daemon_interface", Interface(), on_duplicate=OnDuplicate.REFUSED, default=None,
         deprecated="lvs_sync_daemon in global_defs", doc="Interface of the IPVS sync daemon.",
     )  # fmt: skip
-    written: frozenset[str] = field(default=frozenset(), compare=False, repr=False)  # names of fields
+    # The fields and extra keywords that the block sets explicitly.
+    written: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
     where: Span | None = field(default=None, compare=False)
 
     @property
@@ -487,6 +502,7 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
 
     @property
     def has_own_links(self) -> bool:
+        """Whether the daemon creates macvlan or ipvlan interfaces for this instance."""
         return bool(self.virtual_mac or self.ipvlan or self.use_vmac_addr)
 
     @property
@@ -530,7 +546,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
 
 
 def _set_family(draft: Draft) -> None:
-    """Take the family of the first virtual address, the source or a peer, and drop addresses of the other."""
+    """Set the address family of the instance, and drop the virtual addresses and peers of the other family.
+
+    `native_ipv6` means IPv6. Otherwise the first address decides, in this order: virtual addresses, the
+    source address, peers, excluded addresses. Without any address the family is IPv4."""
     values = draft.values
     addresses = [entry.address for entry in values.get("virtual_addresses", ())]
     if "source" in values:
@@ -597,4 +616,6 @@ def _check_tracking(draft: Draft) -> None:
 
 
 def priority_of(instance: VrrpInstance) -> int:
+    """Return the configured priority. Without a `priority` line it is 255 for `state MASTER`, and otherwise
+    100."""
     return instance.priority or (OWNER if instance.state == "MASTER" else DEFAULT_PRIORITY)

@@ -1,4 +1,8 @@
-"""Values of `use_vmac`, `use_ipvlan` and `garp_extra_if`. Pure."""
+"""Values of `use_vmac`, `use_ipvlan` and `garp_extra_if`. Pure.
+
+A *VMAC* is a macvlan interface that has the MAC address of the virtual router. `group` is the interface group
+of the new interface, as in ip-link(8).
+"""
 
 from __future__ import annotations
 
@@ -40,7 +44,10 @@ class Ipvlan:
 
 @dataclass(frozen=True, slots=True)
 class ExtraGratuitous:
-    """The value of `garp_extra_if [all] SECONDS`. 0: never. `on_all`: not only on VMACs."""
+    """The value of `garp_extra_if [all] SECONDS`: periodic gratuitous ARP for addresses on further
+    interfaces.
+
+    An `interval` of 0 means never. Only VMAC interfaces get them, unless `on_all` is true."""
 
     interval: int
     on_all: bool = False
@@ -84,6 +91,7 @@ class VirtualMacLine(Kind):
             except BadValue as bad:
                 error = error or bad
         if error is not None:
+            # Report the first invalid option, and still use the valid ones.
             error.used = VirtualMac(**values)
             error.notes = ("the option is ignored, as in keepalived",)
             raise error
@@ -99,6 +107,7 @@ class VirtualMacLine(Kind):
         elif ":" in word:
             raise BadValue(f"`{word}` is not a MAC address", word=index)
         else:
+            # Any other word is the name of the interface. It may be introduced by `name`.
             if word == "name":
                 index, word = next(words, (index, ""))
             if values.setdefault("interface", _interface(word, index)) != word:
@@ -131,6 +140,8 @@ class IpvlanLine(Kind):
                 values["mode"] = word
             elif word == "group":
                 values["group"] = _group(words, index)
+            # Hex digits followed by a dot or a colon begin an address. Any other word is the name of the
+            # interface.
             elif re.match(r"[0-9A-Fa-f]*[.:]", word):
                 address, slash, length = word.partition("/")
                 values["address"] = literal_address(address, index)

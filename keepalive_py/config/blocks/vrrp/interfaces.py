@@ -1,4 +1,4 @@
-"""Blocks about interfaces: `garp_group`, `interface_up_down_delays`, `linkbeat_interfaces`. Pure."""
+"""Small top-level blocks of VRRP: `garp_group`, `track_group` and `interface_up_down_delays`. Pure."""
 
 from __future__ import annotations
 
@@ -44,6 +44,7 @@ class GarpGroup:
 
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
+        """Join the names of all `interfaces { }` blocks and of the single `interface` lines."""
         join_blocks(draft, "interfaces")
         draft.values["interfaces"] = [*draft.values.get("interfaces", ()), *draft.values.get("single", ())]
 
@@ -74,7 +75,9 @@ class LinkDelay:
 
 @dataclass(frozen=True, slots=True)
 class DelayLine(Kind):
-    """INTERFACE DOWN [UP]."""
+    """A line of `interface_up_down_delays`: INTERFACE DOWN [UP]. UP defaults to DOWN.
+
+    The line has no keyword, so `line.keyword`, its first word, is the interface."""
 
     WORDS = 2
     name: str = "interface down [up]"
@@ -88,6 +91,7 @@ class DelayLine(Kind):
         up = down
         if len(line.words) > 2:
             with used_as(lambda up: LinkDelay(line.keyword, down, up)):
+                # `Seconds` always reads the second word, so give it the line without its first word.
                 up = Seconds(0, 255).parse(LogicalLine(line.words[1:], line.raw, line.span))
         return LinkDelay(line.words[0].text, down, up)
 

@@ -23,10 +23,15 @@ INTERFACE_NAME_LIMIT: Final = 15
 
 
 class OptionReader:
-    """A cursor over the words of a line.
+    """A cursor over the words of a line. It starts before the first word, so call `advance` first.
 
-    A problem that makes the whole line invalid is raised at once. Others are passed to `report`, and `finish`
-    raises one of them, together with the value to use."""
+    There are two kinds of problems:
+
+    - A problem that makes the whole line invalid is raised at once.
+    - A problem that affects only one option is passed to `report`. At the end, `finish` raises it as a
+      BadValue that carries the value of the line (`used`), so the parser reports the problem and keeps the
+      value.
+    """
 
     def __init__(self, line: LogicalLine) -> None:
         self.line = line
@@ -46,9 +51,10 @@ class OptionReader:
         return self.line.text(self.index + 1)
 
     def value(self, expected: str, *, ends: bool = True) -> str:
-        """Advance to the value of the current option, and return it.
+        """Advance to the value of the current option, and return it. `expected` describes it for a message.
 
-        `ends` says that keepalived exits if the value is missing; otherwise it ignores the line."""
+        `ends` says what keepalived does if the value is missing. If it is true, keepalived exits, so the
+        error is fatal. Otherwise only the line is ignored."""
         name = self.word
         if not self.advance():
             self.index -= 1
@@ -82,6 +88,7 @@ class OptionReader:
             # Use the leading digits if they are a valid length.
             digits = re.match("[0-9]{1,3}(?![0-9])", length)
             used = digits[0] if digits and int(digits[0]) <= address.max_prefixlen else ""
+            # A tail such as the `;` of `/24;` does not change the meaning, so no setting is lost.
             loses = not (used and HARMLESS_TAIL.fullmatch(length, len(used)))
             self.report(
                 f"`{length}` is not a prefix length", f"/{used or address.max_prefixlen} is used", loses=loses
@@ -94,7 +101,10 @@ class OptionReader:
         return BadValue(f"`{self.word}` is not valid here", expected=expected, word=self.index)
 
     def report(self, summary: str, note: str = "it is ignored", *, loses: bool = True) -> None:
-        """Record a problem of the current word. The first is kept, unless a later one is the first loss."""
+        """Record a problem of the current word. `loses` says that a setting is ignored because of it.
+
+        Only one problem for each line can be raised. The first is kept, but a problem that loses a setting
+        replaces one that does not, because a reload must notice the loss."""
         if self.problem is None or (loses and not self.problem.loses):
             self.problem = BadValue(summary, word=self.index, code="bad-option", notes=(note,), loses=loses)
 
@@ -108,6 +118,8 @@ class OptionReader:
 
 
 def to_number(text: str) -> int | None:
+    """Parse a number as in C, with 0x for hexadecimal and a leading 0 for octal. Return None if it is
+    invalid."""
     try:
         return int(text, 8) if text.startswith("0") and text.isdigit() else int(text, 0)
     except ValueError:
@@ -127,7 +139,8 @@ def read_tos(options: OptionReader) -> int:
 
 
 def read_realms(options: OptionReader) -> int:
-    """Read TO or FROM/TO, as numbers."""
+    """Read the routing realms TO or FROM/TO, which must be numbers. Return them as one number, with FROM in
+    the upper 16 bits."""
     source, slash, target = options.value("realms, such as 1/2").rpartition("/")
     texts = [source, target] if slash else [target]
     numbers = [to_number(text) for text in texts]

@@ -15,7 +15,10 @@ __all__ = ["PeerLine", "UnicastPeer"]
 
 @dataclass(frozen=True, slots=True)
 class UnicastPeer:
-    """Another node. Its packets must have a TTL in this range if their source is checked."""
+    """Another node of a unicast instance.
+
+    Its adverts must have a TTL between `min_ttl` and `max_ttl`. Setting either limit also switches on the
+    check of the adverts' source, as `check_unicast_src` does."""
 
     address: Address
     min_ttl: int | None = None
@@ -30,12 +33,18 @@ class PeerLine(Kind):
     name: str = "address [min_ttl N] [max_ttl N]"
 
     def parse(self, line: LogicalLine) -> UnicastPeer:
+        # The first word of the line (`line.keyword`) is the address. For a word such as `10.0.0.2/24`,
+        # `read_address` raises a warning with the plain address as substitute, which `used_as` turns into a
+        # peer.
         with used_as(lambda address: self._with_options(UnicastPeer(address), line.texts)):
             address = read_address(line.keyword, 0)
         return self._with_options(UnicastPeer(address, where=line.span), line.texts)
 
     def _with_options(self, peer: UnicastPeer, words: list[str]) -> UnicastPeer:
-        """As in keepalived, the peer stays in spite of an invalid option."""
+        """Return the peer with the options in `words`.
+
+        An invalid option raises BadValue with the peer so far as its substitute. So the peer is kept, as in
+        keepalived."""
         for index in range(1, len(words), 2):
             try:
                 if words[index] not in ("min_ttl", "max_ttl") or index + 1 == len(words):

@@ -23,17 +23,21 @@ __all__ = ["NextHop", "RouteLine", "VirtualRoute"]
 TYPES: Final = (
     "unicast", "local", "broadcast", "anycast", "multicast", "blackhole", "unreachable", "prohibit", "throw",
 )  # fmt: skip
+# The words for the default route, and then the metrics that take any 32-bit number (NUMBERS).
 DEFAULTS: Final = ("default", "any", "all")
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
 NUMBERS: Final = ("mtu", "advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
-# Metrics with the unit of the kernel: milliseconds, rtt in eighths and rttvar in quarters.
+# Metrics that are times, each with the factor from milliseconds to the kernel's unit. The kernel stores rtt
+# in eighths of a millisecond, and rttvar in quarters.
 TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
+# Metrics with their maximum.
 BOUNDED: Final = {"hoplimit": 255, "quickack": 1}
 WITHOUT_EFFECT: Final = ("ttl-propagate", "fastopen_no_cookie")  # pyroute2 does not know them
 PREFERENCES: Final = {"low": 3, "medium": 0, "high": 1}  # RFC 4191 section 2.1
 PRIORITY_WORDS: Final = ("metric", "priority", "preference")
 COMMANDS: Final = ("add", "append", "prepend")
-# Metrics that the kernel must not adapt with `lock`, and their RTAX_ numbers.
+# The metrics that may be followed by `lock`, which keeps the kernel from adapting them. Each has its RTAX_
+# number, which is its bit in the metric "lock".
 LOCKABLE: Final = {
     "mtu": 2, "window": 3, "rtt": 4, "rttvar": 5, "ssthresh": 6, "cwnd": 7, "advmss": 8, "reordering": 9,
     "hoplimit": 10, "initcwnd": 11, "rto_min": 13, "initrwnd": 14, "congctl": 16,
@@ -64,6 +68,8 @@ class VirtualRoute:
     metrics: tuple[tuple[str, int | str], ...] = ()
     next_hops: tuple[NextHop, ...] = ()
     is_on_link: bool = False
+    # How the route is added. As in keepalived, the default puts it before other routes to the same
+    # destination.
     command: str = "prepend"  # before other routes to the destination, as in keepalived
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
@@ -102,6 +108,8 @@ class _RouteReader:
                 if not (self._read_route_option() or self._read_metric() or self._read_flag()):
                     self._read_destination()
             except BadValue as bad:
+                # As in keepalived, an error after a complete `nexthop` ends the line but keeps the route.
+                # That does not apply to the old syntax with `or`, or to a missing value, which is fatal.
                 if not self.hops or "or" in options.line.texts or bad.code == "missing-parameter":
                     raise
                 options.report(bad.summary, "the next hops before it are used, as in keepalived")
@@ -176,6 +184,8 @@ class _RouteReader:
         return True
 
     def _read_protocol(self) -> None:
+        """Read `protocol`. Only a static route or one with `no_track` may choose it. A tracked route always
+        has the protocol `keepalived`."""
         protocol = number_or_name(self.options.value("a protocol"))
         if self.is_static or "no_track" in [word.text for word in self.options.line.words]:
             self.attributes["proto"] = protocol
@@ -193,6 +203,8 @@ class _RouteReader:
         hop: dict[str, Any] = {}
         if options.word == "or":
             options.report("`or` is deprecated", "write `nexthop via`", loses=False)
+            # In the old form `via A or B`, the gateway A was read as that of the whole route. Make it the
+            # first hop.
             if "gateway" in self.attributes:
                 self.hops.append(NextHop(gateway=self.attributes.pop("gateway")))
             hop["gateway"] = self._address()

@@ -62,8 +62,11 @@ class RuleLine(Kind):
 
 
 def number_rules(rules: Iterable[VirtualRule], counts: Counter[Family]) -> Iterator[VirtualRule]:
-    """Give each rule without a priority a lower one than the last, so that it comes first as with `ip rule
-    add`. `counts` has the number of such rules so far."""
+    """Yield the rules, with a priority for each rule that has none.
+
+    These priorities count down from DEFAULT_PRIORITY for each address family. So a later rule is evaluated
+    before an earlier one, as with `ip rule add`. `counts` has the number of such rules so far, and is
+    updated, so that several calls can share one numbering."""
     for rule in rules:
         if rule.has_priority:
             yield rule
@@ -91,8 +94,10 @@ class _RuleReader:
         if "action" not in attributes:
             raise BadValue("the rule has no action", word=0, expected="a table, goto, nop, blackhole ...")
         if "priority" not in attributes:
+            # A placeholder until `number_rules` assigns the final priority.
             attributes["priority"] = DEFAULT_PRIORITY
             self.values["has_priority"] = False
+            # Make the message point to the first word of the line.
             options.index = 0
             options.report(
                 "the rule has no priority", f"such rules count down from {DEFAULT_PRIORITY}", loses=False
@@ -180,6 +185,7 @@ class _RuleReader:
     def _read_flag(self) -> bool:
         options = self.options
         word = options.word
+        # A rule has the same words for its priority as a route, except `metric`, and also `order`.
         if word in (*PRIORITY_WORDS[1:], "order"):
             self.attributes["priority"] = options.number(0, UINT32)
         elif word == "no_track":
@@ -187,6 +193,7 @@ class _RuleReader:
         elif word == "track_group" and self.is_static:
             self.values["track_group"] = options.value("the name of a track_group")
         elif word == "protocol":
+            # Consume the value and ignore it: every rule gets the protocol `keepalived`.
             options.value("a protocol")
             options.report("the rules of keepalived have its protocol")
         elif word in FAMILIES:

@@ -29,8 +29,11 @@ from keepalive_py.net import Endpoint, parse_address
 __all__ = ["LOCALHOST", "NO_TRACKERS", "TrackScript"]
 
 MAX_WEIGHT = 253
-LOCALHOST: Final = Endpoint(parse_address("127.0.0.1"), 0)  # what a check has in place of a real server
-# These checks have keywords of their own in VRRP, or mean nothing without a real server.
+# A check in a `vrrp_script` has no real server. This is its default target; `connect_port` must give the
+# port.
+LOCALHOST: Final = Endpoint(parse_address("127.0.0.1"), 0)
+# The checks that a `vrrp_script` does not accept. VRRP has its own keywords for scripts, files and BFD, and
+# the other two mean nothing without a real server.
 NO_TRACKERS: Final = ("MISC_CHECK", "FILE_CHECK", "BFD_CHECK", "AGENT_CHECK", "TOA_CHECK")
 
 
@@ -92,6 +95,7 @@ class TrackScript:
     init_fail: bool = keyword(
         "init_fail", Flag(), default=False, doc="Count as failed until the first success."
     )
+    # At most one check. It is a tuple, so that tools can treat it like the checks of a real server.
     checks: tuple[NetworkCheckConfig, ...] = ()
     where: Span | None = field(default=None, compare=False)
 
@@ -134,7 +138,8 @@ def _check_defaults(interval: float, timeout: float | None) -> dict[str, Any]:
 
 
 def _build_check(draft: Draft, check: Draft) -> tuple[CheckConfig, ...]:
-    """Build the check with the timing of its vrrp_script. If the check is unusable, refuse the script too."""
+    """Build the check with the timing of its vrrp_script, whose draft is `draft`. If the check is unusable,
+    refuse the whole vrrp_script."""
     for name in TIMING:
         if name in check.written:
             advice = "the vrrp_script decides: use its interval, rise, fall and init_fail"
@@ -152,6 +157,8 @@ def _build_check(draft: Draft, check: Draft) -> tuple[CheckConfig, ...]:
     interval = draft.values.get("interval", 1.0)
     draft.context.service_delay_loop = interval
     built = build_check(check, [_check_defaults(interval, draft.values.get("timeout"))])
+    # One block can expand to several checks, such as SMTP_CHECK with several hosts. A tracker needs exactly
+    # one.
     parts = () if built is None else built.expand()
     if len(parts) != 1:
         draft.refuse("no-script", f"{check.title} must be one valid check, so {left_out}")

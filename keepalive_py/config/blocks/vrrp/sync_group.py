@@ -15,6 +15,7 @@ def _all_names(head: None, lines: list[list[str]], report: object) -> list[str]:
     return [name for names in lines for name in names]
 
 
+# A block of names, with any number of names on each line.
 NAME_LINES = Lines(Custom("name", lambda line: list(line.texts), words_of), _all_names)
 
 
@@ -35,6 +36,8 @@ class SyncGroup(StateKeywords):
     @classmethod
     def on_finish(cls, draft: Draft) -> None:
         draft.values["name"] = draft.head
+        # Until `join_blocks` has run, "members" has one list for each `group { }` block. So this counts
+        # blocks.
         if len(draft.values.get("members", ())) > 1:
             text = "keepalived loses a sync group with a second `group`: put all names into one"
             draft.report("two-groups", text, field="members", severity=Severity.WARNING)

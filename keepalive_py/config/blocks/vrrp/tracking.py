@@ -35,7 +35,8 @@ MAX_WEIGHT: Final = 254
 
 @dataclass(frozen=True, slots=True)
 class TrackedName:
-    """A line of a `track_*` block. If `weight` or `reverse` is None, the object's definition decides it."""
+    """A line of a `track_*` block. If `weight` or `reverse` is None, the line does not set it, and the value
+    of the tracked object's own block applies, such as its `vrrp_script`."""
 
     name: str
     weight: int | None = None
@@ -60,6 +61,7 @@ class TrackLine(Kind):
                 f"`{words[0]}` is not an option of a tracked object",
                 expected="weight N", word=1, notes=(f"{name} is not tracked, as in keepalived",),
             )  # fmt: skip
+        # None if the word is missing or invalid. An invalid word is reported below.
         reverse = {"reverse": True, "noreverse": False}.get(words[2]) if len(words) > 2 else None
         with used_as(lambda weight: TrackedName(name, weight, reverse)):
             weight = Integer(-self.max_weight, self.max_weight, lenient=True, clamp=True).read(words[1], 2)
@@ -89,7 +91,7 @@ BFD_LINES: Final = Lines(TrackLine(max_weight=MAX_WEIGHT - 1), list_of)
 
 @dataclass(frozen=True, slots=True)
 class CommandLine(Kind):
-    """All words of the line. A quoted one stays one."""
+    """The value of `process`: a program and its arguments, as a tuple. A quoted text is one argument."""
 
     IS_TEXT = True
     name: str = "text [argument ...]"
@@ -103,7 +105,7 @@ class CommandLine(Kind):
 
 @dataclass(frozen=True, slots=True)
 class ParamMatch(Kind):
-    """How arguments match: `initial` or `partial`. Without a word, the value is the empty string."""
+    """The value of `param_match`: `initial` or `partial`, or "" if the line has only the keyword."""
 
     WORDS = 1
     name: str = "[initial | partial]"
@@ -139,6 +141,7 @@ class ProcessTracker:
     )
 
     name: str = ""
+    # `on_finish` sets these two from the `process` line, and `weight` and `reverse` from the `weight` line.
     process: str = ""
     arguments: tuple[str, ...] = ()
     param_match: str | None = keyword(

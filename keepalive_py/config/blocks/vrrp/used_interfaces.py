@@ -12,7 +12,11 @@ __all__ = ["used_interfaces"]
 
 
 def used_interfaces(config: Config) -> Iterator[tuple[str, str]]:
-    """Yield each interface with the part of the configuration that needs it."""
+    """Yield the name of each interface, with a description of the part of the configuration that needs it.
+
+    The name is "" where an optional interface is not written, so the caller must skip empty names. A
+    description within a named block begins with the block's title and a comma, which `references` relies on.
+    """
     for instance in config.vrrp_instances.values():
         title = f"vrrp_instance {instance.name}"
         yield instance.interface, title
