@@ -7,14 +7,16 @@ import sys
 
 
 def run() -> None:
-    """Run the program and end the process.
+    """Run the daemon, and end the process without the interpreter's cleanup.
 
-    The garbage collector and the cleanup of the interpreter would only visit objects that are needed until
-    the end. That would be a quarter of the CPU time of `-t`."""
+    The garbage collector during the start, and the cleanup at exit, would only visit objects that are needed
+    until the end anyway. Together they would take a quarter of the CPU time of the configuration test (`-t`).
+    So the collector is disabled before the imports, and the process ends with `os._exit`."""
     gc.disable()  # the daemon enables it when it has read its configuration (`system/gc_control.py`)
     from keepalive_py.cli.daemon import main
 
     status = main(is_whole_program=True)
+    # `os._exit` does not flush these streams.
     for stream in (sys.stdout, sys.stderr):
         with contextlib.suppress(OSError, ValueError):
             if stream is not None:

@@ -24,15 +24,20 @@ __all__ = ["Component"]
 class Component:
     """A feature that runs in the daemon. Override the methods that the feature needs.
 
-    Order at start and reload: `prepare`, then the IPVS table changes, then `configure`. Order at stop:
-    `release`, then the table is emptied (unless it is kept), then `close`.
+    "The table" is the dataplane's table of services and real servers, such as that of IPVS. The daemon calls
+    the methods in this order:
+
+    - At a start or reload: `prepare`, then the table changes, then `configure`. Before a reload,
+      `review_reload` can object to it.
+    - When only real servers change (a change of pools, which is not a reload): `prepare_pools`, then the
+      table changes, then `follow_pools`.
+    - At a stop: `release`, then the table is emptied (unless it is kept), then `close`.
 
     Between `prepare` and `configure`, the services and the table match neither the old nor the new
     configuration. A component that evaluates them keeps its last result during that time.
 
-    A change of pools is not a reload: the daemon calls `prepare_pools`, changes the table, and calls
-    `follow_pools`. A component needs these two methods if it derives anything from real servers. They can be
-    called every second, so they must leave the state and the timers of all other services alone.
+    A component needs `prepare_pools` and `follow_pools` if it derives anything from real servers. These two
+    can be called every second, so they must leave the state and the timers of the unchanged services alone.
     """
 
     name: ClassVar[str]
@@ -46,7 +51,8 @@ class Component:
         """Get ready for `config` while IPVS still has the table of the previous configuration."""
 
     async def configure(self, config: Config) -> None:
-        """Start, change or become idle, as `config` says. Its table is in IPVS."""
+        """Start the feature, change it or make it idle, as `config` says. The table already matches
+        `config`."""
 
     async def reread_files(self) -> None:
         """A reload was refused. Read tokens and certificates again and reopen logs, as a reload would."""
@@ -81,7 +87,8 @@ class Component:
         return ""
 
     async def release(self, *, keep_table: bool) -> None:
-        """Withdraw whatever leads clients to the table. It is emptied next, unless `keep_table`."""
+        """Withdraw whatever leads clients to this node, such as announced addresses. The table is emptied
+        next, unless `keep_table` is true."""
 
     async def close(self, *, keep_table: bool) -> None:
         """Stop, and release all resources."""

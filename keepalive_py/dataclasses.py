@@ -75,7 +75,10 @@ else:
 
     class _StandardView:
         """A descriptor for `__dataclass_fields__` and `__dataclass_params__`, by which the standard library
-        recognizes a dataclass. The first access builds an equivalent standard class, and copies both."""
+        recognizes a dataclass.
+
+        The first access builds an equivalent standard dataclass, and replaces both descriptors by the
+        attributes of that class. So the standard module is imported only if something asks for them."""
 
         def __init__(self, name):
             self.name = name
@@ -105,6 +108,7 @@ else:
 
     def _make(cls, frozen, slots, kw_only, order, repr):
         """Turn `cls` into a dataclass. With `slots`, return a new class, as the standard decorator does."""
+        # Collect the fields: first the inherited ones, then those that the class itself annotates.
         members = {}
         for base in cls.__mro__[-1:0:-1]:  # the bases, starting with `object`
             members.update(_own_fields(base))
@@ -120,6 +124,7 @@ else:
                     member = _from_standard(member)
                 else:
                     member = Field(member, MISSING, init=True, repr=True, compare=True, metadata=NO_METADATA)
+            # As in the standard library, an unhashable default counts as mutable.
             if member.default.__class__.__hash__ is None:
                 raise ValueError(f"mutable default of {cls.__name__}.{name}: use default_factory")
             member.name = name
@@ -127,8 +132,11 @@ else:
             member.kw_only = kw_only
             members[name] = member
         attributes = _methods(namespace, members, frozen, order, repr)
-        if cls.__setattr__ is not object.__setattr__:  # inherited from a frozen standard dataclass
+        # A frozen standard dataclass among the bases forbids assignments. Our `__init__` assigns the fields
+        # directly, so restore the ordinary `__setattr__`.
+        if cls.__setattr__ is not object.__setattr__:
             attributes["__setattr__"] = object.__setattr__
+        # Without slots, change the class in place. Each `field(...)` gives way to its plain default.
         if not slots:
             for name in members.keys() & vars(cls).keys():
                 if members[name].default is MISSING:
@@ -138,6 +146,7 @@ else:
             for name, value in attributes.items():
                 setattr(cls, name, value)
             return cls
+        # `__slots__` takes effect only when a class is created, so build a new class from the namespace.
         namespace.pop("__dict__", None)
         namespace.pop("__weakref__", None)
         slots_of_bases = {name for base in cls.__mro__[1:] for name in vars(base).get("__slots__", ())}
@@ -187,7 +196,8 @@ else:
         def method(self, *args, **kwargs):
             nonlocal calls
             owner = next((base for base in type(self).__mro__ if vars(base).get(name) is method), None)
-            if owner is None:  # compiled by another thread meanwhile
+            # No class has this stub any more: another thread has compiled the method meanwhile.
+            if owner is None:
                 return getattr(self, name)(*args, **kwargs)
             calls += 1
             if name == "__init__" and calls < COMPILED_INIT_FROM and _set_fields(self, owner, args, kwargs):
@@ -204,6 +214,7 @@ else:
     def _set_fields(value, cls, args, kwargs):
         """Do what the compiled `__init__` does. Return False if the arguments do not fit; the caller then
         compiles `__init__`, which raises the usual error."""
+        # Reversed, so that `pop` returns the arguments in their order.
         positional = list(args[::-1])
         named = dict(kwargs)
         for name, member in cls._fields.items():
@@ -258,6 +269,7 @@ else:
         return "\n".join([f"def __init__({', '.join(parameters)}):", *(body or [" pass"])])
 
     def _values_source(cls, name):
+        """Return the source of the items of a tuple of the compared fields, such as `self.a, self.b, `."""
         return "".join(f"{name}.{member.name}, " for member in cls._fields.values() if member.compare)
 
     def _eq_source(cls, _names):

@@ -24,7 +24,7 @@ class KeepaliveError(Exception):
 
 
 class ConfigError(KeepaliveError):
-    """The configuration cannot be run. `exit_code` is the exit status of keepalived."""
+    """The configuration cannot be run. `exit_code` is the status with which keepalived exits in this case."""
 
     def __init__(self, message: str, exit_code: int = 2) -> None:
         super().__init__(message)

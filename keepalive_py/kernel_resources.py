@@ -3,6 +3,13 @@
 These are nftables tables, netfilter hook priorities, marks, conntrack labels, log groups and queues. No other
 file names a table or has the priority of a hook. The removal of leftovers, the `clean-up` command, the test
 for collisions and the tables of docs/kernel.md all derive from this file.
+
+An *owned* table belongs to the process that has created it: the kernel removes it when that process ends, and
+`nft flush ruleset` leaves it alone. The descriptions below mention these parts of the daemon:
+
+- The *relay* (`observer/relay.py`) redirects health checks to the virtual address of a DR or TUN server.
+- The *observer* (`observer/`) counts the handshakes of clients.
+- The *doctor* (`diagnosis/`) traces packets to find out why clients do not get through.
 """
 
 from __future__ import annotations
@@ -12,10 +19,12 @@ from typing import Final, NamedTuple
 
 # ---------------------------------------------------------------- tables
 
-PREFIX: Final = "keepalive_py"  # of all names that the configuration does not give
-# A suffix for names that a saved ruleset must not refer to. nft(8) lists names without quotes, so it reads a
-# name that ends with a blank back as another name. Loading the ruleset then cannot fail on such a table or
-# set. A table with an owner process needs this: the kernel refuses a whole file that touches one.
+# The start of every name that the configuration does not choose.
+PREFIX: Final = "keepalive_py"
+# A trailing blank, for the names of tables and sets that a saved ruleset must not refer to. nft(8) lists
+# names without quotes, so the blank is lost when the listing is loaded again, and the listing then means
+# another object. An owned table needs this: the kernel would refuse the whole saved ruleset if that touched
+# the table.
 PRIVATE: Final = " "
 
 
@@ -41,6 +50,7 @@ TABLES: Final[dict[str, Use]] = {}  # filled by `_table`, in the order in which 
 
 
 def _table(name: str, use: Use) -> str:
+    """Register a table in `TABLES`, and return its name."""
     TABLES[name] = use
     return name
 
@@ -61,11 +71,15 @@ DELETIONS_TABLE: Final = _table(f"{PREFIX}_deletions", Use.LIMITS)  # exists bri
 CLIENTS_TABLE: Final = _table(f"{PREFIX}_clients", Use.OBSERVING)
 FLOW_TABLE: Final = _table(f"{PREFIX}_flowtable", Use.FLOWTABLE)
 REPLICATION_TABLE: Final = _table(f"{PREFIX}_replication", Use.REPLICATION)
-DOCTOR_TABLE: Final = _table(f"{PREFIX}_doctor", Use.DOCTOR)  # owned, and with a random suffix
-CONNECTION_LOG_TABLE: Final = _table(f"{PREFIX}_log", Use.CONNECTION_LOG)  # likewise
-FORMER_PORTS_TABLE: Final = f"{PREFIX}_ports"  # of 0.5.0, which chose local ports itself; it is removed
-TRIAL_TABLE: Final = f"{PREFIX}_trial"  # is never committed
-# The configuration can rename these two, so they are known by their chains. Each family has its own.
+# These two tables are owned, and their names get a random suffix.
+DOCTOR_TABLE: Final = _table(f"{PREFIX}_doctor", Use.DOCTOR)
+CONNECTION_LOG_TABLE: Final = _table(f"{PREFIX}_log", Use.CONNECTION_LOG)
+# Release 0.5.0 chose local ports itself, in this table. The name is only needed to remove the table.
+FORMER_PORTS_TABLE: Final = f"{PREFIX}_ports"
+# For testing whether the kernel accepts certain rules. The transaction is never committed.
+TRIAL_TABLE: Final = f"{PREFIX}_trial"
+# The configuration can rename the next two tables, so they are recognized by the names of their chains. Each
+# exists once for IPv4 and once for IPv6.
 GROUPS_TABLE: Final = _table("keepalived_ipvs", Use.GROUPS)
 GROUPS_CHAINS: Final = frozenset({"in"})
 VRRP_TABLE: Final = _table("keepalived", Use.VRRP)
@@ -76,7 +90,7 @@ VRRP_CHAINS: Final = frozenset({"in", "out", "vmac_reports"})
 PREROUTING, INPUT, FORWARD, OUTPUT, POSTROUTING, INGRESS = range(6)
 FILTER: Final = "filter"
 NAT: Final = "nat"
-# The extreme priorities. The doctor has both at every hook.
+# The lowest and the highest possible priority. The doctor has a chain with each of them at every hook.
 FIRST: Final = -(1 << 31)
 LAST: Final = (1 << 31) - 1
 
@@ -112,8 +126,12 @@ def _at(number: int, priority: int, kind: str, table: str, what: str) -> Hook:
 class Hooks:
     """The hooks of all our chains, in the order in which a packet passes them.
 
-    Chains of the type NAT run together at the priority of the kernel's NAT. They see only the first packet of
-    a connection, and the first chain that translates the packet is the last to run."""
+    A call of `_at` without a name records a stage that is not ours, to show where our chains lie relative to
+    it.
+
+    Chains of the type NAT run together at the priority of the kernel's NAT. Their own priorities only order
+    them among each other, which is why the numbers below do not always ascend. They see only the first packet
+    of a connection, and once a chain has translated the packet, the later NAT chains do not run."""
 
     RELAY_ANSWER = _at(PREROUTING, -310, FILTER, RELAY_TABLE, "gives an answer the address of its server")
     _at(PREROUTING, -200, FILTER, "", "connection tracking")
@@ -197,8 +215,8 @@ class Hooks:
     SHOW_RESET = _at(POSTROUTING, LAST, FILTER, SYN_PROXY, "makes it a reset again")
 
 
-# The kernel runs chains of equal priority in any order. Only these may share a priority, for the given
-# reason.
+# The kernel runs chains of equal priority in any order. These are the only hooks at which several chains may
+# share a priority, each with the reason why their order does not matter. A test enforces this.
 UNORDERED: Final = {
     Hooks.ACCESS_EARLY: "the doctor changes no packet",
     Hooks.GROUP_MARKS: "these are keepalived's, and the drop does not depend on the mark",
@@ -216,10 +234,15 @@ MARK_BIT: Final = 30
 # A check that must go through the relay sets this SO_PRIORITY. The value needs no privilege, changes no
 # route, and results from no IP type of service. The relay's rule resets it.
 RELAYED_PRIORITY: Final = 5
-DISCARD_PORT: Final = 9  # of UDP on loopback: the observer's heartbeat, and the tickets for the relay
-PROXIED: Final = 0x6B707953  # a mark of conntrack, for the SYN proxy; its entry never gets into the table
+# A UDP port on loopback. The observer sends its heartbeat packets there, and a check sends the token
+# ("ticket") by which it asks for the relay.
+DISCARD_PORT: Final = 9
+# The conntrack mark that the SYN proxy uses. An entry with this mark never gets into the conntrack table.
+PROXIED: Final = 0x6B707953
 LABELS: Final = range(32, 128)  # conntrack labels: the expiry and the timestamp of a replicated connection
 LOG_GROUPS: Final = range(4784, 4789)  # of nfnetlink_log, for session replication
 CONNECTION_LOG_GROUPS: Final = range(4792, 4800)  # each `sessions --follow` takes the first free one
 QUEUES: Final = range(47840, 47856)  # the relay takes the first free one
-TC_PRIORITY: Final = 49  # of our eBPF filters: after those that want to be first, before the default of 49152
+# The tc priority of our eBPF filters. They run after filters that ask to be first, and before filters with
+# the default priority of 49152.
+TC_PRIORITY: Final = 49

@@ -21,10 +21,12 @@ class DataplaneName(enum.StrEnum):
     DPVS = "dpvs"
     NFTABLES = "nftables"
 
-    __repr__ = str.__repr__  # as messages quote it
+    # Messages with `!r` then show the plain name in quotes, and not the member of the enumeration.
+    __repr__ = str.__repr__
 
 
-# As `str`, because a program that uses the library can add a dataplane with a name of its own.
+# The same names with the type `str`, because a program that uses the library can add a dataplane with a name
+# of its own.
 AUTO: str = DataplaneName.AUTO
 IPVS: str = DataplaneName.IPVS
 MEMORY: str = DataplaneName.MEMORY
@@ -85,6 +87,7 @@ class _IPv4(_KnownText, IPv4Address):
     def __repr__(self) -> str:
         return f"IPv4Address({self._text!r})"
 
+    # Pickle as the standard class, without the cached hash, which is valid only in this process.
     def __reduce__(self) -> tuple[type[IPv4Address], tuple[str]]:
         return IPv4Address, (self._text,)
 
@@ -110,7 +113,8 @@ def parse_address(text: str) -> Address:
     try:
         return _IPv6(text) if ":" in text else _IPv4(text)
     except ValueError:
-        return ip_address(text)  # raises with a message for both families
+        # Let the standard library raise the error, because its message mentions both IPv4 and IPv6.
+        return ip_address(text)
 
 
 def family_of(address: Address) -> Family:
@@ -124,7 +128,8 @@ def packed_ipv6(address: Address) -> bytes:
 
 @dataclass(frozen=True, slots=True, order=True)
 class Endpoint:
-    """An address and a port (0: any port). The hash is cached, because a start needs it a dozen times."""
+    """An address and a port (0: any port). The hash is cached, because the daemon's start hashes each
+    endpoint a dozen times."""
 
     address: Address
     port: int
@@ -137,7 +142,8 @@ class Endpoint:
         return self._hash
 
     def __reduce__(self) -> tuple[type[Endpoint], tuple[Address, int]]:
-        return Endpoint, (self.address, self.port)  # another process has other hashes
+        # Do not pickle the cached hash: another process computes other hashes.
+        return Endpoint, (self.address, self.port)
 
     @property
     def family(self) -> Family:

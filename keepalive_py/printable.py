@@ -1,8 +1,8 @@
 """Make text of other programs safe to show on a terminal or in a log. Pure.
 
-Servers, API clients, scripts and routing daemons choose their texts. `printable` is called where a text
-enters: in the result of a check, in a field of the API, in the name of a caller, in the event log. Log lines
-and the output of commands pass through it once more.
+The daemon has no control over the texts of servers, API clients, scripts and routing daemons. So `printable`
+is called where such a text enters: in the result of a check, in a field of the API, in the name of a caller,
+in the event log. Log lines and the output of commands pass through `printable` once more.
 """
 
 from __future__ import annotations
@@ -28,4 +28,5 @@ def printable(text: str, limit: int | None = MAX_LENGTH, keep: str = "") -> str:
     import json  # rarely needed, and programs that print little should start fast
 
     text = "".join(char if char.isprintable() or char in keep else json.dumps(char)[1:-1] for char in text)
+    # Escapes are longer than their characters, so apply the limit again.
     return text if limit is None or len(text) <= limit else text[: limit - 1] + "…"

@@ -16,9 +16,11 @@ from keepalive_py.dataclasses import dataclass, field, replace
 __all__ = ["Problem", "Severity", "merged", "server_in", "server_place", "service_in"]
 
 MAX_OF_A_KIND: Final = 10
-# `where` of a merged problem is "FIRST and 3 more". The API has no other field for FIRST, so keep this text.
+# The `where` of a merged problem reads "FIRST and 3 more". The API has no separate field for the first
+# location, so code finds it by this separator. Do not change the wording.
 MORE_PLACES_MARKER: Final = " and "
-# `where` of a real server is "SERVER of SERVICE". That decides which team sees a problem, so keep this text.
+# The `where` of a real server reads "SERVER of SERVICE". The service is parsed from that text to decide which
+# team sees the problem. Do not change the wording.
 SERVICE_MARKER: Final = " of "
 
 
@@ -59,7 +61,8 @@ class Problem:
         return self.places or frozenset([self.where])
 
     def has_first_place(self, place: str) -> bool:
-        """Return whether `place` is its only place or the first one, which the evidence is about."""
+        """Return whether `place` is the problem's only location, or the first of its merged locations. The
+        evidence of a merged problem is about the first location."""
         return self.where == place or self.where.startswith(place + MORE_PLACES_MARKER)
 
     def __str__(self) -> str:
@@ -86,10 +89,10 @@ class Problem:
         return cls(kind, what, where, evidence, remedy, severity)
 
     def unless_expected(self, expected: Iterable[Sequence[str]]) -> Problem:
-        """Return the problem as a note if a line of `expected_problem` matches it, and otherwise unchanged.
+        """Return the problem as a note if the operator has declared it expected, and otherwise unchanged.
 
-        Each line has a kind, and optionally locations. For a location such as `vrrp_instance web`, the name
-        `web` is enough."""
+        `expected` has the words of each `expected_problem` line of the configuration: a kind, and optionally
+        locations. For a location such as `vrrp_instance web`, the name `web` is enough."""
         if self.severity is Severity.NOTE:
             return self
         spellings = {self.where}

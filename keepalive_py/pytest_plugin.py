@@ -36,6 +36,7 @@ class PlainImports:
         return PathFinder.find_spec(name, path, target) if name.startswith("keepalive_py.") else None
 
 
+# In front of pytest's own import hook, which would rewrite the modules.
 sys.meta_path.insert(0, PlainImports)
 
 
@@ -52,6 +53,7 @@ def settings_of(config: pytest.Config) -> dict[str, Any]:
         return {}
 
 
+# Without pytest-asyncio there are no fixtures, but the import must not break the user's test run.
 with contextlib.suppress(ImportError):
     import pytest_asyncio
 
@@ -125,14 +127,18 @@ with contextlib.suppress(ImportError):
 
 
 class StartDaemon(Protocol):
-    """`config` is a text or a path. The options are those of keepalive_py.testing.run_daemon."""
+    """The type of the fixtures `mock_daemon` and `live_daemon`.
+
+    `config` is a text or a path. The options are those of keepalive_py.testing.run_daemon."""
 
     def __call__(self, config: str | Path = "", **options: Unpack[DaemonArguments]) -> Awaitable[Daemon]: ...
 
 
 class StartPair(Protocol):
-    """One configuration and the names of the nodes, or a configuration for each name. The options are those
-    of keepalive_py.testing.run_pair."""
+    """The type of the fixture `mock_pair`.
+
+    It takes one configuration and the names of the nodes, or a configuration for each name. The options are
+    those of keepalive_py.testing.run_pair."""
 
     def __call__(
         self, config: str | Path | Mapping[str, str | Path], *names: str, **options: Unpack[PairArguments]
@@ -140,8 +146,10 @@ class StartPair(Protocol):
 
 
 class StartServer(Protocol):
-    """`kind`: tcp, http, smtp, redis, agent, udp, dns. The options are those of
-    keepalive_py.testing.Server."""
+    """The type of the fixture `scripted_server`.
+
+    `kind` is tcp, http, smtp, redis, agent, udp or dns. The options are those of keepalive_py.testing.Server.
+    """
 
     def __call__(self, kind: str = "tcp", **options: Unpack[ServerArguments]) -> Awaitable[Server]: ...
 
@@ -152,6 +160,7 @@ MakeServer = StartServer
 
 
 def new_directory(parent: Path, name: str) -> Path:
+    """Create the first of `NAME-1`, `NAME-2` and so on that does not exist in `parent`, and return it."""
     paths = (parent / f"{name}-{number}" for number in itertools.count(1))
     path = next(path for path in paths if not path.exists())
     path.mkdir()
@@ -159,7 +168,8 @@ def new_directory(parent: Path, name: str) -> Path:
 
 
 def with_own_directory(options: dict[str, Any], directory: Path) -> dict[str, Any]:
-    """Let the daemon use the directory of the test, wherever pytest has put it."""
+    """Return `options` with the test's directory added to `reach`, the list of what the daemon's sandbox may
+    access. The daemon can then use that directory wherever pytest has put it."""
     return {**options, "reach": (directory, *options.get("reach", ()))}
 
 

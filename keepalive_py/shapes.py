@@ -3,6 +3,10 @@
 mypy checks the code that writes the documents against these types, and the OpenAPI description derives its
 schemas from them. A part that one component writes, and that is only displayed, has the loose type `Json`.
 `aliases.fields` adds the former names of fields.
+
+The docstrings of these classes become descriptions in the OpenAPI document. Fields that end in `_at`, and
+`at`, are Unix times. docs/glossary.md explains the terms, and `daemon/status/snapshot.py` fills most of the
+fields. A class that only serves as a base holds the fields that several documents share.
 """
 
 from collections.abc import Mapping
@@ -55,29 +59,37 @@ class Override(TypedDict):
     reason: str
     created_at: float
     expires_at: float
+    # The override applies on all nodes of the cluster.
     cluster: bool
+    # A token that is limited to some services has set the override.
     by_team: bool
+    # The override replaces only an override with the same reason.
     keep_others: bool
 
 
 class ListedOverride(Override):
     """An override, with the servers and connections that it concerns."""
 
+    # Another override of the same server prevails over this one.
     covered: bool
     service_name: str | None
     servers: int
     active_connections: int | None
     inactive_connections: int | None
+    # The connections that `drain --wait` waits for. It is None if the number is unknown or can still grow;
+    # `obstacle` then says why.
     remaining: int | None
     obstacle: str
 
 
+# The result of one run of a health check: "passed", "failed" or "unknown".
 class Verdict(TypedDict):
     result: str
     reason: NotRequired[str]
     detail: str
 
 
+# One past run of a health check.
 class Run(TypedDict):
     age_seconds: float
     duration_seconds: float | None
@@ -96,6 +108,7 @@ class Check(TypedDict):
     successes: int
     rise: int
     delay_loop: float
+    # The number of URLs of an HTTP check, and otherwise 1.
     parts: int
     requested_weight: int | None
     last: Verdict | None
@@ -104,6 +117,8 @@ class Check(TypedDict):
     history: list[Run]
 
 
+# A server is out of the pool because `failed` handshakes of clients in a row have failed. It gets connections
+# again from `trial_at` on.
 class Ejection(TypedDict):
     reason: str
     failed: int
@@ -112,6 +127,7 @@ class Ejection(TypedDict):
     trial_at: float
 
 
+# The TCP handshakes of clients with one real server, for `observe_clients`.
 class Clients(TypedDict):
     begun: int
     completed: int
@@ -127,18 +143,25 @@ class Server(TypedDict):
     forwarding: str
     backup: bool
     source: str
+    # The removal state of a server that DNS or etcd no longer lists (`Departure` in
+    # `config/blocks/real_server.py`).
     departure: str | None
     awaits_dns: bool
     state: str
     alive: bool
+    # The server counts as up for notifications and the quorum.
     serving: bool
     kept_despite_failure: bool
+    # Flap damping keeps the server out of the pool. `penalty` is its damping penalty.
     suppressed: bool
     slow_start_percent: int
     penalty: float
     failed_checks: int
     checks_left_out: int
     weight: int
+    # `configured_weight` is the weight in the configuration, and `weight` adds the changes by dynamic checks.
+    # `pool_weight` is what the server gets by its health, before any override. `effective_weight` is the
+    # final weight.
     configured_weight: int
     pool_weight: int | None
     effective_weight: int | None
@@ -151,6 +174,9 @@ class Server(TypedDict):
     checks: list[Check]
 
 
+# The settings that keep a wrong health check from emptying a pool, and their state (docs/pools.md). `needed`
+# servers must stay in the pool because of `depool_threshold`, and `staying` servers are usable now.
+# `starting` servers are in their slow start.
 class Guards(TypedDict):
     depool_threshold: float
     needed: int
@@ -174,7 +200,9 @@ class ServiceNames(TypedDict):
 
 class Pool(TypedDict):
     quorum_up: bool
+    # Which servers get new connections: "primary", "backup", "both" or "sorry".
     tier: str
+    # Some server gets new connections.
     served: bool
 
 
@@ -225,6 +253,8 @@ class ListedCheck(ServiceNames, Check):
     server: str
 
 
+# The part of `Table` for a token that is limited to some services. `trouble` is the error of writing the
+# table, or "". `drift` lists the changes by other programs that are still in the table.
 class TeamTable(TypedDict):
     dataplane: str
     in_sync: bool
@@ -235,6 +265,7 @@ class TeamTable(TypedDict):
 class Table(TeamTable):
     """Whether the dataplane has what the daemon wants."""
 
+    # A step is one change that the daemon sends to the dataplane.
     sent_steps: int
     refused_steps: int
     refusals: list[Json]
@@ -306,6 +337,7 @@ class Status(NodeFields, Summary):
     drains: list[str]
     modules: dict[str, str]
     local_addresses_full: list[Json]
+    # Why this node should not be stopped now, or "".
     stop_obstacle: str
     config_source: Json
 

@@ -10,7 +10,7 @@ __all__ = ["as_utf8", "decode_text", "encode_text"]
 
 
 def encode_text(text: str) -> bytes:
-    """Return the bytes that the file has."""
+    """Return the original bytes of a text that `decode_text` has decoded."""
     return text.encode("utf-8", "surrogateescape")
 
 
@@ -19,5 +19,6 @@ def decode_text(content: bytes | bytearray) -> str:
 
 
 def as_utf8(document: str) -> bytes:
-    """Return valid UTF-8, as JSON needs it. Any other byte becomes an escape that JSON reads back."""
+    """Encode a text as valid UTF-8, as JSON needs it. A lone surrogate, which stands for an invalid byte, is
+    written as a backslash escape that a JSON parser reads back as that surrogate."""
     return document.encode("utf-8", "backslashreplace")
