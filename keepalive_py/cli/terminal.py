@@ -10,7 +10,7 @@ from typing import Any, Final, TextIO
 
 from keepalive_py.cli.reply import Missing
 
-COLOURS: Final = {"green": "32", "red": "31", "yellow": "33", "grey": "90", "bold": "1"}
+COLOURS: Final = {"green": "32", "red": "31", "yellow": "33", "blue": "34", "grey": "90", "bold": "1"}
 BARS: Final = "▁▂▃▄▅▆▇█"
 MESSAGE_WIDTH: Final = 100  # columns
 UNBROKEN_WORD: Final = re.compile(r"(?:`[^`]*`|\S)+")  # a text in backticks counts as one word

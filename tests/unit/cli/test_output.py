@@ -13,6 +13,7 @@ import pytest
 
 from keepalive_py.cli import ctl, daemon
 from keepalive_py.cli.commands.config.versions import history_line
+from keepalive_py.cli.commands.daemon import vrrp
 from keepalive_py.cli.commands.daemon.cluster_config import print_failure
 from keepalive_py.cli.commands.daemon.status import replication_state
 from keepalive_py.cli.output import clear_screen, print_diagnostics, safe_output, write_document
@@ -64,6 +65,13 @@ def test_our_own_colours_reach_the_terminal_and_others_do_not(monkeypatch: pytes
         print(*(paint(colour, f"{colour}{CLEAR}") for colour in COLOURS), "\x1b[8mhidden\rx\ty\r\nz")
     expected = [f"\x1b[{code}m{colour}\\u001b[2J\x1b[0m" for colour, code in COLOURS.items()]
     assert terminal.shown() == " ".join([*expected, "\\u001b[8mhidden\\rx\ty\r\nz\n"])
+
+
+def test_a_terminal_can_show_a_note_and_each_state_of_vrrp(monkeypatch):
+    paint = Colorizer(on_terminal(monkeypatch))
+    assert paint.on
+    for colour in vrrp.COLORS.values():  # a note has the colour of BACKUP
+        assert paint(colour, "text").startswith("\x1b[")
 
 
 def test_the_colours_of_diagnostics_reach_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
