@@ -73,7 +73,6 @@ class LimitTable(TimeoutTable):
         connections = wanted.connections
         found = self.listing()
         heirs = inheritance.with_noted_flows(self, found, wanted, connections) if self._is_start else []
-        self._is_start = False
         present = self.reusable(found, wanted)
         if present is None:
             self._filled.clear()
@@ -85,6 +84,7 @@ class LimitTable(TimeoutTable):
         before = connections.read(new_sets) if new_sets else Reading[Members]({})
         partly_read = [service for service in heirs if service.number in before.incomplete]
         inherited = inheritance.read_flows(self, partly_read, connections.idle)
+        self._is_start = False
         learners = _with_flow_sets(connections, new_sets)
         periods = self._learning_periods(learners, {heir.number for heir in heirs}, connections.idle.udp)
 
