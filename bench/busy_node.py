@@ -10,7 +10,8 @@ r"""How many clients a node with `redispatch` loses while it is busy, and what a
 It needs root. The node is that of cloud_node.py with 14 racks, of which two fall silent. From then on 200
 clients a second come for 10 s, and each waits for 5 s. They repeat a SYN after each second, or with
 `tcp_syn_linear_timeouts=0` after 1 and 3 s. `--without-redispatch` is the control. The other flows are UDP
-without answers, like syslog. Each figure is the median of its runs.
+without answers, like syslog. Each figure is the median of its runs. The daemon is busy while one of its
+threads runs or waits for a processor, so that share can exceed 100 %.
 """
 
 from __future__ import annotations
@@ -107,14 +108,14 @@ def measure_lost_clients(node: CloudNode, case: str, runs: int) -> None:
             node.wait_until_healthy(calm_time=0 if case == "tls" else 10)
             flows = count_flows(node)
             began = time.monotonic()
-            cpu_before = node.cpu_time()
+            busy_before = node.busy_time()
             with stopped(node) if case == "stopped" else contextlib.nullcontext(), node.silent_racks(*SILENT):
                 lost.append(node.count_lost_clients(CLIENT_TIME))
-            shares.append((node.cpu_time() - cpu_before) / (time.monotonic() - began))
+            shares.append((node.busy_time() - busy_before) / (time.monotonic() - began))
         clients = CLIENT_TIME * CLIENT_RATE
         print(
             f"{case}, tcp_syn_linear_timeouts={linear_timeouts}: {statistics.median(lost) / clients:.2%} lost"
-            f" ({lost} of {clients}); {flows:,} flows; the daemon's core: {statistics.median(shares):.0%}",
+            f" ({lost} of {clients}); {flows:,} flows; the daemon is busy: {statistics.median(shares):.0%}",
             flush=True,
         )
 

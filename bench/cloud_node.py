@@ -136,9 +136,9 @@ class CloudNode(contextlib.ExitStack):
     def wait_until_calm(self, seconds: int = CALM_TIME) -> None:
         """Wait until the main process has slept for much of a second, but not for more than `seconds`."""
         for _ in range(seconds):
-            before = self._busy_time()
+            before = self.busy_time()
             time.sleep(1)
-            if self._busy_time() - before < (0.7 if self._has_checks else 0.2):
+            if self.busy_time() - before < (0.7 if self._has_checks else 0.2):
                 return
 
     def wait_until_healthy(self, calm_time: int = CALM_TIME) -> None:
@@ -150,7 +150,7 @@ class CloudNode(contextlib.ExitStack):
         eventually(is_healthy, within=PATIENCE, every=2, what="the return of all servers")
         self.wait_until_calm(calm_time)
 
-    def _busy_time(self) -> float:
+    def busy_time(self) -> float:
         """Return the seconds for which its threads have had a processor, or have waited for one."""
         nanoseconds = 0
         for path in Path(f"/proc/{self.daemon.pid}/task").glob("*/schedstat"):
