@@ -40,9 +40,10 @@ class Limit:
 class Lapses:
     """The servers of one pool that its source has dropped, by name."""
 
-    # Those that stay in the pool, each with the time since which its checks fail, or None.
+    # The servers that stay in the pool. The value is the time since which their checks fail, or None.
     kept: Mapping[str, float | None] = field(default_factory=dict)
-    # Those that have left although their checks did not fail, each with the time. They count for the limit.
+    # The servers that have left although their checks did not fail, with the time of leaving. They count for
+    # the limit.
     removed: Mapping[str, float] = field(default_factory=dict)
 
     def without(self, name: str) -> Lapses:
@@ -59,11 +60,17 @@ def settle(
 ) -> tuple[Lapses, list[str]]:
     """Return the new state, and the servers that leave now.
 
-    `health` has the kept servers and those that were just lost, these in the order in which that
-    happened. `size` counts the servers in the pool, with both kinds."""
-    # While servers are kept, the failure lasts, and the limit must not start anew.
+    `health` has the servers that are already kept, and the newly dropped ones in the order in which they were
+    dropped. `size` counts all servers of the pool, including those in `health`.
+
+    For example, a pool of 10 working servers has a limit of 30 percent, and its source drops 5. The first 3
+    leave, and 2 are kept. A kept server does not leave merely because the window has passed.
+    """
+    # Removals expire only while no server is kept. Kept servers mean that the source is still failing, and a
+    # fresh allowance would let the same failure remove another share of the pool.
     removed = {name: at for name, at in before.removed.items() if before.kept or now - at < limit.window}
     dead = sum(state is Health.FAILING for state in health.values())
+    # The percentage refers to the pool as it was before the removals, without its failing servers.
     allowed = int((size - dead + len(removed)) * limit.percent / 100)
     kept: dict[str, float | None] = {}
     for name, state in health.items():
@@ -81,6 +88,9 @@ def settle(
 
 
 def _allowed_for(state: Health, allowed: int, limit: Limit) -> int:
-    """Return the limit for a server. One unchecked server may leave even a small pool, because only its lease
-    can tell that it is dead."""
+    """Return how many removals the limit allows, for a server in this state.
+
+    In a small pool the limit rounds down to 0. One server without checks may still leave, because only its
+    lease can tell that it is dead.
+    """
     return max(allowed, 1) if state is Health.UNCHECKED and limit.percent else allowed

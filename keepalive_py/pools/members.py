@@ -41,8 +41,11 @@ class Member(NamedTuple):
 
 
 def order_key(endpoint: Endpoint) -> str:
-    """Return what the servers of a pool are sorted by. Hashing schedulers need the same order on all nodes,
-    also on those of earlier releases, which sort the keys in etcd as texts."""
+    """Return the sort key of a pool's servers.
+
+    Hashing schedulers need the same order on all nodes. Nodes of earlier releases sort the keys in etcd as
+    text, so this key is text too, and 10.0.0.10 comes before 10.0.0.9.
+    """
     return str(endpoint)
 
 
@@ -62,7 +65,10 @@ def can_have(pool: DnsPool, endpoint: Endpoint) -> bool:
 
 
 def destination_of(pool: DnsPool, member: Member) -> Endpoint:
-    """Return the endpoint that the member has as a real server."""
+    """Return the endpoint that the member has as a real server.
+
+    The port of an SRV record applies only if the forwarding method can change ports.
+    """
     has_own_port = pool.has_srv_records and pool.forwarding in PORT_CHANGING
     return member.endpoint if has_own_port else Endpoint(member.endpoint.address, pool.endpoint.port)
 
@@ -80,7 +86,11 @@ def server_of(pool: DnsPool, member: Member) -> RealServer:
 
 
 def _check_of(check: CheckConfig, pool: DnsPool, member: Member) -> CheckConfig:
-    """Aim a check at the member, as far as `connect_ip` and `connect_port` have not aimed it elsewhere."""
+    """Return the pool's check with the member as its target.
+
+    A check without `connect_ip` has the pool's placeholder address, and one without a port has port 0. Only
+    these are replaced, so an explicit `connect_ip` or `connect_port` stays.
+    """
     if not isinstance(check, NetworkCheckConfig):
         return check
     address = check.target.address
@@ -90,7 +100,7 @@ def _check_of(check: CheckConfig, pool: DnsPool, member: Member) -> CheckConfig:
 
 
 def with_servers(vs: VirtualServer, servers: Iterable[RealServer]) -> VirtualServer:
-    """Return the virtual server with these real servers. The backups come last, as the model promises."""
+    """Return the virtual server with these real servers. `VirtualServer` requires that backups come last."""
     ordered = tuple(sorted(servers, key=lambda server: server.is_backup))
     return replace(vs, real_servers=ordered, is_filled_from_dns=vs.has_dns_pools)
 
@@ -125,7 +135,10 @@ def destinations_of(
 
 
 def fill_pools_from_table(config: Config, table: Table, marks: FwmarkAllocation = NO_MARKS) -> Config:
-    """Return the configuration with the servers that a start would keep until DNS answers."""
+    """Return the configuration with each `dns_pool` filled from the servers in the IPVS `table`.
+
+    These are the servers that a starting daemon would keep until DNS answers.
+    """
 
     def members_of(vs: VirtualServer, pool: DnsPool) -> list[Member]:
         destinations = destinations_of(vs, config, table, marks)

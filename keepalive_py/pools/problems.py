@@ -1,4 +1,8 @@
-"""The problems of pools for the status: failures of DNS, and servers that are left out or retained. Pure."""
+"""The problems of pools for the status: failures of DNS, and servers that are left out or retained. Pure.
+
+A server is *retained* if its source has dropped it but it still gets clients, because too few of the listed
+servers are up (`Departure.STANDING_IN` in `pools.roster`).
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,9 @@ __all__ = ["listing_problems", "retained_server_problems"]
 
 MAX_NAMED: Final = 5  # servers in a message
 MAX_HANDOVER_TIME: Final = 10.0  # seconds for which unlisted servers may be retained before that is a problem
-HOLD_TIME_MARGIN: Final = 10  # times the longest absence so far; with random answers, longer ones will come
+# The suggested `hold_time` is this many times the longest absence of a server so far. If the answers are
+# random subsets of the pool, longer absences will follow.
+HOLD_TIME_MARGIN: Final = 10
 
 NAME_SERVER_REMEDY: Final = "check the name server, and that it takes TCP from this node"
 RECORDS_REMEDY: Final = "check the name and its records; the name must be complete, without a search domain"
@@ -28,6 +34,7 @@ REMEDIES: Final = {Cause.NXDOMAIN: RECORDS_REMEDY, Cause.EMPTY: RECORDS_REMEDY}
 def listing_problems(
     roster: Roster, listing: Listing, answer: Answer | None, failure: LookupFailed | None
 ) -> Iterator[Problem]:
+    """Yield the problems of one `dns_pool`. `answer` is the last good answer, `failure` any failure since."""
     where = f"dns_pool {listing.pool.name}"
     if failure is not None:
         what = f"DNS gives no usable answer ({failure.cause.value}): {_effect_of(failure, listing)}"
@@ -55,6 +62,7 @@ def listing_problems(
 
 
 def _effect_of(failure: LookupFailed, listing: Listing) -> str:
+    """Return what the failure means for the members of the pool, as a part of the message."""
     if failure.cause.is_denial:
         return "only servers whose checks have not failed stay" if listing.members else "the pool is empty"
     if listing.is_empty_in_dns:

@@ -1,6 +1,7 @@
 """Find the real servers of a configuration that have registered themselves. Pure.
 
-They reach it as text, by an included file or through a template, so the model does not say which they are.
+Such servers get into the configuration as text, through an included file or a template. After parsing they
+look like any other real server. So they are recognized by the name of their file, or by their address.
 """
 
 from __future__ import annotations
@@ -21,8 +22,11 @@ POOL_FILE: Final = re.compile(r"(?:^|/)registered/([\w.-]+)\.conf$")
 
 
 class RegisteredServers:
-    """Gives registered servers their `source`. `template_pools` has the JSON text of each pool that the
-    template has got, if there is one."""
+    """Sets the `source` of registered servers to their pool.
+
+    `template_pools` maps the name of each pool that was passed to the template to its servers as JSON. It is
+    empty if the configuration does not come from a template.
+    """
 
     def __init__(self, template_pools: Mapping[str, str]) -> None:
         self._by_endpoint: dict[Endpoint, str] = {}
@@ -34,14 +38,15 @@ class RegisteredServers:
                 self._by_address.setdefault(address, pool)
 
     def mark(self, vs: VirtualServer) -> VirtualServer:
-        """Return the virtual server with the sources of its servers; the same object if it has none."""
+        """Return `vs` with `source` set on its registered servers; the same object if it has none."""
         pools = [self._pool_of(server) for server in vs.real_servers]
         if not any(pools):
             return vs
         servers = []
         for server, pool in zip(vs.real_servers, pools, strict=True):
             servers.append(replace(server, source=REGISTERED + pool) if pool else server)
-        # More servers can register, so the present weights do not limit the quorum.
+        # The parser lowers a quorum that exceeds the total weight of the servers. More servers can register,
+        # so the values that the operator wrote are restored.
         quorum, hysteresis = vs.written_quorum or (vs.quorum, vs.hysteresis)
         return replace(vs, real_servers=tuple(servers), quorum=quorum, hysteresis=hysteresis)
 

@@ -11,8 +11,9 @@ is not removed at once. It becomes a *leaver*, and passes through these removal 
 | DRAINING | has weight 0 | its connections have ended, or `drain_timeout` has passed |
 | ENDED | has left the table, which ends its connections | the kernel has had time for that |
 
-A server that returns to its source continues with its health, from any of these. One that fails while it is
-still listed is drained by the same rule, because a server often closes its port before its source drops it.
+A leaver in any of these states that its source lists again becomes a normal server, and keeps its health.
+A server that fails its checks while it is still listed is drained for as long as a leaver, because a server
+often closes its port before its source drops it. Such a server is *finishing*; see `find_finished`.
 """
 
 from __future__ import annotations
@@ -67,7 +68,10 @@ class Observations(NamedTuple):
     now: float
     service: ServiceState | None = None  # None before its start
     connections: Mapping[Endpoint, int] = {}  # the open ones of draining servers, as far as they are known
-    is_shared: bool = False  # other nodes rely on this node having the same servers as they have
+    # Other nodes rely on this node having the same servers as they have, because of a hashing scheduler or of
+    # connection replication. A drain then always lasts `drain_timeout`, so that it ends at the same time on
+    # all nodes.
+    is_shared: bool = False
     failures: Failures = Failures()
     is_answer_pending: bool = False  # the first reply of DNS is still worth waiting for
 
@@ -80,16 +84,22 @@ def listing_key(pool: DnsPool) -> str:
 class Roster:
     """The servers of one virtual server with pools: those that are listed, and those that are leaving.
 
-    Without a roster, a dropped server would leave the table at once and its connections would be cut, so it
-    is drained. And an answer that replaces all servers would refuse clients until the first check of a new
-    server has passed, so the old servers are retained (STANDING_IN) until then. That only bridges a gap, and
-    is reported as a problem while it lasts.
+    It prevents two kinds of harm:
 
-    Only this service bears the cost: a leaver needs a check and an entry in the table, and a retained server
-    gets clients while it shuts down. So no server is retained while the listed ones can serve.
+    - A dropped server that left the table at once would have its connections cut. So it is drained.
+    - After an answer that replaces all servers, clients would be refused until the first check of a new
+      server has passed. So the old servers are retained (STANDING_IN) until then. That only bridges a gap,
+      and is reported as a problem if it lasts.
 
-    An unknown number of connections is not taken for 0. A failed check ends no connection, because a server
-    that shuts down closes its port first. Only `drain_timeout` ends connections.
+    The cost falls on this service alone: a leaver needs a check and an entry in the table, and a retained
+    server gets clients while it shuts down. So no server is retained while the listed ones can serve.
+
+    A drain ends early only if the number of connections is known to be 0. A failed check does not end it,
+    because a server that shuts down closes its port first. Only `drain_timeout` cuts connections.
+
+    A new roster gets its state from `succeed` and `take_over` when the configuration changes, or from
+    `restore` and `wait_for_answer` at a start. After that, call `review` when a source has changed, and
+    regularly while `is_moving`.
     """
 
     def __init__(self, written: VirtualServer) -> None:
@@ -98,9 +108,13 @@ class Roster:
         self.listings = {listing_key(pool): Listing(pool) for pool in pools_of(written)}
         self.leavers: dict[Endpoint, Leaver] = {}
         self._listed: dict[Endpoint, RealServer] = {}
-        self._is_udp = False  # only the running service knows the lines of its group
+        # Set by `review`. The protocol can come from the lines of a virtual server group, which only the
+        # running service knows.
+        self._is_udp = False
         self._finishing_since: list[float] = []  # of the listed servers that have failed and are drained
-        self._unconfirmed: set[str] | None = None  # the saved members, while they wait for DNS
+        # The names of the members that were restored at the start, while they wait for the first reply of
+        # DNS. None if nothing waits; an empty set if only leavers do.
+        self._unconfirmed: set[str] | None = None
 
     # ------------------------------------------------------------ the initial state
 
@@ -115,7 +129,7 @@ class Roster:
             self.leavers[endpoint] = Leaver(server, leaver.since)
 
     def take_over(self, servers: Iterable[RealServer], now: float, *, is_reload: bool) -> None:
-        """Make leavers of the servers that ran before. `review` takes back those that are listed."""
+        """Make leavers of all servers that ran before. `review` undoes that for those still listed."""
         for server in servers:
             if server.endpoint not in self.leavers:
                 adapted = self._adapt(server) if is_reload else server
@@ -175,6 +189,7 @@ class Roster:
                 moved = self._advance(leaver, seen, states.get(endpoint), must_retain)
                 if moved is not None:
                     leavers[endpoint] = moved
+        # Beyond the limit, the oldest leavers are dropped.
         self.leavers = dict(list(leavers.items())[-MAX_LEAVERS:])
         servers = self._in_order()
         if not seen.is_answer_pending:
@@ -189,8 +204,12 @@ class Roster:
         return True
 
     def find_finished(self, seen: Observations, clock_offset: float) -> list[ServerState]:
-        """Return the listed servers that have failed, and whose drain is over. `clock_offset` turns the times
-        of their health into those of `seen`."""
+        """Return the listed servers that have failed their checks, and whose drain is over.
+
+        A drain also ends if the server's host no longer answers at all, because its clients would hang.
+        Failed servers that `depool_threshold` keeps in the pool (`held`) are skipped. Adding `clock_offset`
+        converts the event loop's time, which `finishing_since` uses, to the clock of `seen.now`.
+        """
         self._finishing_since = []
         if seen.service is None:
             return []
@@ -206,8 +225,7 @@ class Roster:
         return finished
 
     def _list_servers(self) -> dict[Endpoint, RealServer]:
-        """Return the servers of the file and the pools. If both have an endpoint, the file's server
-        counts."""
+        """Return the servers of the file and of the pools. For the same endpoint, the file's server wins."""
         written = self.written.real_servers
         own = {server.endpoint for server in written if not server.is_pattern}
         listed: dict[Endpoint, RealServer] = {}
@@ -240,14 +258,16 @@ class Roster:
         primaries = [server for server in listed if not server.is_backup]
         up = [server for server in primaries if is_up(server)]
         quorum = max(1, self.written.quorum - self.written.hysteresis)
-        # Too few are up: not the quorum, or less than half. Retaining helps only if more can come up.
+        # The listed primaries do not suffice: they lack the quorum, or fewer than half of them are up.
         is_short = sum(server.weight for server in up) < quorum or 2 * len(up) < len(primaries)
+        # Retaining a leaver helps only if a server of a pool can still come up.
         is_waiting = any(server.source and not is_up(server) for server in listed)
         has_backup = any(server.is_backup and is_up(server) for server in listed)
 
         def is_needed(leaver: RealServer) -> bool:
             if lacks_an_answer and leaver.source not in known_sources:
-                return True  # the first answer may list it
+                return True  # a pool has no members yet, and its first answer may list this server
+            # A leaving backup is not needed while a listed backup is up.
             return is_short and is_waiting and not (leaver.is_backup and has_backup)
 
         return is_needed
@@ -267,10 +287,13 @@ class Roster:
             return self._advance_drain(leaver, seen)
         is_serving = state is None or state.serving
         has_replies = all(listing.has_reply for listing in self.listings.values())
+        # DNS has dropped the server and its checks have failed lately. If they pass again, another
+        # application may have its address, so it is not retained.
         is_gone = has_replies and server.endpoint in seen.failures.recent
         if is_serving and not is_gone and must_retain(server):
             return leaver
         is_finishing = state is not None and state.finishing_since is not None
+        # In each of these cases the server may still be in the table, here or on another node.
         if is_serving or is_finishing or server.inhibit_on_failure or seen.is_shared:
             return leaver.moved_to(Departure.DRAINING, seen.now)
         return None  # its checks have taken it out of the table already
@@ -279,6 +302,7 @@ class Roster:
         endpoint = leaver.server.endpoint
         if not self._is_drained(endpoint, leaver.since, seen):
             return leaver
+        # ENDED is only needed to cut the remaining connections. An unknown count is None, not 0.
         return None if seen.connections.get(endpoint) == 0 else leaver.moved_to(Departure.ENDED, seen.now)
 
     def _is_drained(self, endpoint: Endpoint, since: float, seen: Observations) -> bool:
@@ -332,6 +356,7 @@ class Roster:
 
     def needs_connections(self, now: float, *, is_shared: bool) -> bool:
         """Return whether the next review depends on the number of connections."""
+        # With `is_shared`, no drain ends before its timeout, so the counts do not matter until then.
         earliest_end = self.drain_timeout if is_shared else 0.0
         draining_since = [leaver.since for leaver in self.leavers_in(Departure.DRAINING)]
         return any(now - since >= earliest_end for since in (*draining_since, *self._finishing_since))

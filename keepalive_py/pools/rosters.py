@@ -24,10 +24,12 @@ class Rosters:
 
     def __init__(self) -> None:
         self.by_key: dict[str, Roster] = {}
+        # The index of `keys_like`, built on first use.
         self._keys_by_name: dict[str, list[str]] = {}
         self._written = Config()
         self._services: dict[str, VirtualServer] = {}  # all of the written configuration
-        # The rosters that the last reload has removed. If it is undone while DNS is down, they are needed.
+        # The rosters that the last reload has removed. If that reload is undone while DNS is down, they are
+        # the only record of the pools' members.
         self._removed: dict[str, Roster] = {}
         # The last result of `pair_with`, and its argument.
         self._paired: dict[str, ServiceState] = {}
@@ -43,6 +45,7 @@ class Rosters:
         services = dict(zip(keys_of(written.virtual_servers), written.virtual_servers, strict=True))
         rosters: dict[str, Roster] = {}
         for key, vs in services.items():
+            # An unchanged virtual server is the same object as before, and keeps its roster, if any.
             if vs is self._services.get(key):
                 if key in before:
                     rosters[key] = before[key]
@@ -75,7 +78,12 @@ class Rosters:
     def _handed_over(self, key: str, roster: Roster, *, is_reload: bool) -> list[RealServer]:
         """Return the running servers that have to be drained if the new roster does not list them.
 
-        A server that an operator deletes goes at once, as in keepalived, unless a new pool replaces it."""
+        - If only registrations have changed, these are all running servers.
+        - If a reload adds a pool, from DNS or registered, they are all running servers too, because the pool
+          may replace servers that were written in the file.
+        - At any other reload they are only the servers that came from DNS. A server that an operator deletes
+          from the file goes at once, as in keepalived.
+        """
         former = self.by_key.get(key)
         running = former.effective if former else self._services.get(key)
         if running is None:
@@ -94,13 +102,16 @@ class Rosters:
         return []
 
     def require(self, key: str) -> Roster | None:
-        """Return a roster for a virtual server even if its pools are empty; None if there is no such one."""
+        """Return the roster of a virtual server, and create it if needed. Return None for an unknown key.
+
+        A virtual server whose registered pool is empty has no roster, but may have saved leavers to drain.
+        """
         if key not in self.by_key and key in self._services:
             self.by_key[key] = Roster(self._services[key])
         return self.by_key.get(key)
 
     def keys_like(self, vs: VirtualServer) -> list[str]:
-        """Return the keys of the rosters of a virtual server, which can have several blocks."""
+        """Return the keys of all rosters for the service of `vs`. A file may define it in several blocks."""
         if not self._keys_by_name:
             for key, roster in self.by_key.items():
                 self._keys_by_name.setdefault(service_key(roster.written), []).append(key)
@@ -127,8 +138,12 @@ class Rosters:
 
 
 def _is_still_draining(former: Roster, is_reload: bool) -> bool:
-    """Return whether a virtual server without pools still has servers to drain: a registered pool can be
-    empty, but a `dns_pool` that a reload deletes takes its servers along."""
+    """Return whether a virtual server that now has no pool needs a roster for servers that are draining.
+
+    - Without a reload, its registered pool has just become empty, and the last servers must be drained.
+    - At a reload, the leavers of registered pools go on draining. But if the reload has deleted a `dns_pool`,
+      the servers go at once.
+    """
     return not is_reload or (bool(former.leavers) and not former.listings)
 
 

@@ -1,6 +1,8 @@
-"""The members of DNS pools and the servers that are leaving, in the state directory.
+"""Save the members of DNS pools and the servers that are being drained, so that they survive a restart.
 
-The members of registered pools are in `system/saved_pools.py`, because loading a configuration needs them.
+They are kept as JSON in the state directory. `pools.roster` explains rosters and leavers, and
+`pools.dns.removals` the fields `kept`, `removed`, `surplus` and `vacancies`. The members of registered pools
+are saved by `system/saved_pools.py` instead, because loading a configuration needs them.
 """
 
 from __future__ import annotations
@@ -52,7 +54,7 @@ def read_rosters(state: StateDirectory) -> dict[str, SavedRoster]:
 
 
 def write_rosters(state: StateDirectory, rosters: Mapping[str, SavedRoster]) -> None:
-    """Blocks. The state directory repeats a write that fails."""
+    """Write the file, or remove it if there are no rosters. Blocks; `state` retries a failed write."""
     if not rosters:
         state.remove(POOLS.name)
         return
@@ -103,7 +105,7 @@ def _parse_roster(entry: tuple[str, Json]) -> tuple[str, SavedRoster]:
 def _parse_listing(saved: Json) -> SavedListing:
     kept = {typed(name, str): None for name in saved["kept"]}
     removed = {name: _parse_time(at) for name, at in saved["removed"].items()}
-    # Release 0.6.0 has not written the other keys.
+    # The files of release 0.6.0 lack the next three keys. Their kept servers are taken as the missing ones.
     surplus = {name: _parse_time(at) for name, at in saved.get("surplus", {}).items()}
     vacancies = tuple(map(_parse_time, saved.get("vacancies", ())))
     missing = tuple(typed(name, str) for name in saved.get("missing", kept))

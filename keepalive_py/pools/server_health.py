@@ -18,8 +18,9 @@ class Failures(NamedTuple):
     """The servers of a service that have failed their checks."""
 
     present: Collection[Endpoint] = ()  # their checks fail now
-    # These, and servers from DNS that had worked, have failed, and have passed again for less than
-    # MAX_DNS_LAG. If DNS drops such a server, another application may have taken its address.
+    # The servers in `present`, plus those from DNS that had worked, went down, and have been passing again
+    # for less than MAX_DNS_LAG. If DNS drops such a server, what passes the checks may be another application
+    # that has taken its address.
     recent: Collection[Endpoint] = ()
 
 
@@ -38,6 +39,7 @@ def health_of(services: Iterable[ServiceState], endpoints: Collection[Endpoint])
 
 
 def _evaluate(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
+    # Prefer the servers with exactly this port, and fall back to all servers at the address.
     servers = [server for server in same_host if server.rs.endpoint == endpoint] or same_host
     checked = [server for server in servers if server.checkers]
     if not checked:
@@ -46,7 +48,7 @@ def _evaluate(endpoint: Endpoint, same_host: list[ServerState]) -> Health:
 
 
 def failures_of(service: ServiceState, now: float) -> Failures:
-    """Find the failed servers. `now` is on the clock of their health."""
+    """Find the failed servers of a service. `now` is the event loop's time, as is `last_down_at`."""
     present = {server.rs.endpoint for server in service.servers if server.is_failing}
     recent = set(present)
     for server in service.servers:

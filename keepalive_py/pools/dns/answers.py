@@ -13,7 +13,10 @@ __all__ = ["Answer", "Cause", "LookupFailed", "Question", "Record", "Resolver", 
 
 
 class Question(NamedTuple):
-    """The servers of one family that a name has. Without `nameservers`, those of the host are asked."""
+    """A DNS query for the servers of one address family behind `name`.
+
+    If `nameservers` is empty, the name servers in this host's resolv.conf are asked.
+    """
 
     name: str
     family: Family
@@ -35,10 +38,12 @@ class Answer(NamedTuple):
 
     records: frozenset[Record]  # at least one
     ttl: float  # the shortest, in seconds
-    # A text for each SRV target whose addresses are unknown. Such an answer does not prove that a server
-    # is gone.
+    # An error text for each SRV target whose addresses are unknown. An answer with such targets is
+    # incomplete, so it does not prove that a server is gone.
     unresolved: tuple[str, ...] = ()
-    has_failed_lookups: bool = False  # for one of those targets, DNS has failed instead of denying it
+    # The lookup of one of those targets has failed, e.g. by a timeout. If this is False, DNS has said of each
+    # of them that it does not exist.
+    has_failed_lookups: bool = False
 
 
 class Cause(enum.Enum):

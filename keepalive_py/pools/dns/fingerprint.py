@@ -1,7 +1,8 @@
 """Recognize a reply that says the same as an earlier one. Pure.
 
-Nearly all replies do, but name servers shuffle the records and caches count the TTL down, so their bytes
-differ. dnspython needs many times as long to parse a reply as this needs to recognize it.
+Nearly every reply repeats the previous one, and the resolver then reuses its parsed result: dnspython needs
+many times as long to parse a reply as this module needs for a fingerprint. Comparing the bytes would not
+work, because name servers shuffle the records and caches count the TTL down.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ __all__ = ["Fingerprint", "fingerprint_of"]
 HEADER: Final = struct.Struct("!2xHHHHH")  # flags, and the number of entries in each section
 RECORD: Final = struct.Struct("!HHIH")  # type, class, TTL, length of the data
 QUESTION_TAIL: Final = 4  # bytes of type and class
+# A length byte with these two bits starts a compression pointer. Its other 14 bits are the offset of a name.
 POINTER: Final = 0xC0
 OFFSET_MASK: Final = 0x3FFF
 TYPE_CNAME: Final = 5
@@ -57,6 +59,7 @@ def _read_reply(reply: bytes) -> Fingerprint:
         kind, record_class, ttl, length = RECORD.unpack_from(reply, offset)
         start = offset + RECORD.size
         offset = start + length
+        # A compressed name has other bytes when the records are in another order, so it is expanded.
         if kind in NAME_OFFSETS:
             name_start = start + NAME_OFFSETS[kind]
             data = reply[start:name_start] + _read_name(reply, name_start, names)[0]
@@ -72,7 +75,10 @@ def _read_reply(reply: bytes) -> Fingerprint:
 
 
 def _read_name(reply: bytes, start: int, names: dict[int, bytes], depth: int = 0) -> tuple[bytes, int]:
-    """Return a name without compression, and the offset after it. `names` has those read so far."""
+    """Return the name at `start` with its compression pointers expanded, and the offset after it.
+
+    `names` caches the targets of pointers by their offset. `depth` counts the pointers followed so far.
+    """
     offset = start
     while 0 < reply[offset] < POINTER:
         offset += 1 + reply[offset]

@@ -15,13 +15,16 @@ from keepalive_py.text import encode_text
 
 __all__ = ["Follower", "Subscription", "subscription_of"]
 
-# Questions that are due within the same fifth of their interval go together, and share their connections.
+# Due times are rounded to a tick: a fifth of the interval, but at most MAX_TICK. Queries that are due at
+# about the same time are then sent together, and can share their TCP connections.
 TICKS_PER_INTERVAL: Final = 5
 MAX_TICK: Final = 1.0  # seconds
 
 
 class Subscription(NamedTuple):
-    """A question, and the limits of its interval. Pools with the same one share their answers."""
+    """A DNS query with the limits of its polling interval. Pools with equal subscriptions share one
+    `Follower`.
+    """
 
     question: Question
     min_ttl: float
@@ -46,13 +49,15 @@ class Follower:
         self.subscription = subscription
         self.answer: Answer | None = None
         self.failure: LookupFailed | None = None
-        self.is_denied = False  # DNS has denied the name since that answer
+        # Since the last good answer, a reply has been NXDOMAIN or empty. A later timeout does not reset this.
+        self.is_denied = False
         self._look_up = look_up
         self._on_change = on_change
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
-        # All followers begin together. A first interval that depends on the name spreads them.
+        # All followers start together. To spread their queries, each waits only a fraction of its first
+        # interval. The fraction, between 0 and 1, is a hash of the name.
         share = zlib.crc32(encode_text(self.subscription.question.name)) / 2**32
         while True:
             began = loop.time()
@@ -70,7 +75,8 @@ class Follower:
         except LookupFailed as failure:
             self._on_failure(failure)
             return min_ttl
-        except Exception as error:  # a boundary: this pool must go on asking
+        # An unexpected error must not end the task, or the pool would never be updated again.
+        except Exception as error:
             log.traceback_of("dns_pool", error)
             self._on_failure(LookupFailed(Cause.MALFORMED, evidence_of(error)))
             return min_ttl
@@ -81,6 +87,7 @@ class Follower:
 
     def _on_answer(self, answer: Answer) -> None:
         before = self.answer
+        # The TTL is left out of the comparison, because caches count it down.
         is_same = before is not None and before._replace(ttl=answer.ttl) == answer
         had_failed = self.failure is not None
         self.answer = answer

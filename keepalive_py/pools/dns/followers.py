@@ -14,7 +14,9 @@ __all__ = ["Followers"]
 
 
 class Followers:
-    """Starts and ends followers. `open_resolver` is called when the first one needs it."""
+    """Starts and ends followers. `open_resolver` is called on first use, and all followers share that
+    resolver.
+    """
 
     def __init__(
         self, open_resolver: Callable[[], Awaitable[Resolver]], on_change: Callable[[Subscription], None]
@@ -30,7 +32,7 @@ class Followers:
         return self._followers.get(subscription)
 
     async def require_resolver(self) -> Resolver:
-        """Raises KeepaliveError if this process cannot import it."""
+        """Return the resolver, opening it on first use. Raises KeepaliveError without dnspython."""
         async with self._opening:
             if self._resolver is None:
                 try:
@@ -40,7 +42,7 @@ class Followers:
             return self._resolver
 
     async def follow(self, subscriptions: Collection[Subscription]) -> None:
-        """Follow exactly these. Those that are followed already keep their answer."""
+        """Run followers for exactly these subscriptions. A running follower keeps its last answer."""
         ended = [followed for followed in self._followers if followed not in subscriptions]
         for subscription in ended:
             del self._followers[subscription]

@@ -24,7 +24,7 @@ LOCAL_NAME_SERVER: Final = Endpoint(parse_address("127.0.0.1"), DNS_PORT)
 
 
 def parse_resolv_conf(text: str) -> tuple[Endpoint, ...]:
-    """Return the name servers, or that of this host if the text names none."""
+    """Return the name servers in the text of a resolv.conf, or 127.0.0.1 if it names none."""
     servers = []
     for line in text.splitlines():
         words = line.split()
@@ -35,7 +35,10 @@ def parse_resolv_conf(text: str) -> tuple[Endpoint, ...]:
 
 
 class HostNameServers:
-    """Follows the file without a reload, and keeps the last known name servers while it cannot be read."""
+    """Caches the name servers of resolv.conf for MAX_AGE, so that a change of the file needs no reload.
+
+    While the file is missing or unreadable, the last known name servers stay in use.
+    """
 
     def __init__(self, path: str = RESOLV_CONF) -> None:
         self._path = path

@@ -38,10 +38,14 @@ class SavedListing(NamedTuple):
 class Listing:
     """Keeps the members of a pool from one reply of DNS to the next.
 
-    A wrong name server also denies a name, so a denial alone removes no server. A failed health check alone
-    does not either, because the server may recover. Both together mean that it is gone, and that whatever
-    passes the check at its address later is another application. If both were wrong, the next answer that
-    lists the server brings it back."""
+    A denial alone removes no server, because a misconfigured name server denies names too. A failed health
+    check alone removes no server either, because the server may recover. Both together mean that the server
+    is gone, and that whatever passes the check at its address later is another application. If both signs
+    were wrong, the next answer that lists the server brings it back.
+
+    Call `restore` or `succeed` first if there is an earlier state. Pass each reply to `take_answer` or
+    `take_failure`. Call `review` after that, and regularly while `is_moving`. `servers` has the result.
+    """
 
     def __init__(self, pool: DnsPool) -> None:
         self.pool = pool
@@ -52,9 +56,12 @@ class Listing:
         self.has_reply = False  # DNS has listed servers or denied the name
         self.is_empty_in_dns = False  # as of the last reply
         self._ranking = Ranking()
+        # By member: since when the answers lack it. Pauses move this time forward.
         self._missing_since: dict[str, float] = {}
-        # Since when there is no complete answer. No working server leaves then, and `hold_time` stands still.
+        # The time since which DNS has given no complete answer; None while the last answer was complete.
+        # During such a pause no working server leaves, and the time does not count towards `hold_time`.
         self._paused_at: float | None = None
+        # The cache of `servers`.
         self._servers: dict[Member, RealServer] = {}
 
     def snapshot(self) -> SavedListing:
@@ -77,11 +84,15 @@ class Listing:
             self._paused_at = former._paused_at
         self._missing_since = {name: former._missing_since[name] for name in self._missing_since}
         self._ranking = former._ranking
+        # The record of returning servers leads to advice on `hold_time`, so it starts anew with a new value.
         if self.pool.hold_time == former.pool.hold_time:
             self.returns = former.returns
 
     def servers(self) -> list[RealServer]:
-        """Return the real servers in the order of all nodes. Unchanged ones are the same objects again."""
+        """Return the members as real servers, in an order that is the same on all nodes.
+
+        The object of an unchanged member is reused.
+        """
         members = sorted(self.members.values(), key=lambda member: order_key(member.endpoint))
         known = self._servers
         self._servers = {member: known.get(member) or server_of(self.pool, member) for member in members}
@@ -89,7 +100,7 @@ class Listing:
 
     @property
     def kept(self) -> list[str]:
-        """The members that stay because of `max_removals`."""
+        """The missing members that would have left by now, but stay because of `max_removals`."""
         return [name for name in self.removals.lapses.kept if name in self._missing_since]
 
     @property
@@ -115,6 +126,7 @@ class Listing:
         self.members.update(listed)
         for name in listed:
             self._missing_since.pop(name, None)
+        # After a failed lookup of an SRV target, any member that the answer lacks may belong to that target.
         if not answer.has_failed_lookups:
             self._note_missing([name for name in self.members if name not in listed], now)
 
@@ -140,7 +152,9 @@ class Listing:
 
     def review(self, failures: Failures, now: float) -> None:
         """Remove the missing members that have failed their checks, or whose `hold_time` is over."""
-        # A partial answer says nothing against a server that has recovered.
+        # With a `hold_time`, an answer may list only some of the servers. A missing member then leaves only
+        # if its checks fail now. Otherwise a recent failure suffices even if the checks pass again, because
+        # another application may have taken the address.
         may_be_partial = self.pool.hold_time and not self.is_empty_in_dns
         failed = failures.present if may_be_partial else failures.recent
         dead = [
@@ -160,6 +174,7 @@ class Listing:
         since = self._missing_since
         oldest_first = sorted(since, key=lambda name: (since[name], name))
         expired = sum(now >= since[name] + self.pool.hold_time for name in since)
+        # Take the expired members, and further missing ones if the pool would otherwise exceed `max_servers`.
         dropped = oldest_first[: max(expired, len(self.members) - self.pool.max_servers)]
         staying = len(self.members) - len(dropped)
         self.removals = limit_removals(self.removals, self.pool, dropped, staying, now)

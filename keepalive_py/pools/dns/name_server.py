@@ -16,8 +16,11 @@ from keepalive_py.pools.dns.answers import Cause, LookupFailed
 __all__ = ["NameServer"]
 
 TIMEOUT: Final = 3.0  # seconds for an exchange, without the wait for its turn
-MAX_CONNECTIONS: Final = 8  # for prompt questions, and as many for slow ones; dnsmasq serves 20 at a time
+# The limit applies separately to normal queries and to slow ones (see `_slow_queries`). dnsmasq serves 20
+# connections at a time.
+MAX_CONNECTIONS: Final = 8
 # dnsmasq forks for each connection, and that process does not see later changes of the records.
+# So a connection is reused only briefly.
 MAX_CONNECTION_AGE: Final = 0.25  # seconds
 ID_SIZE: Final = 2  # bytes at the start of each message
 LENGTH_SIZE: Final = 2  # bytes before each message
@@ -30,9 +33,11 @@ class _Connection(NamedTuple):
 
 
 class NameServer:
-    """Sends each query over a connection that has no other one, because name servers answer in order.
+    """A small pool of TCP connections to one name server.
 
-    Questions that come at the same time use the same few connections in turn."""
+    A connection carries one query at a time. Name servers answer in order, so a slow query would delay those
+    behind it. Concurrent queries wait for their turn, and then reuse the idle connections.
+    """
 
     def __init__(self, endpoint: Endpoint) -> None:
         self.endpoint = endpoint
@@ -40,10 +45,13 @@ class NameServer:
         self._closing: asyncio.TimerHandle | None = None
         self._prompt_turns = asyncio.Semaphore(MAX_CONNECTIONS)
         self._slow_turns = asyncio.Semaphore(MAX_CONNECTIONS)
-        # The queries that were sent and not answered in time, without their id. They must not hold up others.
+        # The queries that timed out at their last attempt, without their id. They wait for `_slow_turns`, so
+        # that they cannot occupy the connections of the other queries.
         self._slow_queries: set[bytes] = set()
+        # Two counters, which a query compares before and after a wait: all replies, and the timeouts during
+        # which no other query had a reply either.
         self._replies = 0
-        self._silences = 0  # timeouts during which no other query had a reply either
+        self._silences = 0
 
     async def exchange(self, query: bytes) -> bytes:
         """Return the reply to a query. Raises LookupFailed."""

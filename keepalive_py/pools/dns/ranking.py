@@ -12,14 +12,20 @@ __all__ = ["Ranking"]
 
 
 class Ranking:
-    """Ranks all members of a pool by their last SRV records, since an answer may have only some of them.
+    """Gives each member of a pool a tier and a weight, from the last SRV record that was seen for it.
 
-    The lowest priority gives the primary servers, and the others are backups.
+    The records are remembered, because an answer may list only some of the members. Call `note` with each
+    answer, and then `rank`. The members with the lowest priority number are primary servers, and the others
+    are backups.
 
-    Name servers invent equal weights: Consul gives 1, and CoreDNS 100 divided by the number of pods. So a
-    weight counts as *chosen* by the operator only if an answer has had it beside a different one. When all
-    servers have the same weight again, the pool's weight replaces it, unless that is the default 1: the end
-    of a canary release would otherwise cost the quorum.
+    SRV weights cannot always be used, because name servers invent equal ones: Consul gives 1, and CoreDNS 100
+    divided by the number of pods. So a weight counts as *chosen* by the operator only if one answer has had
+    it beside a different weight of the same priority. For the members of one priority:
+
+    - If no weight is chosen, or all weights are 0, the members get the pool's weight.
+    - If the weights differ, the members get their SRV weights.
+    - If the weights have become equal again, the members get the pool's weight. Otherwise the end of a canary
+      release could cost the quorum. Only if the pool has the default weight 1 does the SRV weight stay.
     """
 
     def __init__(self, saved: Iterable[Member] = ()) -> None:
@@ -33,7 +39,10 @@ class Ranking:
                 self._chosen_weights |= weights
 
     def rank(self, members: Mapping[str, Member], pool_weight: int) -> dict[str, Member]:
-        """Return the members with their weights and tiers. A saved one stays as it is until it is listed."""
+        """Return the members with their weights and tiers.
+
+        A member that was restored after a restart has no record yet, and stays unchanged until DNS lists it.
+        """
         present = {member.endpoint for member in members.values()}
         self._records = {
             endpoint: record for endpoint, record in self._records.items() if endpoint in present
@@ -41,6 +50,7 @@ class Ranking:
         saved = [member for member in members.values() if member.endpoint not in self._records]
         saved_weights = {member.weight for member in saved if member.weight is not None}
         by_priority = _weights_by_priority(self._records.values())
+        # Forget the chosen weights that no member has any more.
         self._chosen_weights &= saved_weights.union(*by_priority.values())
         weighted = {
             priority

@@ -1,4 +1,9 @@
-"""`max_removals`: which of the working servers that DNS has dropped may leave. Pure."""
+"""`max_removals`: which of the working servers that DNS has dropped may leave. Pure.
+
+Within REMOVAL_WINDOW, only `max_removals` percent of a pool may leave that way; `pools.lapses` applies this
+limit. This module first takes out the servers that are merely replaced. If DNS swaps A and B for C and D, the
+pool has not shrunk, so A and B leave without counting for the limit.
+"""
 
 from __future__ import annotations
 
@@ -22,9 +27,12 @@ class _Removal(NamedTuple):
 class Removals(NamedTuple):
     """The recent changes of a pool's size. They let a new server offset a removal, whichever comes first."""
 
+    # The dropped servers that the limit keeps in the pool, and the recent removals that count for the limit.
     lapses: Lapses = Lapses()
-    surplus: Mapping[str, float] = {}  # servers that have joined and replaced none yet, with that time
-    vacancies: tuple[float, ...] = ()  # when failed servers left that are not replaced yet
+    # The servers that have joined and have not yet replaced another server, each with the time of joining.
+    surplus: Mapping[str, float] = {}
+    # For each failed server that has left and is not yet replaced, the time at which it left.
+    vacancies: tuple[float, ...] = ()
 
     def until(self, now: float) -> Removals:
         """Return a copy without times in the future, which arise if the clock is set back."""
@@ -37,6 +45,7 @@ class Removals(NamedTuple):
         return self._replace(surplus={**self.surplus, **dict.fromkeys(names, now)})
 
     def with_failed(self, names: Iterable[str], now: float) -> Removals:
+        """Record that these failed servers have left. Each leaves a vacancy, unless it was in `surplus`."""
         surplus = dict(self.surplus)
         vacancies = list(self.vacancies)
         for name in names:
@@ -51,20 +60,27 @@ def limit_removals(
     """Return the new state, whose `lapses.kept` are those of the `dropped` servers that have to stay.
     `staying` counts the other servers of the pool.
 
-    Without the limit, an answer that lacks healthy servers by mistake puts all clients on the rest. The limit
-    cannot fix the answer, and a server that was meant to go gets clients until its checks fail. A smaller
-    answer is usually right, so the limit is off by default, and kept servers are a problem in the status.
+    Without the limit, an answer that lacks healthy servers by mistake puts all clients on the rest. But the
+    limit has a cost: it cannot fix the answer, and a server that was meant to go gets clients until its
+    checks fail. A smaller answer is usually right, so the limit is off by default (100 percent), and the
+    status reports kept servers as a problem.
     """
     if pool.max_removals == 100:
         return Removals()
     surplus = {name: at for name, at in before.surplus.items() if now - at < REMOVAL_WINDOW + pool.hold_time}
     vacancies = [at for at in before.vacancies if now - at < REMOVAL_WINDOW]
+    # A dropped server that is not in `surplus` counts as older than every new server.
     joined_at = {name: surplus.get(name, -math.inf) for name in dropped}
     unreplaced = sorted(dropped, key=joined_at.__getitem__)
     removed = [_Removal(name, at) for name, at in before.lapses.removed.items()]
+    # Removals expire only while no server is kept. Otherwise a lasting mistake of DNS would remove a further
+    # share of the pool in each window.
     if not before.lapses.kept:
         removed = [removal for removal in removed if now - removal.at < REMOVAL_WINDOW]
-    # Each new server replaces an older one that is dropped, or else makes up for an earlier loss.
+    # Each new server offsets one departure, and then leaves `surplus`. In order of preference, that is:
+    # 1. a dropped server that is older than the new one, and can now leave without counting for the limit;
+    # 2. an earlier removal, which then no longer counts for the limit;
+    # 3. the vacancy of a failed server.
     for name, at in list(surplus.items()):
         if name in joined_at:  # it is dropped itself
             continue

@@ -29,7 +29,8 @@ dns.rdata.load_all_types(disable_dynamic_load=False)  # type: ignore[no-untyped-
 ADDRESS_TYPES: Final = {Family.INET: RdataType.A, Family.INET6: RdataType.AAAA}
 ERROR_CODES: Final = {dns.rcode.NXDOMAIN: Cause.NXDOMAIN, dns.rcode.REFUSED: Cause.REFUSED}
 MAX_PARALLEL_TARGETS: Final = 4  # questions for the addresses of one pool's SRV targets
-MAX_QUERIES: Final = 20000  # that are remembered; the targets of SRV come and go
+# The size at which the cache of queries is emptied. It would grow for ever, because SRV targets come and go.
+MAX_QUERIES: Final = 20000
 
 
 class _Service(NamedTuple):
@@ -42,14 +43,14 @@ class _Service(NamedTuple):
 
 
 class _Reply(NamedTuple):
-    """What a reply says: the `records` that it gives in full, and the `services` that lack addresses."""
+    """A parsed reply: the `records` with addresses, and the SRV records (`services`) that came without."""
 
     records: frozenset[Record]
     services: tuple[_Service, ...] = ()
 
 
 class _Query:
-    """One question to name servers, and what is remembered from its last exchange."""
+    """One DNS query, encoded once, with a cache of its last reply and the name server that answered."""
 
     def __init__(self, name: dns.name.Name, kind: RdataType, family: Family) -> None:
         self.message = dns.message.make_query(name, kind)
@@ -61,6 +62,7 @@ class _Query:
 
     async def send_to(self, server: NameServer) -> tuple[_Reply, int]:
         """Return the reply with its TTL. Raises LookupFailed."""
+        # A DNS message begins with two bytes of id and two bytes of flags.
         identifier = random.randbytes(2)
         wire = await server.exchange(identifier + self._wire[2:])
         try:
@@ -82,6 +84,7 @@ class _Query:
     def _parse(self, wire: bytes, server: Endpoint) -> _Reply:
         """Raises LookupFailed, ValueError, DNSException."""
         message = dns.message.from_wire(wire)
+        # `send_to` has checked the id that was really sent. `is_response` compares the ids too.
         self.message.id = message.id
         if not isinstance(message, dns.message.QueryMessage) or not self.message.is_response(message):
             raise ValueError("it answers another question")
@@ -157,6 +160,7 @@ class DnsResolver:
         failures = []
         waiting = list(services)
 
+        # MAX_PARALLEL_TARGETS of these workers take the targets from `waiting`.
         async def work() -> None:
             while waiting:
                 service = waiting.pop()
@@ -164,18 +168,19 @@ class DnsResolver:
                 try:
                     reply, ttl = await self._ask(question._replace(name=target, is_srv=False))
                 except LookupFailed as failure:
-                    if failure.cause is not Cause.EMPTY:  # or else it is a server of the other family
+                    if failure.cause is not Cause.EMPTY:  # EMPTY: a server of the other address family
                         unresolved.append(f"{target}: {failure}")
                     if not failure.cause.is_denial:
                         failures.append(LookupFailed(failure.cause, f"{target}: {failure.detail}"))
                     if failure.cause is Cause.TIMEOUT:
-                        waiting.clear()  # each further one could take as long
+                        waiting.clear()  # each further lookup could take as long
                 else:
                     records.update(_record_of(service, record.address) for record in reply.records)
                     ttls.append(ttl)
 
         await asyncio.gather(*(work() for _ in range(MAX_PARALLEL_TARGETS)))
         if failures and not records:
+            # `min` picks the same failure whatever the order in which the lookups have ended.
             raise min(failures, key=str)
         return Answer(frozenset(records), min(ttls), tuple(sorted(unresolved)), bool(failures))
 
@@ -189,7 +194,8 @@ class DnsResolver:
             try:
                 result = await query.send_to(self._servers[endpoint])
             except LookupFailed as failure:
-                if failure.cause.is_denial:  # which is an answer, so no other name server is asked
+                # NXDOMAIN or an empty reply is a valid answer, so no other name server is asked.
+                if failure.cause.is_denial:
                     query.answered_by = None  # next time the first name server has its turn again
                     raise
                 failures.append(failure)

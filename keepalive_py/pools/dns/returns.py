@@ -1,4 +1,8 @@
-"""Notice working servers that keep leaving a pool and returning, as with partial answers of DNS. Pure."""
+"""Notice working servers that keep leaving a pool and returning, as with partial answers of DNS. Pure.
+
+Some name servers put only a part of the servers into each answer. Servers then leave and rejoin all the time,
+which moves their clients. `pools.problems` reports that, and suggests a `hold_time` from `longest_absence`.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +14,9 @@ __all__ = ["Returns"]
 
 MIN_WINDOW: Final = 600.0  # seconds for which a return counts
 ANSWERS_PER_WINDOW: Final = 20  # the window grows with `max_ttl`
-MIN_RETURNS: Final = 3  # of one server; a deployment and its rollback explain two
-MAX_REMEMBERED: Final = 10000  # departures, and as many returns
+# A server is reported after this many returns within the window. A deployment and its rollback explain two.
+MIN_RETURNS: Final = 3
+MAX_REMEMBERED: Final = 10000  # the limit for departures, and separately for returns
 
 
 class _Return(NamedTuple):

@@ -27,7 +27,10 @@ class Selection(NamedTuple):
 
 
 def select_members(vs: VirtualServer, pool: DnsPool, records: Iterable[Record]) -> Selection:
-    """Return the same result for any order of the records, so that all nodes agree."""
+    """Split the records into those that the pool accepts and those that it leaves out.
+
+    The result is the same for any order of the records, so that all nodes agree.
+    """
     accepted: dict[Endpoint, Record] = {}
     left_out: dict[Endpoint, LeftOut] = {}
     for record in sorted(records, key=_preference):
@@ -50,6 +53,7 @@ def _preference(record: Record) -> tuple[int, str, int]:
 
 
 def _reason_to_leave_out(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -> str:
+    """Return why the pool must not take this server, or "" if it may."""
     address = endpoint.address
     if not pool.allows(address):
         return "outside allowed_network"
@@ -59,6 +63,7 @@ def _reason_to_leave_out(vs: VirtualServer, pool: DnsPool, endpoint: Endpoint) -
         return "the virtual server itself"
     if endpoint.port == 0:
         return "without a port"
+    # Only NAT and full NAT can send packets to another port than that of the pool.
     if pool.has_srv_records and pool.endpoint.port and not can_have(pool, endpoint):
         return f"{pool.forwarding.value} cannot change the port"
     return ""
