@@ -22,25 +22,28 @@ __all__ = ["ConfigSnapshot", "RecordingSource", "SnapshotSource"]
 class ConfigSnapshot:
     """Everything that was read for one configuration."""
 
-    # The first paths that were read.
+    # The paths at which reading starts: the main file, and the side file if there is one.
     main: str
     extra: str | None = None
     # The result for each path.
     texts: Mapping[str, bytes] = field(default_factory=dict)
     problems: Mapping[str, SourceProblem] = field(default_factory=dict)
     matches: Mapping[str, tuple[str, ...]] = field(default_factory=dict)  # the paths of each pattern
-    # If a template made `main`: its inputs, and the arguments of a TemplateError for each mistake in them.
+    # Only if a template has generated `main`: what it was rendered from, and the warnings about those inputs.
+    # Each warning is stored as the arguments of a TemplateError, so that it fits into JSON.
     inputs: TemplateInputs | None = field(default=None, compare=False)
     warnings: Sequence[Sequence[Any]] = field(default=(), compare=False)
 
     @cached_property
     def digest(self) -> str:
         """Hash the files and their names, in hexadecimal."""
-        import hashlib  # `-t` needs no OpenSSL
+        # Imported late, so that the configuration test (`-t`) does not have to load OpenSSL.
+        import hashlib
 
         digest = hashlib.sha256()
         for path, text in sorted(self.texts.items()):
             name = encode_text(path)
+            # The lengths keep different sets of files from giving the same stream of bytes.
             digest.update(b"%d %b %d " % (len(name), name, len(text)))
             digest.update(text)
         return digest.hexdigest()[:16]
@@ -54,9 +57,14 @@ class ConfigSnapshot:
         return texts
 
     def digest_without_pools(self, state_directory: str) -> str:
-        """Hash what operators have written. Registered servers are live state, and change by themselves."""
+        """Return a digest of only those files that operators write.
+
+        The files of registered pools are left out, because they change whenever a server registers. For the
+        same reason, a template counts by its inputs and not by its output.
+        """
         pools = {path for path in self.texts if is_pool_file(path, state_directory)}
         texts = {path: text for path, text in self.source_texts().items() if path not in pools}
+        # If nothing was left out, the cached digest is the result.
         return self.digest if texts == self.texts else ConfigSnapshot(self.main, texts=texts).digest
 
     def as_json(self) -> dict[str, Any]:

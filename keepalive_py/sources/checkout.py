@@ -1,4 +1,8 @@
-"""A directory that stands for /etc/keepalived, such as a checkout of its repository."""
+"""Read a configuration from another directory than /etc/keepalived, such as a checkout of its repository.
+
+A configuration names its includes and scripts by their installed paths. To check it before it is installed,
+paths below /etc/keepalived or /usr/local/etc/keepalived are redirected into that directory.
+"""
 
 from __future__ import annotations
 
@@ -29,15 +33,18 @@ def is_lost_include(diagnostic: Diagnostic) -> bool:
 
 
 class CheckoutFiles:
-    """A `Source` that reads from `directory` instead of /etc/keepalived. With `reaches`, paths stay as they
-    are, and so reach the real directory."""
+    """A `Source` that reads from `directory` instead of /etc/keepalived.
+
+    `reaches=True` turns the redirection off, so that paths reach the real /etc/keepalived. The test kit sets
+    it when a test has declared that directory as its own.
+    """
 
     def __init__(self, directory: str, *, reaches: bool = False) -> None:
         self.directory = directory
         self._reaches = reaches
 
     def path(self, path: str) -> str:
-        """Return the file that stands for one of the configuration."""
+        """Return the path to open for a path that the configuration names."""
         return self._below(self.directory, path)
 
     def script(self, script: Script) -> Script:
@@ -48,8 +55,10 @@ class CheckoutFiles:
         return self._below(escaped(self.directory), pattern)
 
     def _below(self, directory: str, path: str) -> str:
+        """Replace a leading /etc/keepalived in `path` with `directory`. Other paths stay as they are."""
         if self._reaches or INSTALLED.fullmatch(self.directory):
             return path
+        # `normpath` alone would keep two leading slashes.
         match = INSTALLED.fullmatch(os.path.normpath(re.sub("/+", "/", path)))
         return directory + match[1] if match else path
 

@@ -1,8 +1,12 @@
 """Find where an empty value, Python's None, has become the word `None` in a rendered text.
 
-The template is rendered once more, with a tag behind each such word. A comment loses the word. Any other line
-keeps it and gets a warning, because a node that has run with it must still start. `config render` makes
-that an error, and a reload refuses a new one.
+The operator may also have written that word on purpose. To tell the cases apart, the template is rendered
+once more with each None *marked*: replaced by MARK, the word followed by a tag. Then:
+
+- In a comment, the word is removed.
+- Any other line keeps the word and gets a warning. It is no error, because a node that has run with this line
+  must still start. `config render` does make it an error, and a reload refuses a warning that the running
+  configuration does not have.
 """
 
 from __future__ import annotations
@@ -15,11 +19,14 @@ from jinja2 import nodes
 
 from keepalive_py.sources.rendered import EMPTY_VALUE, Rendered, TemplateError
 
-TAG: Final = "730591826404817"  # digits pass quoting and changes of case
+# An arbitrary number. Digits survive the filters that quote a text or change its case.
+TAG: Final = "730591826404817"
 MARK: Final = f"None{TAG}"
 MARKS: Final = re.compile(MARK, re.IGNORECASE)
 COMMENT: Final = re.compile(r"(^|\s)[#!]")
+# The name under which `template` registers `mark_entries` as a Jinja2 filter.
 FILTER: Final = "mark_empty"
+# Jinja2's filters that convert their input to text.
 TEXT_FILTERS: Final = frozenset((
     "capitalize", "center", "e", "escape", "format", "join", "lower", "replace", "safe", "string", "title",
     "trim", "upper",
@@ -44,7 +51,11 @@ def keeping_marks(quote: Callable[[object], str]) -> Callable[[object], str]:
 
 
 def mark_operands(node: nodes.Node) -> None:
-    """Mark the operands of the expressions that turn them into text, except within comparisons."""
+    """Rewrite a template's syntax tree so that a None is marked before an expression converts it to text.
+
+    Jinja2's `finalize` hook sees only the result of an expression, which is too late for `"a" ~ value`, `%`,
+    `format` and TEXT_FILTERS. Comparisons are left alone, because a mark could change their result.
+    """
     if isinstance(node, nodes.Compare):
         return
     for child in node.iter_child_nodes():
@@ -72,6 +83,7 @@ def report(rendered: Rendered, marked_text: str) -> None:
 
     `marked_text` is the second rendering, with the tags.
     """
+    # Map each line as the first rendering has it to the same line with its tags.
     marked_lines = {line.replace(TAG, ""): line for line in marked_text.split("\n") if MARKS.search(line)}
     lines = rendered.text.split("\n")
     positions: list[tuple[str, int | None]] = []

@@ -22,7 +22,8 @@ _EXECUTABLE = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 class FileSystem:
     """A `Source` over real files; relative paths start at the process's directory."""
 
-    # Content of standard input and of pipes, by name: they can be read only once.
+    # The content of standard input and of pipes, by name. They can be read only once, so the command line
+    # reads them in advance and stores the result here for all instances.
     piped: ClassVar[dict[str, bytes | SourceProblem]] = {}
 
     def read(self, path: str) -> bytes | SourceProblem:
@@ -31,6 +32,7 @@ class FileSystem:
         try:
             return self._read(os.fsencode(path))
         except (FileNotFoundError, NotADirectoryError):
+            # The file of a registered pool does not exist until a server joins. It reads as an empty pool.
             return EMPTY_POOL if is_unwritten_pool(path) else SourceProblem.MISSING
         except (OSError, ValueError):  # ValueError: a NUL in the name
             return SourceProblem.UNREADABLE
@@ -90,8 +92,11 @@ def _problem(mode: int) -> SourceProblem | None:
 
 
 def exposure(path: str) -> str:
-    """Return how any user could change this configuration file, and the command that prevents it; "" if
-    none could. Group rights are left to the operator."""
+    """Return a warning if any user could change this configuration file, or else "".
+
+    The warning includes the command that fixes it. Write access for the group is not reported: that is left
+    to the operator.
+    """
     directory = os.path.dirname(os.path.realpath(path))
     try:
         file = os.stat(path)
@@ -102,7 +107,7 @@ def exposure(path: str) -> str:
         return f"Every user can change {path}: run `chmod o-w {shlex.quote(path)}`"
     if not around.st_mode & stat.S_IWOTH:
         return ""
-    if not around.st_mode & stat.S_ISVTX:  # with it, only owners remove files (inode(7))
+    if not around.st_mode & stat.S_ISVTX:  # the sticky bit lets only owners remove files (inode(7))
         return f"Every user can replace {path}: run `chmod o-w {shlex.quote(directory)}`"
     if file.st_uid not in (0, os.geteuid()):
         return f"{path} belongs to another user, in a shared directory: run `chown root {shlex.quote(path)}`"

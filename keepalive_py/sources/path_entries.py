@@ -12,10 +12,14 @@ MAX_LINKS: Final = 40  # as the kernel's own limit, path_resolution(7)
 
 
 def path_entries(path: str) -> frozenset[DirectoryEntry]:
-    """Return every symbolic link of the path and its last entry: the file, whether it exists or not, or the
-    first directory that is missing. While none of them changes, `path` leads to the same file."""
+    """Return the directory entries to watch in order to notice that `path` leads to another file.
+
+    They are each symbolic link on the way, and the entry at which the resolution ends. That is the file,
+    whether it exists or not, or else the first directory that is missing.
+    """
     entries: set[DirectoryEntry] = set()
     directory = "/"
+    # A stack with the next name on top. The names of a link's target are pushed onto it.
     remaining = _reversed_names(os.path.abspath(path))
     links = 0
     while remaining:

@@ -1,4 +1,7 @@
-"""Filters of templates that keep text from becoming syntax. Each raises ValueError if it cannot. Pure."""
+"""Jinja2 filters that quote a value for keepalived.conf, a shell or a systemd unit. Pure.
+
+They keep a value from being read as syntax. Each raises ValueError for a value that it cannot make safe.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ UNIT_WORD: Final = r"[\w@+=:,./-]+"
 
 
 def one_line(value: object) -> str:
-    """Return text for a comment."""
+    """Return the value as text, if it is printable and fits one line. That suffices for a comment."""
     text = str(value)
     if not text.isprintable():
         unprintable = next(character for character in text if not character.isprintable())
@@ -28,7 +31,11 @@ def one_line(value: object) -> str:
 
 
 def conf_word(value: object) -> str:
-    """Return one word of keepalived.conf. Its double quotes have no escapes, and do not stop references."""
+    """Return the value as one word of keepalived.conf, in double quotes if needed.
+
+    That format has no escapes, so a quote or a backslash is refused. So are `${`, `$_`, `~SEQ` and `~LST`,
+    which the preprocessor expands even within quotes.
+    """
     text = one_line(value)
     syntax = re.search(r'["\\]|\$[{_]|~(SEQ|LST)', text)
     if syntax:

@@ -1,4 +1,9 @@
-"""Real servers that registered themselves in the cluster, as values for templates."""
+"""Real servers that have registered themselves in the cluster, as an input of the configuration.
+
+The servers of a pool get into a configuration in one of two ways: a virtual server includes the file
+`registered/POOL.conf` of the state directory, or a template reads `registered.POOL`. A pool may be empty, so
+in both cases the keyword `allow_empty` is added to the text of an empty pool.
+"""
 
 from __future__ import annotations
 
@@ -29,13 +34,19 @@ class Pools(dict[str, list[dict[str, Any]]]):
 
 
 def is_empty_used(pools: Pools) -> bool:
-    """Return whether a template has used an empty pool. A method would hide a pool of its name from
-    templates."""
+    """Return whether a template has used an empty pool.
+
+    This is no method of `Pools`, because Jinja2 would resolve `registered.NAME` to a method of that name
+    instead of the pool.
+    """
     return pools._is_empty_used
 
 
 class PoolTexts(NamedTuple):
-    """By pool: the file to include, and the servers as JSON for templates. An empty one has only the file."""
+    """Two texts by the name of each pool: the file to include, and the servers as JSON for templates.
+
+    An empty pool is only in `files`.
+    """
 
     files: Mapping[str, bytes]
     values: Mapping[str, str]
@@ -52,13 +63,16 @@ def is_pool_file(path: str, state_directory: str) -> bool:
 
 @cache
 def _resolve_once(directory: str) -> str:
-    """Resolve the path only once: pools must be able to change while the state directory's disk stalls."""
+    """Return the real path, cached so that pools can change while the state directory's disk stalls."""
     return os.path.realpath(directory)
 
 
 def is_unwritten_pool(path: str) -> bool:
-    """Tell whether this is a pool in the unit's state directory that no server has joined yet, or that a new
-    node has not fetched yet. It reads as empty."""
+    """Tell whether `path` names the file of a pool that does not exist yet. Such a file reads as EMPTY_POOL.
+
+    Either no server has joined the pool, or this node is new and has not fetched it. Only the state directory
+    of the systemd unit is recognized.
+    """
     is_pool = re.fullmatch(rf"/var/lib/keepalive_py/{INCLUDED}/[\w.-]+\.conf", path)
     return bool(is_pool) and not os.path.lexists(path)
 

@@ -1,4 +1,4 @@
-"""The text that was made from a template, as a source with positions in that template."""
+"""The output of a template as a `Source` for the parser, with its lines mapped back to the template."""
 
 from __future__ import annotations
 
@@ -43,8 +43,12 @@ class TemplateError(Exception):
         return Diagnostic(Severity.ERROR, "template", summary, subject=span, exit_class=ExitClass.GENERAL)
 
     def warning(self) -> Diagnostic:
-        """Return the mistake as a warning. It may recur if it is about a key that resembles no known one:
-        that key is the operator's own, and further entries may have it."""
+        """Return the mistake as a warning.
+
+        `may_recur` lets a reload add further warnings of a kind that the running configuration has. It is set
+        for an unknown key that resembles no known key, which is when the message lists the known keys. Such a
+        key is no typo but the operator's own, so new entries of the values may have it too.
+        """
         may_recur = KNOWN_KEYS_MARKER in self.summary
         return replace(
             self.diagnostic(), severity=Severity.WARNING, exit_class=ExitClass.OK, may_recur=may_recur
@@ -70,15 +74,20 @@ def encode_mistake(mistake: Diagnostic) -> list[str | int]:
 
 
 def find_template(name: str) -> str:
-    """Return the path of a file, or of a bundled template with this name. Call it once, for the command line:
-    a file that is lost later must not be replaced by an example."""
+    """Return `name` if that file exists, or else the path of the bundled template of that name, if any.
+
+    Call it only once, when the command line is parsed. If the operator's file vanished, a later call could
+    replace it with a bundled example.
+    """
     bundled = os.path.join(BUNDLED, name)
     return bundled if not os.path.lexists(name) and "/" not in name and os.path.isfile(bundled) else name
 
 
 def name_of(template: str, values: str | None = None) -> str:
-    """Return the path of the rendered text, for relative includes and the side file. It is beside the
-    template, or for a bundled one beside the values."""
+    """Return the path that the rendered text is taken to have; relative includes and the side file use it.
+
+    It is beside the template: `lb.conf.j2` gives `lb.conf`. For a bundled template it is beside the values.
+    """
     if values is not None and os.path.dirname(os.path.abspath(template)) == BUNDLED:
         return f"{values}.rendered"
     for suffix in SUFFIXES:
@@ -89,8 +98,11 @@ def name_of(template: str, values: str | None = None) -> str:
 
 @dataclass(slots=True)
 class Rendered:
-    """A source in which `main` is the rendered text; other paths are read from the file system.
-    `files`: the template, its includes and values; `error`: the reason why rendering failed."""
+    """A source in which the path `main` reads as `text`. Other paths are read from the file system.
+
+    `files` are the paths of the template, of its includes and of its values. If rendering has failed, `error`
+    says why, and `text` is empty.
+    """
 
     main: str
     text: str = ""
@@ -103,7 +115,7 @@ class Rendered:
     _lines: SourceLines = field(default_factory=lambda: SourceLines(FileSystem()))
 
     def among(self, files: Source) -> Rendered:
-        """Return the same text, whose other paths are those of `files`."""
+        """Return a copy that reads all paths except `main` from `files`."""
         return replace(self, _files=files, _lines=SourceLines(files))
 
     def read(self, path: str) -> bytes | SourceProblem:
@@ -131,6 +143,7 @@ class Rendered:
     def place(self, span: Span) -> Span:
         """Return the position in the template that made this text."""
         outer = span.origin.included_from
+        # The span is in an included file. Only the position of the `include` line can need mapping.
         if outer is not None:
             return replace(span, origin=Origin(span.file, self.place(outer)))
         if span.file != self.main:

@@ -37,7 +37,7 @@ class SecretFile:
 
     @property
     def blanks(self) -> str:
-        """A sentence about blanks around the secret; "" if it has none."""
+        """A warning that the secret begins or ends with white space; "" if it does not."""
         text = self.secret.text
         if text != text.rstrip():
             verb = "ends"
@@ -52,11 +52,16 @@ class SecretFile:
 
 
 def read_secret(path: str, most: int = MAX_BYTES, *, must_be_private: bool = True) -> SecretFile:
-    """Read a regular file of up to `most` bytes. Raises OSError, whose `strerror` is for the operator."""
+    """Read a regular file of up to `most` bytes. Raises OSError, whose `strerror` is for the operator.
+
+    With `must_be_private`, the file must belong to root or to this process's user, and give no rights to its
+    group or to others. Without it, such rights are only reported in `exposure` of the result.
+    """
     if "\0" in path or not stat.S_ISREG(os.stat(path).st_mode):  # opening a device can have effects
         raise OSError(errno.EINVAL, "not a regular file", path)
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb") as stream:
         status = os.fstat(stream.fileno())
+        # The extra byte reveals a file that is too large. A non-blocking read can return None.
         content = stream.read(most + 1) or b""
     exposure = ""
     if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):

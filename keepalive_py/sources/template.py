@@ -6,8 +6,8 @@ name of their pool in the cluster) and the filters of Jinja2 and of `quoting`, a
 from the directory of the first one, and no others.
 
 Diagnostics of the rendered text point to the line of the template. To find that line, the template
-is rendered a second time with a mark before every piece of output. Where the marks would change the
-result (a template that compares its own output), diagnostics point to the rendered text.
+is rendered a second time with a mark before every piece of output. Where the marks would change the result (a
+template that compares its own output), diagnostics point to the rendered text.
 """
 
 from __future__ import annotations
@@ -62,9 +62,12 @@ def rendered(template: str, values: str | None, node: str, registered: Pools | N
         result.text = renderer.run(variables)
         result.places = renderer.places(variables, result.text)
         _check_characters(result)
+        # An empty value may have been rendered as the word None. A further rendering finds out where.
         if "none" in result.text.lower():
-            with contextlib.suppress(TemplateError):  # a template may depend on the very word
+            # That rendering alters the word, and so can fail in a template that depends on it.
+            with contextlib.suppress(TemplateError):
                 empty_values.report(result, renderer.run(variables, _EmptyValuesEnvironment(renderer)))
+        # The template has read a pool without servers, which is no mistake of the operator.
         if is_empty_used(pools):
             result.text += ALLOW_EMPTY
     except TemplateError as error:
@@ -103,7 +106,8 @@ class _Renderer:
             template = environment.get_template(os.path.basename(self.template))
             return _limited(template.generate(values), self.template)
         except jinja2.TemplateNotFound as error:
-            if error.name:  # it may appear: it is watched
+            # Record the missing file too, so that it is watched and its creation is noticed.
+            if error.name:
                 self.files.append(os.path.join(os.path.dirname(self.template), error.name))
             raise TemplateError(f"there is no template {error.name}", *self.place_of(error)) from None
         except jinja2.TemplateSyntaxError as error:
@@ -157,8 +161,12 @@ def _limited(pieces: Iterator[str], file: str) -> str:
 
 
 def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
-    """Yield the position of each line: the mark of its first piece that is not blank, else its first
-    mark, else the last mark of the lines before (a value of several lines)."""
+    """Yield the position in the template for each line of the marked output.
+
+    - It is normally the mark of the line's first piece that is not blank, or else the line's first mark.
+    - A line that has no mark, or text before its first mark, continues a value of several lines. It gets the
+      last mark of the lines before.
+    """
     last: SourceLine | None = None
     for line in marked.split("\n"):
         parts = MARK.split(line)  # text, name, line, text, name, line, text ...
@@ -178,7 +186,11 @@ def _places(marked: str, names: list[str]) -> Iterator[SourceLine | None]:
 
 
 def _iterations(node: nodes.Node) -> int:
-    """Return the iterations of nested loops over constant ranges; 0 for a loop with a condition."""
+    """Return how often the bodies of nested `for ... in range(CONSTANTS)` loops will run.
+
+    This lets an absurd loop be refused at once, not after RENDER_TIMEOUT. Any other node counts as 0, as does
+    a loop with an `if` condition.
+    """
     match node:
         case nodes.For(iter=nodes.Call(node=nodes.Name(name="range"), args=limits), test=None):
             try:
@@ -224,8 +236,10 @@ class _Environment(ImmutableSandboxedEnvironment):
         self.end = math.inf  # when rendering is given up, in seconds of `time.monotonic`
 
     def _parse(self, source: str, name: str | None, filename: str | None) -> nodes.Template:
-        """Add a check of the time to each loop and macro: a thread that renders cannot be ended in
-        another way."""
+        """Parse a template, and insert a call of `check_time` into each loop and macro.
+
+        A thread cannot be interrupted from outside, so the rendering itself has to notice its timeout.
+        """
         tree = super()._parse(source, name, filename)
         for loop in tree.body:
             if _iterations(loop) > MAX_ITERATIONS:
@@ -239,6 +253,7 @@ class _Environment(ImmutableSandboxedEnvironment):
         return tree
 
     def call_binop(self, context: Any, operator: str, left: Any, right: Any) -> Any:
+        """Refuse a huge power (`**`). It is one long operation, which `check_time` could not interrupt."""
         if (
             isinstance(left, int)
             and isinstance(right, int)
@@ -286,6 +301,8 @@ class _MarkedEnvironment(_Environment):
         return tree
 
     def _with_marks(self, node: nodes.Expr) -> Iterator[nodes.Expr]:
+        """Yield the node with a mark before it. Literal text gets a mark at the start of each line."""
+        # The index of the template that is being parsed.
         mark = len(self.names) - 1
         line = node.lineno
         if not isinstance(node, nodes.TemplateData):

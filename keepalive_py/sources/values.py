@@ -24,9 +24,11 @@ from keepalive_py.sources.values_schema import KeyPath, WrongValue, checked, key
 __all__ = ["schema_of", "text_of", "values_of"]
 
 SCHEMA: Final = re.compile(r"\{#-? values schema:(.*?)-?#\}", re.DOTALL)
-# Texts by path that are used in place of the files. Those of other files are added when they are read.
+# If set, a cache of file texts by path. `text_of` prefers it to the disk, and adds each file that it reads.
+# So a caller can both supply the inputs of a rendering and learn which inputs it has used.
 TEXTS: Final[ContextVar[dict[str, str] | None]] = ContextVar("texts", default=None)
-MAX_WARNINGS: Final = 20  # and then one of each kind
+# After this many warnings, only one of each kind is reported.
+MAX_WARNINGS: Final = 20
 MAX_VALUES: Final = 10_000_000  # with aliases written out
 
 
@@ -37,6 +39,7 @@ def schema_of(template: str) -> dict[str, Any] | None:
     if match is None:
         return None
     lines_before = text.count("\n", 0, match.start())
+    # The padding makes the line numbers in YAML's errors those of the template.
     schema = _yaml("\n" * lines_before + match[1], template, yaml.BaseLoader)
     if not isinstance(schema, dict):
         raise TemplateError("a schema must be names with their types", template, lines_before + 1)
@@ -57,6 +60,7 @@ def values_of(
         values = _parse(text, path, _Loader if schema is None else _TextLoader)
         if schema is None:
             return values
+        # These keys are passed on unchecked, because the schema would report them as unknown.
         others = {key: values.pop(key) for key in _other_keys(values, schema, text)}
         return {**others, **checked(values, schema, warnings)}
     except WrongValue as error:
@@ -72,7 +76,8 @@ def values_of(
         raise
     finally:
         nodes = _nodes(text) if warnings else None
-        # Beyond MAX_WARNINGS, keep one of those that differ only in the index of a list.
+        # Report the first MAX_WARNINGS in full. Among the rest, warnings that differ only in the index of a
+        # list count as one kind. This is in `finally` so that an error does not hide the warnings.
         further = {without_indexes(str(warning)): warning for warning in warnings[MAX_WARNINGS:]}
         for warning in warnings[:MAX_WARNINGS] + list(further.values())[:MAX_OMITTED]:
             warn(TemplateError(str(warning), path, *_position(nodes, warning.path)))
@@ -96,13 +101,17 @@ def _other_keys(values: dict[str, Any], schema: dict[str, Any], text: str) -> se
     for file in Path(BUNDLED).glob("*.j2"):
         shared.update(keys_of(schema_of(str(file)) or {}))
     for key, value in getattr(_nodes(text), "value", ()):
+        # The value defines a YAML anchor (`&name`), so its key may exist only to be referred to.
         if re.search(r"(^|[\s\[,])&\w", text[value.start_mark.index : value.end_mark.index]):
             shared.add(key.value)
     return unknown & shared
 
 
 def _nodes(text: str) -> Any:
-    """Return the tree with positions, or None. JSON without tabs is YAML."""
+    """Return the YAML node tree, which has the positions of keys, or None if the text is not YAML.
+
+    This also works for JSON, which is valid YAML once its tabs are replaced.
+    """
     try:
         return yaml.compose(text.replace("\t", " "), yaml.BaseLoader)
     except (yaml.YAMLError, RecursionError):
@@ -110,7 +119,7 @@ def _nodes(text: str) -> Any:
 
 
 def _position(nodes: Any, path: KeyPath) -> tuple[int, int]:
-    """Return line and column of a key, or of the nearest one around it."""
+    """Return the line and column of the key at `path`. For a missing key, use its nearest ancestor."""
     nearest = nodes  # the last node on the path that exists
     node = nodes
     for part in path:
@@ -150,7 +159,9 @@ def _json(text: str, path: str) -> Any:
         counts = Counter(name for name, _ in pairs)
         twice = next((name for name, count in counts.items() if count > 1), None)
         if twice is not None:
-            _yaml(text, path, _Loader)  # its reader reports the line, and reads JSON too
+            # `json` cannot tell the line of the duplicate. The YAML loader reads JSON too, and raises an
+            # error with the line. The error below is the fallback.
+            _yaml(text, path, _Loader)
             raise TemplateError(f"`{twice}` is there twice", path)
         return dict(pairs)
 
@@ -184,7 +195,10 @@ class _WrongValue(yaml.constructor.ConstructorError):
 
 
 def _count_values(node: yaml.Node, counts: dict[int, int]) -> int:
-    """Count without expanding aliases. `counts` has the nodes that were seen, by id."""
+    """Return how many values the node has once its aliases are expanded. Raises above MAX_VALUES.
+
+    Nested aliases can make a small file huge. `counts` caches the result by node id, so nothing is expanded.
+    """
     if isinstance(node, yaml.ScalarNode):
         return 1
     if id(node) not in counts:
@@ -222,7 +236,9 @@ class _Loader(yaml.SafeLoader):
 
 
 class _TextLoader(_Loader):
-    """Leaves each scalar as it was written, except for `null`, `~` and the merge key."""
+    """Leaves each scalar as text, so that the schema decides its type. Only `null`, `~` and `<<` are
+    resolved.
+    """
 
     def resolve(self, kind: Any, value: Any, implicit: Any) -> Any:
         if kind is yaml.ScalarNode and value not in ("null", "~", "<<"):

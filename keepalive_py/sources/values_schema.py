@@ -9,8 +9,9 @@ A schema is YAML in the shape of the values:
 
 Scalars arrive as the text that was written, so the schema decides their type, and not YAML.
 
-The first releases had no schema, and their values must keep working. So an unknown key, or a plain word of
-another type, is only a warning. A reload refuses a new one.
+The first releases had no schema, and their values must keep working. So two mistakes are only warnings:
+an unknown key, and a value of the wrong type that is harmless as text (PLAIN_WORD). A reload refuses such a
+warning if the running configuration does not have it already.
 """
 
 from __future__ import annotations
@@ -70,9 +71,11 @@ def _parsed_by(parse: Callable[[str], object]) -> Callable[[str], str | None]:
 PLAIN_WORD: Final = r"\w[\w.,:/-]*"  # has no meaning for a shell or the preprocessor
 FRACTION: Final = r"(\.[0-9]+)?"
 INTERFACE: Final = r"\w[\w.-]{0,14}"
-# The description of each type, and what returns its value or None.
+# By the name of each type: its description for messages, and its parser. A parser returns the value, or None
+# if the text is not of that type.
 TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
     "text": ("a line of text", str),
+    # `conf_word` only validates here: it raises ValueError for a text that cannot be quoted.
     "word": ("a word", lambda text: conf_word(text) and text),
     "name": ("a name of letters and digits", _matching(r"\w[\w-]*")),
     "interface": ("the name of an interface", _matching(INTERFACE)),
@@ -96,6 +99,7 @@ TYPES: Final[dict[str, tuple[str, Callable[[str], Any]]]] = {
 
 
 def keys_of(schema: dict[str, Any]) -> dict[str, Any]:
+    """Return the schema of each key, by its name without the trailing question marks."""
     return {key.rstrip("?"): inner for key, inner in schema.items() if key != AT_LEAST_ONE}
 
 
@@ -122,6 +126,7 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
         _refuse_misleading(key, (*path, key))
         if inner is None and f"{key}?" in schema:
             continue  # `null` says that it is left out
+        # For a `key??`, an empty or false value also counts as left out.
         if f"{key}??" in schema and (not inner or BOOLEANS.get(str(inner).lower()) is False):
             continue
         if key in known or "ANY" in known:
@@ -138,6 +143,7 @@ def _mapping(value: Any, schema: dict[str, Any], warnings: list[WrongValue], pat
                 hint = f"{KNOWN_KEYS_MARKER} {', '.join(known)}"
             warnings.append(WrongValue((*path, key), f"is not known, and has no effect: {hint}"))
     for key in schema:
+        # `known` has the names without `?`, so only a required key of the schema is found in it.
         if key in known and key != "ANY" and key not in result:
             raise WrongValue((*path, key), "is missing")
     alternatives = str(schema.get(AT_LEAST_ONE, "")).replace("|", " ").split()
@@ -190,5 +196,6 @@ def _description_of(alternative: str) -> str:
 
 
 def _refuse_misleading(text: str, path: KeyPath) -> None:
+    """Raise WrongValue for the first character that is invisible or looks like another one."""
     for _, name in misleading_characters(text):
         raise WrongValue(path, f"has the character {name}")
