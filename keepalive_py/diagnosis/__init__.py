@@ -21,12 +21,12 @@ Nothing here changes how the host treats a packet.
 
 The daemon sends no packets to find problems. Each second it reads the forwarding settings and a sample of the
 connections. Every two seconds it examines the addresses, routes and rules of the next 64 virtual servers.
-After each of these it pauses for at least a hundred times the processor time that it took. It remembers the
-served clients of its samples for the doctor (`handshakes`), because a closed connection soon leaves
-conntrack.
+After a sample or such an examination it pauses for at least a hundred times the processor time that it used.
+It remembers the served clients of its samples for the doctor (`handshakes`), because a closed connection soon
+leaves conntrack.
 
-The doctor traces packets with a table of its own, which the kernel removes when the doctor ends, even by
-SIGKILL. A trace is too short to show which connection an ICMP error quotes, so a packet socket reads that
-(`icmp_errors`). For VRRP, packet sockets see adverts and handshakes before the firewall does (`overheard`).
-An advert that is on the wire and not in the daemon's counters was dropped on this node.
+The doctor traces packets with its own nftables table, which the kernel removes when the doctor ends, even by
+SIGKILL. A trace has too few bytes of an ICMP error to show which connection it quotes, so a packet socket
+reads that (`icmp_errors`). For VRRP, packet sockets see adverts and handshakes before the firewall does
+(`overheard`). An advert that is on the wire and not in the daemon's counters was dropped on this node.
 """

@@ -1,8 +1,8 @@
 """Finds blockers: causes that certainly keep this node from forwarding a service. Pure.
 
 The node gives up a virtual address only if all its services have a blocker, and no local program uses it.
-`component` gathers the `Conditions`, and passes the resulting `Fitness` to the node. The doctor uses the
-tests of forwarding too.
+`component` gathers the `Conditions`, and passes the resulting `Fitness` to the node. The doctor also uses
+`unforwarded` and `is_cut_off`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,8 @@ from keepalive_py.plan.steps import AddDestination, AddLocalAddress, AddService
 from keepalive_py.plan.table import ServiceKey, Table
 from keepalive_py.problem import Problem, Severity
 
-# A host has these whatever its virtual addresses are for: SSH, DHCP, RPC, NTP, SNMP, BGP, BFD, node_exporter.
+# The ports of programs that any host may run: SSH, DHCP, RPC, NTP, SNMP, BGP, BFD, node_exporter. Such a
+# listener on all addresses does not show that a virtual address is in use.
 HOST_PORTS: Final = frozenset((22, 68, 111, 123, 161, 179, 546, 3784, 3785, 4784, 9100))
 FIRST_EPHEMERAL_PORT: Final = 32768
 NO_ROUTE: Final = "this node has no default route to the clients"
@@ -47,6 +48,7 @@ def may_serve_clients(listener: Listener) -> bool:
     """Return whether a listening socket may be an application's, as opposed to one that every host has."""
     address = listener.endpoint.address
     port = listener.endpoint.port
+    # A high port is usually chosen by the kernel. It counts only for TCP that is bound to one address.
     if port >= FIRST_EPHEMERAL_PORT:
         return listener.protocol is Protocol.TCP and not address.is_unspecified
     return port not in HOST_PORTS or not address.is_unspecified
@@ -59,7 +61,8 @@ def translated_families(config: Config) -> set[Family]:
         for rs in vs.real_servers:
             if rs.forwarding in TRANSLATED:
                 families.add(rs.endpoint.family)
-                if vs.group is None:  # only a group can have both
+                # Only a group can have servers of both families, so otherwise the first server suffices.
+                if vs.group is None:
                     break
     return families
 
@@ -70,11 +73,16 @@ def is_shared(service: Service, programs: Iterable[Listener]) -> bool:
 
 
 def user_of(address: Address, managed: ManagedAddresses, conditions: Conditions) -> Listener | None:
-    """Return a program for whose clients the node keeps an address that it cannot forward.
+    """Return a local program that serves clients on `address`, or None.
 
-    VRRP often moves an address for a program that listens on all addresses. An address that BGP announces
-    exists for its virtual servers, and such a listener is more likely an agent of the host. So there a
-    program must be bound to the address itself, and have the route for its answers."""
+    The node keeps an address for such a program, even if it cannot forward the address's virtual servers.
+
+    - VRRP often moves an address for a program that listens on all addresses, so such a program counts.
+    - An address that BGP announces exists for its virtual servers, and a listener on all addresses is more
+      likely an agent of the host. There a program counts only if it is bound to the address itself, and if
+      the node has the default route for its answers.
+    - If there is no dataplane, no program counts.
+    """
     if conditions.absent:
         return None
     programs = [program for program in conditions.programs if program.takes(address)]
@@ -89,6 +97,7 @@ def kept_addresses(
     blockers: Iterable[tuple[ServiceKey, str]], managed: ManagedAddresses, conditions: Conditions
 ) -> Iterator[Problem]:
     """Yield the addresses that BGP goes on announcing only because of a program."""
+    # The addresses that would be given up if there were no programs.
     blocked = fitness(blockers, managed, replace(conditions, programs=frozenset())).obstacles
     for address, reason in blocked.items():
         user = user_of(address, managed, conditions)
@@ -100,8 +109,11 @@ def kept_addresses(
 
 
 def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[ServiceKey, dict[type, str]]:
-    """Return the refusals that leave the table without a service, without any of its servers, or without any
-    of its local addresses: their reason by the kind of step."""
+    """Return the reasons of the refused table changes that make a service unusable, by service and step type.
+
+    A refusal counts only if it leaves the table without the service, without any server of the service, or
+    without any of its local addresses.
+    """
     result: dict[ServiceKey, dict[type, str]] = {}
     for refusal in refusals:
         step = refusal.step
@@ -121,7 +133,11 @@ def refusals_by_service(refusals: Iterable[StepError], table: Table) -> dict[Ser
 def unforwarded(
     service: Service, conditions: Conditions, is_local: Callable[[Address], bool]
 ) -> list[Server]:
-    """Return the servers whose answers the kernel does not forward."""
+    """Return the servers whose answers are lost because IP forwarding is off.
+
+    A service that this node itself uses is exempt as long as no packet has been dropped for that reason: it
+    may have only local clients, which need no forwarding.
+    """
     if service.key.family not in conditions.forwarding_off:
         return []
     if service.key in conditions.used_locally and service.key.family in conditions.unharmed:
@@ -131,8 +147,11 @@ def unforwarded(
 
 
 def is_cut_off(service: Service, conditions: Conditions, cut_off: Sequence[Server]) -> bool:
-    """Return whether the clients of these servers certainly fail. IPVS delivers requests without forwarding,
-    and UDP may need no answer; but the dataplane refuses FULLNAT then."""
+    """Return whether the clients of the servers `cut_off`, the result of `unforwarded`, certainly fail.
+
+    The exception is UDP with NAT in IPVS: IPVS delivers the requests even while forwarding is off, and the
+    protocol may need no answers. It does not apply to FULLNAT, which the dataplane refuses to set up then.
+    """
     is_one_way = conditions.has_ipvs and service.key.protocol not in (Protocol.TCP, Protocol.SCTP)
     if is_one_way and any(server.forwarding is Forwarding.NAT for server in cut_off):
         return False
@@ -174,9 +193,13 @@ def fitness(
 ) -> Fitness:
     """Find the addresses on which every service has a blocker, and that no local program uses.
 
-    `blockers` has each service with its blocker, or "". The addresses of a firewall mark are known only if a
-    `vip` block names the mark. So a working mark keeps all addresses of its family in use, and a blocked mark
-    affects the other addresses only if there is no dataplane.
+    `blockers` has each service with its blocker, or "" if it works.
+
+    A service that is selected by a firewall mark has no address, unless a `vip` block names the mark. So:
+
+    - A mark service that works may serve any address, and keeps all addresses of its family in use.
+    - A mark service with a blocker counts against the addresses whose `vip` block names it. It counts against
+      the other managed addresses only if there is no dataplane at all.
     """
     absent = conditions.absent
     reasons: dict[Address, list[str]] = {}

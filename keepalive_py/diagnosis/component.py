@@ -69,13 +69,16 @@ T = TypeVar("T")
 
 INTERVAL: Final = 1.0  # s between two looks at the forwarding, at DPVS and at the connections
 INSPECTION_INTERVAL: Final = 2.0  # s between two looks at addresses, routes and the firewall
-LOOK_SHARE: Final = 0.01  # of a processor, for each kind of look
-BATCH_SHARE: Final = 0.004  # for the inspection of a node with several batches, which never rests
+# The share of one processor that each kind of look may use. `Pace` lengthens the pause after a costly look.
+LOOK_SHARE: Final = 0.01
+# The lower share of the network look on a node with several batches, where that look always has work to do.
+BATCH_SHARE: Final = 0.004
 # One inspection covers so many virtual servers, and of each so many addresses and real servers.
 BATCH_SIZE = 64
 MAX_ADDRESSES = 16
 MAX_SERVERS = 32
-EARLIER: Final = -1  # the batch of the findings from before a reload
+# The key in `_inspected` of the problems that were found before the last reload.
+EARLIER: Final = -1
 MAX_NAMED: Final = 3  # servers in the text of a problem
 
 
@@ -100,39 +103,52 @@ class Diagnosis(Component):
         self._dataplane = source.writer.dataplane
         self._node = node
         self._config = Config()
-        self._settings: list[Problem] = []
-        self._looks: defaultdict[str, Condition] = defaultdict(Condition)  # by subject
-        self._found: defaultdict[str, Condition] = defaultdict(Condition)  # by the look that found them
-        self._paces: dict[str, Pace] = {}  # by subject
-        # These two read the counters of all servers, so a reload does not end their pauses.
+        self._settings: list[Problem] = []  # the problems that the configuration itself shows
+        # By the name of each look: its repeating task, the problems that it has found, and its rate limit.
+        self._looks: defaultdict[str, Condition] = defaultdict(Condition)
+        self._found: defaultdict[str, Condition] = defaultdict(Condition)
+        self._paces: dict[str, Pace] = {}
+        # The two steps of `_watch_refusals` read the counters of all servers. That is costly, so they have
+        # their own rate limits, which a reload does not reset.
         self._suspects_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
         self._counters_pace = Pace(ROUTINE, share=LOOK_SHARE, interval=0)
+        # The state of the looks "forwarding" and "DPVS".
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
         self._judged: Config | None = None  # the configuration that was evaluated under `_conditions`
         self._dpvs: DpvsWatch | None = None
+        # The state of the look "network".
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
         self._next_batch = 0
-        self._served: Served | None = None  # from the first suspicion on
+        self._served: Served | None = None  # created with the first problem that clients could refute
+        # The state of the look "connections".
         self._tracker = HalfOpenTracker()
         self._clients = RecentClients()
         self._expired_syns = ExpiredSyns()
         self._handshake_counter = HandshakeCounter()
         self._handshake_results: dict[ServiceKey, Counter[Result]] = {}
         self._refusals = Refusals(self._dataplane.name)
-        self._used_locally = frozenset[ServiceKey]()  # while forwarding is off
-        self._unforwarded: dict[Family, int] = {}  # the counters when forwarding was first found off
-        self._stamp = ""  # of the traffic at the last sample
+        # The services that this node was seen to use as a client while forwarding was off.
+        self._used_locally = frozenset[ServiceKey]()
+        # The kernel's counts of unforwarded packets at the time when forwarding was first found off.
+        self._unforwarded: dict[Family, int] = {}
+        # The `traffic_stamp` at the last sample. While it is unchanged, no new sample is needed.
+        self._stamp = ""
 
     async def prepare(self, config: Config) -> None:
         """Pause the looks: in the middle of a reload they would compare the old file with the new table."""
         await self.close(keep_table=True)
 
     async def configure(self, config: Config) -> None:
-        """Start the looks. The blockers are known before the announcer and VRRP take addresses."""
+        """Start the looks.
+
+        The first look at the forwarding is awaited, so that the blockers are known before the announcer and
+        VRRP take addresses.
+        """
         await self.close(keep_table=True)
-        if PoolChange.between(self._config, config) is None:  # otherwise the batches have the same services
-            # What was found stays until all virtual servers were examined again.
+        # If only the servers of pools have changed, the batches still have the same services.
+        if PoolChange.between(self._config, config) is None:
+            # Start again at the first batch. The old problems stay until all batches have been examined.
             self._next_batch = 0
             self._inspected = {EARLIER: self._inspected_problems()}
         self._config = config
@@ -209,10 +225,10 @@ class Diagnosis(Component):
     async def _repeat(
         self, subject: str, look: Callable[[], Awaitable[float]], interval: float, *, waits: bool = False
     ) -> None:
-        """Repeat `look`, which returns the processor time that it took. While it fails, its earlier problems
-        stay.
+        """Run `look` periodically. It returns the processor time that it took, which can lengthen the pause.
 
-        With `waits` the first run is now, and is awaited. Otherwise it is after `interval` seconds.
+        While a look fails, the problems of its last successful run stay. With `waits`, the first run is now
+        and is awaited. Otherwise it is after `interval` seconds.
         """
         pace = self._paces.setdefault(subject, Pace(ROUTINE, share=LOOK_SHARE, interval=interval))
         pace.pause = interval
@@ -272,7 +288,7 @@ class Diagnosis(Component):
                 remedy = "give the daemon CAP_NET_ADMIN, and restart it"
             problems.append(Problem("no_dataplane", what, "", self._missing, remedy, Severity.CRITICAL))
         if before is not None and before.forwarding_off - off and conditions.refusals:
-            self._writer.schedule_read()  # local addresses were refused meanwhile
+            self._writer.schedule_read()  # forwarding is on again, so retry the refused local addresses
         self._conditions = conditions
         self._judged = config
         self._set_problems("forwarding", problems)
@@ -280,7 +296,11 @@ class Diagnosis(Component):
         return 0.0
 
     def _read_forwarding(self) -> tuple[dict[Family, int], frozenset[Family]]:
-        """Return the dropped packets of the families without forwarding, and those without a needed route."""
+        """Return two things about the address families that need forwarding.
+
+        The first is the kernel's count of dropped packets, for each family whose forwarding is off. The
+        second is the families that lack the default route of `require_default_route`.
+        """
         families = self._families
         lost = {family: unforwarded_packets(family) for family in families if is_forwarding_off(family)}
         needs_route = self._config.global_defs.require_default_route
@@ -292,6 +312,7 @@ class Diagnosis(Component):
         return 0.0
 
     async def _inspect(self) -> float:
+        """Examine the next batch of virtual servers, unless the daemon is busy with more urgent work."""
         if registry.current().busy_period.is_on:
             return 0.0
         config = self._config
@@ -301,6 +322,7 @@ class Diagnosis(Component):
             lambda: _inspect(config, start, self._dataplane.name, served)
         )
         if self._served is None and any(map(is_suspicion, self._inspected[start])):
+            # Start to record where clients get through. Clearing the stamp forces a first sample.
             self._served = Served()
             self._stamp = ""
         self._next_batch = start + BATCH_SIZE if start + BATCH_SIZE < len(config.virtual_servers) else 0
@@ -391,6 +413,7 @@ class Diagnosis(Component):
 def _find_obstacles(
     config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
 ) -> tuple[list[Problem], Fitness]:
+    """Return the problems that follow from `conditions`, and the addresses to give up. Blocks."""
     suspected = []
     reasons = []
     if conditions.forwarding_off:
@@ -404,6 +427,7 @@ def _find_obstacles(
         if cut_off:
             suspected.append((service, blockers.is_cut_off(service, conditions, cut_off)))
         reasons.append((service.key, blockers.blocker(service, conditions, cut_off)))
+    # The daemon's own sockets are no reason to keep an address.
     ours = own_inodes() if conditions.programs else set()
     programs = frozenset(program for program in conditions.programs if program.inode not in ours)
     conditions = replace(conditions, programs=programs)
@@ -414,12 +438,18 @@ def _find_obstacles(
         user = None if service.address is None else blockers.user_of(service.address, managed, conditions)
         may_be_unused = service.key in conditions.used_locally or user is not None
         is_certain = is_cut_off and not may_be_unused
+        # An uncertain problem is reported only once the kernel has really dropped packets.
         if is_certain or service.key.family not in conditions.unharmed:
             problems.append(blockers.forwarding_problem(service, is_certain=is_certain))
     return merged(problems), fitness
 
 
 def _inspect(config: Config, start: int, dataplane: str, served: Collection[str] = ()) -> list[Problem]:
+    """Return the problems of the batch of virtual servers that begins at index `start`. Blocks.
+
+    `served` names the services and servers at which clients get through. Mere suspicions about these are
+    dropped.
+    """
     with contextlib.closing(NodeChecks(config, dataplane)) as checks:
         differences = Differences(checks, Policies(config))
         problems = []

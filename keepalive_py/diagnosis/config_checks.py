@@ -13,7 +13,8 @@ from keepalive_py.net import Address
 from keepalive_py.problem import Problem, Severity
 
 OWNER: Final = 255  # the priority of the owner of the addresses, which always accepts packets
-# By the code of a diagnostic and its keyword: kind, what is wrong, remedy.
+# The parser accepts these mistakes, and goes on with a default or a correction. The key is the code and the
+# keyword of its diagnostic. The value is the problem's kind, its description and its remedy.
 REPAIRS: Final = {
     ("default-used", "protocol"): (
         "protocol_missing",
@@ -49,7 +50,7 @@ def repaired_settings(diagnostics: Iterable[Diagnostic]) -> Iterator[tuple[Span 
 
 
 def virtual_server_at(config: Config, span: Span | None) -> VirtualServer | None:
-    """Return the last virtual server that begins at or before a location."""
+    """Return the virtual server of a location: the last one that begins at or before it."""
     if span is None:
         return None
     last = None
@@ -62,7 +63,10 @@ def virtual_server_at(config: Config, span: Span | None) -> VirtualServer | None
 
 
 def dropped_by_vrrp(config: Config) -> dict[Address, tuple[str, str]]:
-    """Return the addresses to which a VRRP master accepts no packets, with the instance and the keyword."""
+    """Return the virtual addresses whose packets a VRRP master drops.
+
+    Each maps to the name of its instance, and to the keyword that causes the dropping.
+    """
     dropped = {}
     for name, instance in config.vrrp_instances.items():
         if is_strict(instance, config.global_defs):

@@ -1,8 +1,10 @@
 """Tracks which servers of a pool the doctor has seen with a client. One server says nothing about the others.
 
-In a small TCP pool without persistence, the doctor watches until a client has sent data to each server. Round
-robin can give all turns of a server to a scanner or monitor that alternates with the clients. So the result
-is unknown if one server got only connections without data, while the others answered enough clients.
+In a small TCP pool without persistence, the doctor watches until a client has sent data to each server.
+
+That may never happen. If a scanner or monitor alternates with the clients, round robin can give all turns of
+one server to its connections, which carry no data. Such a server is called *hidden*. The doctor's result is
+then "unknown", although the other servers have answered clients.
 """
 
 from __future__ import annotations
@@ -22,8 +24,11 @@ from keepalive_py.wire.tcp import RST
 
 SPREADING: Final = frozenset(("rr", "wrr", "lc", "wlc"))  # schedulers that soon give each server a turn
 SMALL_POOL: Final = 8  # servers
-MISSED_TURNS: Final = 3  # of a server, from which it is hardly chance that no client has reached it
-ENOUGH_CLIENTS: Final = 6  # for each server; one that has none by then has a small weight, or is hidden
+# A server counts as hidden after this many connections without data. Fewer could be chance.
+MISSED_TURNS: Final = 3
+# The watch ends after this many clients per server. A server without any by then has a small weight, or is
+# hidden.
+ENOUGH_CLIENTS: Final = 6
 MAX_SILENCE: Final = 2.5  # s after which no more connections are expected
 MAX_NAMED: Final = 4  # servers in a note
 
@@ -59,7 +64,10 @@ class Coverage:
         return len(clients) < ENOUGH_CLIENTS * len(self._usable) and bool(self._without(clients))
 
     def finding(self, seen: Iterable[Connection]) -> Finding | None:
-        """Name the servers that no client has tried. The step is not seen if scanners took their turns."""
+        """Return a finding that names the servers that no client has tried, or None.
+
+        Its outcome is UNTESTED if one of them is hidden, and otherwise OK with a note.
+        """
         own = self._own(seen)
         answered = sum(connection.has_answer for connection in own)
         unseen = self._without(filter(_is_conclusive, own)) if answered else []
@@ -86,6 +94,7 @@ class Coverage:
         return [] if None in reached else [server for server in self._usable if server not in reached]
 
     def _server_of(self, connection: Connection) -> Server | None:
+        # Take a request that has passed this node, if there is one: it shows the translated destination.
         target = max(connection.requests, key=lambda trace: trace.has_passed).last.target
         for server in self._service.servers:
             if server.forwarding in TRANSLATED:
@@ -118,6 +127,7 @@ def _is_failing(connection: Connection) -> bool:
 
 
 def _is_conclusive(connection: Connection) -> bool:
+    """Return whether a connection has data, and has got its answer or has waited long enough."""
     return connection.has_data and (connection.is_overdue or not connection.is_waiting)
 
 

@@ -25,7 +25,7 @@ from keepalive_py.problem import Problem
 
 
 class Differences:
-    """The search for such rules. The methods block."""
+    """Searches the firewall for rules that this node's dataplane defeats. The methods block."""
 
     def __init__(self, checks: NodeChecks, lists: Policies) -> None:
         self._checks = checks
@@ -33,17 +33,19 @@ class Differences:
         self._rules: dict[tuple[Hook, Family], list[tuple[BaseChain, str, Rule]]] = {}
 
     def of(self, service: Service) -> list[Problem]:
+        """Return the problems of a service. Plain IPVS, whose packets pass `input`, has none."""
         if self._checks.passes_input:
             return []
         find = self._late_mark if service.address is None else self._translation
         problems: list[Problem] = []
-        with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall reports it
+        # If the rules cannot be read, `NodeChecks` reports that at its firewall step.
+        with contextlib.suppress(KeepaliveError, OSError):
             problems += self._filters.bypassed(service)
             problems += islice(find(service), 1)
         return problems
 
     def _rules_at(self, hook: Hook, family: Family) -> list[tuple[BaseChain, str, Rule]]:
-        """Return the rules that a packet can reach, each with its base chain and its own."""
+        """Return the rules that a packet can reach at a hook, as (base chain, chain's name, rule)."""
         if (hook, family) not in self._rules:
             ruleset = self._checks.ruleset
             rules: list[tuple[BaseChain, str, Rule]] = []

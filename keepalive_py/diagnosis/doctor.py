@@ -93,8 +93,9 @@ ONLY_HANDSHAKES: Final = (
 class DaemonView:
     """What a running daemon tells the doctor.
 
-    `toa_trouble` is None if it does not insert client addresses. `handshakes` asks it for its recent
-    handshakes, and returns None if it does not tell them.
+    `toa_trouble` is about the insertion of client addresses (TOA). It is "" if that works, the reason if it
+    fails, and None if the daemon does not insert them. `handshakes` asks the daemon for the recent handshakes
+    of clients, and returns None if the daemon does not provide them.
     """
 
     dataplane: str
@@ -110,7 +111,7 @@ class Examination:
     reports: list[Report] = field(default_factory=list)
     gaps: list[str] = field(default_factory=list)
     instances: list[Report] = field(default_factory=list)
-    files_differ: bool = False  # from the running configuration, which was examined
+    files_differ: bool = False  # the files differ from the running configuration, which was examined
 
 
 class Doctor:
@@ -134,24 +135,31 @@ class Doctor:
             self._dataplane = daemon.dataplane
         else:
             self._dataplane = DPVS if agent_of(config) else in_use()
+        # The problems that the configuration itself shows, each with its virtual server.
         self._settings = [
             (virtual_server_at(config, span), problem) for span, problem in repaired_settings(diagnostics)
         ]
         self._lists = Policies(config)
-        self._table: Table | None = None
+        self._table: Table | None = None  # None if it cannot be read
         self._counters: dict[ServiceKey, ServiceCounters] = {}
         self._result = Examination()
-        self._earlier: set[object] | None = None  # the connections from before this run; None: too many
+        # What the samples of the kernel's connections have shown. The keys are those of `connection_of`.
+        #
+        # `_earlier` has the connections that existed before this run. It is None if they do not fit into one
+        # sample, and then no connection can be recognized as new.
+        self._earlier: set[object] | None = None
         self._tracker = HalfOpenTracker()
         self._sampled_at = 0.0
         self._expired_syns = ExpiredSyns()
-        self._completed: dict[object, Session] = {}  # in any sample of this run, or known to the daemon
-        self._new: dict[object, Session] = {}  # those of them that have begun during this run
+        self._completed: dict[object, Session] = {}  # seen in this run, or by the daemon
+        self._new: dict[object, Session] = {}  # the completed connections that began during this run
         self._stuck: list[Session] = []
-        self._unordered: set[object] = set()  # half-open ones whose start nobody has seen
-        self._listed: dict[tuple[bytes, int], Session] = {}  # by client, for the servers of DR
+        self._unordered: set[object] = set()  # half-open connections whose start time is unknown
+        # The cache of `_listed_server`, by the client's address and port.
+        self._listed: dict[tuple[bytes, int], Session] = {}
         self._listed_at = 0.0
-        self._unseen: dict[ServiceKey, Finding] = {}  # about the servers that no watched client has tried
+        # For each service, the finding about its servers that no watched client has tried.
+        self._unseen: dict[ServiceKey, Finding] = {}
 
     def examine(self, virtual_servers: Sequence[VirtualServer], only: Endpoint | None = None) -> Examination:
         """Examine these virtual servers. `only` selects one address of a group; its port 0 stands for any.
@@ -239,7 +247,8 @@ class Doctor:
 
     def _examine_kernel(self, checks: NodeChecks, examined: Sequence[tuple[Service, Report]]) -> None:
         """Watch clients, examine the node, probe the servers, and weigh all of that."""
-        with contextlib.suppress(KeepaliveError, OSError):  # the next sample reports it
+        # If the connections cannot be read, `_observe` below reports that.
+        with contextlib.suppress(KeepaliveError, OSError):
             if self._table and _fits_in_sample(self._dataplane):
                 self._earlier = {
                     connection_of(session) for session in read_sample(self._dataplane, copies_too=True)
@@ -280,11 +289,13 @@ class Doctor:
         """Collect for each service the evidence of its clients, and revise its findings by that."""
         programs = local_programs()
         by_address = _by_address([*sample, *self._completed.values()])
-        # Only conntrack lists the source that another NAT has given.
+        # If another NAT rule has changed a connection's source, only conntrack shows that, and not IPVS. The
+        # sample of the nftables dataplane is read from conntrack.
         is_tracked = checks.has_ipvs and read_sysctl(CONNTRACK) == "1"
         tracked = _by_address(self._sample(NFTABLES)) if is_tracked else by_address
         differences = Differences(checks, self._lists)
-        # If the start of a half-open connection is unknown, a completed one of its server may be newer.
+        # A half-open connection counts against its server only if the server has completed no later one. If
+        # its start time is unknown, any completed connection of that server may be later, so it is left out.
         working = set(map(target_of, self._completed.values()))
         half_open = [
             session
@@ -296,6 +307,7 @@ class Doctor:
             packed = address.packed if address else None
             seen = sightings.get(service.key, [])
             denied = self._denied_clients(service, seen)
+            # A client that an access list denies is meant to fail, and says nothing about the service.
             seen = [sighting for sighting in seen if sighting.client not in denied or sighting.is_complete]
 
             proven = [session for session in by_address.get(packed, []) if session.state not in UNPROVEN]
@@ -306,13 +318,16 @@ class Doctor:
                 new = {(client, server) for client, server in new if client == self._client}
 
             if not seen:
-                with contextlib.suppress(KeepaliveError, OSError):  # the step of the firewall reports it
+                # If the rules cannot be read, `NodeChecks` has reported that at its firewall step.
+                with contextlib.suppress(KeepaliveError, OSError):
                     translations = self._sessions_of(service, tracked.get(packed, []))
                     report.findings += suspects(checks, service, translations, has_served=bool(served))
             if may_answer_late(service, self._config.global_defs.expected_problems):
                 seen = [sighting._replace(is_waiting=False) for sighting in seen]
             _note_service(report, seen, has_handshakes=bool(new) and not self._client)
 
+            # The service may have no remote clients here: another node has its address, or a local program
+            # listens on that address and may be all that clients want.
             is_elsewhere = address and address in checks.managed and not checks.host.is_local(address)
             is_idle = bool(is_elsewhere) or blockers.is_shared(service, programs)
             evidence = Evidence(
@@ -333,7 +348,8 @@ class Doctor:
                 report.findings.append(untested(Step.SERVER, f"{ONLY_HANDSHAKES}; {advice}"))
                 report.findings.append(untested(Step.RETURN_PATH, ONLY_HANDSHAKES))
             report.findings += [failed(Step.FIREWALL, problem) for problem in differences.of(service)]
-            if denied and not report.is_seen:  # beside clients that are served, the list does its job
+            # If other clients are served, the access list just does its job, and is not reported.
+            if denied and not report.is_seen:
                 client, why = next(iter(denied.items()))
                 report.findings.append(self._denied_finding(service, client, why))
 
@@ -368,6 +384,7 @@ class Doctor:
         note = f"none {origin}has arrived in {self._wait:g} s"
         note += ": connect while the doctor waits (--wait, --client)"
         devices = [link.name for link in checks.host.links.values() if link.is_up and not link.is_loopback]
+        # Whether conntrack is already in use on this node. Only then may the tracer's rules use it.
         is_tracked = not checks.has_ipvs or read_sysctl(TRACKED_CONNECTIONS) not in ("", "0")
         is_tracked |= any(service.local for service in services)
         try:
@@ -389,7 +406,7 @@ class Doctor:
         return {key: [sighting for _, sighting in judged] for key, judged in seen.items()}
 
     def _follow(self, tracer: Tracer, services: Sequence[Service]) -> list[Connection]:
-        """Watch until clients have tried the servers, and note those that they have not."""
+        """Watch until a client has tried each server, or the time is up. Record the rest in `_unseen`."""
         table = self._table or {}
         expected = self._config.global_defs.expected_problems
         coverages = {
@@ -402,14 +419,18 @@ class Doctor:
             return any(coverage.wants_more(seen) for coverage in coverages.values())
 
         seen = watch(tracer, services, self._wait, self._timeout, self._observe_if_due, wants_more)
-        self._listed_at = 0.0  # the last sample may lack the last clients
+        # Let `_listed_server` take a new sample at once, because the last one may lack the last clients.
+        self._listed_at = 0.0
         for key, coverage in coverages.items():
             if finding := coverage.finding(seen):
                 self._unseen[key] = finding
         return seen
 
     def _listed_server(self, service: Service, client: Endpoint) -> Server | None:
-        """Return the server that the kernel lists for a client, unless it has too many connections."""
+        """Return the server of a client according to the kernel's connections; packets of DR do not show it.
+
+        Return None if the client is not found, or if the kernel has more connections than fit into a sample.
+        """
         end = (client.address.packed, client.port)
         is_due = time.monotonic() >= self._listed_at + LOOK_UP_INTERVAL
         if end not in self._listed and self._earlier is not None and is_due:
@@ -495,7 +516,7 @@ class Doctor:
         of_services: Sequence[list[Path]],
         sightings: Mapping[ServiceKey, Sequence[Sighting]],
     ) -> list[Session]:
-        """Add the findings of the probes, and return the connections."""
+        """Probe the servers and add the findings. Return the last sample of the kernel's connections."""
         paths = [path for of_service in of_services for path in of_service]
         first = self._observe()
         try:
@@ -518,6 +539,8 @@ class Doctor:
                 path.plan(prober, neighbours)
             prober.run((probe for path in paths for probe in path.probes), self._timeout)
             has_tunnels = any(path.method is Forwarding.TUN for path in paths)
+            # Wait before the second sample, so that it can tell stuck handshakes from new ones. For tunnels,
+            # the prober meanwhile notices clients that ignore the MTU.
             if any(has_tunnels or session.state in HALF_OPEN for session in first):
                 prober.listen(began + SAMPLE_GAP - time.monotonic())
         last = self._observe()
@@ -528,14 +551,15 @@ class Doctor:
                 report.findings += second_owners(checks.host, service, prober, neighbours, checks.managed)
             for path in of_service:
                 report.findings += path.findings(prober)
-            if of_service and not report.has_failed:  # which would explain any connection that is stuck
+            # A critical finding already explains any stuck connection, so the connections would add nothing.
+            if of_service and not report.has_failed:
                 report.findings += self._connections(prober, of_service, last, sightings.get(service.key, ()))
         return last
 
     # ------------------------------------------------------------ the connections
 
     def _observe(self, *, is_baseline: bool = False) -> list[Session]:
-        """Return a sample, and keep what it proves."""
+        """Return a sample of the kernel's connections, and record its completed and half-open ones."""
         sample = self._sample()
         self._sampled_at = time.monotonic()
         self._tracker.update(self._expired_syns.add_to(sample, self._sampled_at), is_baseline=is_baseline)
@@ -554,7 +578,12 @@ class Doctor:
             self._observe()
 
     def _ask_daemon(self) -> None:
-        """Only the daemon knows who was served before this run, and in which order connections came."""
+        """Merge the daemon's record of handshakes into this run's.
+
+        Only the daemon knows which clients were served before this run, and in which order connections began.
+        A half-open connection is *overtaken*, and no longer counts as stuck, if its server has completed a
+        later one.
+        """
         reply = self._daemon.handshakes() if self._daemon else None
         if reply:
             known = Handshakes.from_json(reply)
@@ -575,6 +604,7 @@ class Doctor:
 
     def _sessions_of(self, service: Service, sessions: Iterable[Session]) -> Iterator[tuple[Session, Server]]:
         """Yield the connections of a service, each with its server."""
+        # Reversed, so that a real server wins over a sorry server with the same endpoint.
         servers = {server.endpoint: server for server in reversed(service.servers)}
         virtual = service.address and service.address.packed
         for session in sessions:
@@ -597,6 +627,8 @@ class Doctor:
         show."""
         has_answers = any(sighting.kind == "answers_lost" for sighting in seen)
         silent = {sighting.server for sighting in seen if sighting.kind == "no_answer"}
+        # So few stuck connections may be stray packets. They do not count against a server that has served
+        # clients.
         is_stray = len(list(self._sessions_of(paths[0].service, self._stuck))) < MIN_STUCK
         for path in paths:
             own = replace(path.service, servers=(path.server,))
@@ -619,12 +651,17 @@ class Doctor:
 
 
 def _note_service(report: Report, seen: Sequence[Sighting], *, has_handshakes: bool) -> None:
-    """Note whether a client was served. Handshakes count only if no watched client waits for an answer."""
+    """Set `is_seen` and `is_waiting` of a report: whether a client was served, or only waits for an answer.
+
+    `has_handshakes` says that the samples show new completed handshakes. These count as served clients only
+    if no watched client waits for an answer.
+    """
     complete = [sighting for sighting in seen if sighting.is_complete]
     has_answer = any(sighting.has_answer and not sighting.is_waiting for sighting in complete)
     waiting = [sighting for sighting in seen if sighting.is_waiting]
     if any(sighting.is_one_way for sighting in complete):
-        # Until its server has closed, a one-way client cannot be told from one that waits for an answer.
+        # The service has clients that send data and expect no answer. Until its server has closed, such a
+        # client looks like one that waits. So ignore the connections that began too late to be seen ending.
         waiting = [sighting for sighting in waiting if not sighting.is_latecomer]
     report.is_waiting = not has_answer and bool(waiting)
     report.is_seen = (has_handshakes or bool(complete)) and not report.is_waiting
@@ -638,7 +675,7 @@ def _fits_in_sample(dataplane: str) -> bool:
 
 
 def _by_address(sessions: list[Session]) -> dict[bytes | None, list[Session]]:
-    """Return the sessions of each virtual address; None has all."""
+    """Return the sessions by their virtual address. The key None has all of them, for fwmark services."""
     groups: dict[bytes | None, list[Session]] = {None: sessions}
     for session in sessions:
         groups.setdefault(session.virtual, []).append(session)

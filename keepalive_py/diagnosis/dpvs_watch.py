@@ -1,4 +1,7 @@
-"""Watch whether DPVS runs, and fill it again after its restart."""
+"""Watch whether DPVS runs, and write its table again after it has restarted.
+
+The daemon talks to DPVS through a separate process, its *agent* (dpvs-agent).
+"""
 
 from __future__ import annotations
 
@@ -27,12 +30,14 @@ UNKNOWN_NETWORK: Final = Problem(
 
 
 class DpvsWatch:
-    """The watch of DPVS. `outage` is why DPVS certainly forwards nothing, or "".
+    """Tracks outages of DPVS. `outage` says why DPVS certainly forwards nothing, or is "".
 
-    During an outage the node gives up its addresses. Otherwise routers and VRRP would go on sending clients
-    to a node that drops them, while other nodes could serve them. This affects all services, because all are
-    in that one process. A silent agent proves nothing, since DPVS forwards without it: then only the end of
-    the DPVS process counts. An outage lasts until the table is written again.
+    During an outage the node gives up the addresses of all services, because all are in that one process.
+    Otherwise routers and VRRP would go on sending clients to a node that drops them, while other nodes could
+    serve them. An outage lasts until the table has been written again.
+
+    An agent that does not answer is no outage, because DPVS forwards without it. In that case the DPVS
+    process is watched directly, and only its end or restart counts.
     """
 
     def __init__(self, dataplane: DpvsDataplane, writer: TableWriter) -> None:
@@ -82,6 +87,7 @@ class DpvsWatch:
         await self._writer.wait_synced()
         if self._writer.error:
             return
+        # A restart is certain if the process was replaced, or if the table needed changes after an outage.
         has_restarted = self.outage == EMPTY or (self.outage and self._writer.mirror.sent != sent)
         if has_restarted and not self._dataplane.agent.addresses:
             self._network_warning.report(UNKNOWN_NETWORK, lasts=WARNING_TIME)

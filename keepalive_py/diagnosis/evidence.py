@@ -9,12 +9,12 @@ connection of a real client. The rules:
 - A client that is denied while others are served is only a warning, unless it is named with `--client`. So is
   a client that never completes its handshake while others do, because its address may be forged.
 - A scanner's SYN looks like a client that does not get the server's answer (`answers_lost`, or `no_answer`
-  with DR and TUN). So that is critical only if the client is named or was served recently, and no other
-  connection from its address completes meanwhile.
+  with DR and TUN). So such a failure is critical only if the client is named or was served recently, and no
+  other connection from its address completes meanwhile.
 - Half-open connections count against a server until it completes a later one, however many it has completed
-  before. The daemon tells the doctor this order, and the last 2,000 clients that it saw served within two
-  minutes. If the order is unknown, as without the daemon or within one second, half-open connections are a
-  warning.
+  before. The daemon tells the doctor which came first, and also the last 2,000 clients that it saw served
+  within two minutes. The order is unknown without the daemon, or if both began within one second. Half-open
+  connections are then only a warning.
 """
 
 from __future__ import annotations
@@ -32,7 +32,8 @@ from keepalive_py.problem import Severity
 CERTAIN: Final = (Step.FIREWALL, Step.TABLE, Step.FORWARDING)  # their findings are read, not probed
 PROBED: Final = (Step.ROUTE, Step.SERVER, Step.RETURN_PATH)
 PATH: Final = (*CERTAIN, *PROBED)  # the steps that a completed handshake proves
-# These suspicions are the cause if clients fail, and their packets show no other.
+# Kinds of problems that are only warnings by themselves. They become critical if clients fail, and the traces
+# of those clients show no other cause.
 CAUSES: Final = frozenset((
     "address_missing", "address_hidden", "loopback_server", "not_on_link", "protocol_missing",
     "port_not_mapped", "no_local_addresses", "local_address_unbound", "not_tracked", "diverted",
@@ -51,8 +52,12 @@ class Evidence:
     new: Collection[tuple[Address, Server]] = ()  # client and server of the handshakes completed in this run
 
     def is_real(self, client: Address, *, may_be_forged: bool = False) -> bool:
-        """Return whether the failure of this client counts. A SYN can have a false source, so an unknown
-        client does not count if others get through, or if a forged source would explain the failure."""
+        """Return whether a client is taken to exist, so that its failure counts.
+
+        A SYN can have a forged source. A client is real if the operator has named it, or if it has completed
+        a connection. Any other client counts only if nobody gets through, and a forged source would not
+        explain the failure (`may_be_forged`).
+        """
         known = {*self.served, *(sighting.client for sighting in self.sightings if sighting.is_complete)}
         return self.is_named or client in known or not (known or may_be_forged)
 
@@ -60,17 +65,22 @@ class Evidence:
         """Return whether a failure concerns the service, and not a client that is shut out on purpose."""
         if not sighting.kind:
             return False
+        # The pairs of client and server that have got past the point at which this connection has failed.
         working = {(other.client, other.server) for other in self.sightings if _is_working(other, sighting)}
         if not sighting.has_handshake:
             working.update(self.new)
         clients = {client for client, _ in working}
+        # An abandoned connection is one whose client was redispatched to another server.
         if sighting.is_abandoned and not self._has_failed_repeatedly(sighting, working):
             return False  # the network may have lost this one SYN
         if sighting.may_be_forged:
             # Behind a carrier's NAT, a scanner shares its address with clients that are served.
             return sighting.client not in clients and self.is_real(sighting.client, may_be_forged=True)
+        # The trace shows no cause, and no handshake has proven the client's address.
         if not (sighting.is_located or sighting.has_handshake):
             return self.is_real(sighting.client)
+        # The failure counts if nobody gets through, if nobody gets through to this server, or if the same
+        # client gets through at other times and so is not shut out on purpose.
         servers = {server for _, server in working}
         is_server_lost = sighting.server is not None and sighting.server not in servers
         return not working or is_server_lost or sighting.client in clients
@@ -126,6 +136,7 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
             failing.add(where)
 
     kept = [finding for finding in inferred if not _is_refuted(finding, working, answering)]
+    # A critical fault of the firewall, the table or the forwarding needs no watched client as proof.
     is_shut = any(_is_critical(finding) and finding.step in CERTAIN for finding in kept)
     if is_shut and not complete and not evidence.may_be_unused:
         failing.add(name(None))
@@ -138,11 +149,15 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
         if problem is None or finding.is_seen or finding.outcome is Outcome.NOTE:
             return finding
         is_suspect = _is_critical(finding) or problem.kind in CAUSES
+        # A finding about one server explains only that server's failures, unless the whole service fails. A
+        # finding about anything else can explain any failure.
         is_general = name(None) in failing or problem.where not in servers
         fits_failures = problem.where in failing or (bool(failing) and is_general)
         return _with_severity(finding, is_critical=is_suspect and not is_located and fits_failures)
 
-    if is_located:  # what was seen replaces the guesses about it
+    # A trace has shown the cause. Drop the inferred findings of the same kind, and the guesses about the
+    # return path.
+    if is_located:
         seen_kinds = {sighting.kind for sighting in failures}
         kept = [
             finding
@@ -169,7 +184,11 @@ def weigh(service: Service, inferred: Sequence[Finding], evidence: Evidence) -> 
 
 
 def _is_refuted(finding: Finding, working: Collection[str], answering: Collection[str]) -> bool:
-    """`answering` are the servers whose answers were seen to leave this node."""
+    """Return whether watched clients disprove an inferred finding.
+
+    `working` names the servers and services at which clients get through. `answering` names the servers whose
+    answers were seen to leave this node.
+    """
     problem = finding.problem
     if problem is None or finding.is_seen:
         return False

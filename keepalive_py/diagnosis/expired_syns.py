@@ -1,9 +1,9 @@
 """Remember the unanswered SYNs whose entries the kernel lets expire early. Pure.
 
-The diagnosis and trials recognize a broken path by an entry that stays in the state SYN_SENT. With
-`redispatch`, the nftables dataplane gives such an entry only a second or two, and the client then connects to
-another server (`session_rules.syn_timeouts`). An answered entry lasts much longer. So a short-lived entry
-that is missing from the next sample has got no answer.
+The diagnosis, and the watch after a reload (a trial), recognize a broken path by an entry that stays in the
+state SYN_SENT. With `redispatch`, the nftables dataplane gives such an entry only a second or two, and the
+client then connects to another server (`session_rules.syn_timeouts`). An answered entry lasts much longer. So
+a short-lived entry that is missing from the next sample has got no answer.
 
 Each such entry stands for one SYN, which the network may simply have lost. So they count only when a server
 has left several unanswered, and has completed no handshake in between.
@@ -25,7 +25,7 @@ MIN_EXPIRED: Final = 3  # entries of one server
 
 
 class ExpiredSyns:
-    """Completes each sample of connections, as if unanswered entries had the usual timeout."""
+    """Adds the expired unanswered SYNs to each sample, as if they had had the kernel's usual timeout."""
 
     def __init__(self) -> None:
         self._previous_sample: set[Connection] = set()
@@ -47,6 +47,7 @@ class ExpiredSyns:
         newest = list(expired.items())[-SAMPLE_SIZE:]
 
         unanswered = dict(newest)
+        # An entry near the end of a sample can be missing from the next sample although it still exists.
         for session in sample[:STEADY_PART]:
             if session.state == "SYN_SENT" and self._is_short_lived(session):
                 unanswered[connection_of(session)] = (session, now)
@@ -58,7 +59,7 @@ class ExpiredSyns:
         return [*sample, *(session for session in sessions if counts[target_of(session)] >= MIN_EXPIRED)]
 
     def keep_only(self, matters: Callable[[Session], bool]) -> None:
-        """Forget the other entries, such as those of a server that gets no more clients."""
+        """Forget the entries for which `matters` is false, such as those of a server that gets no clients."""
         self._unanswered = {
             connection: entry for connection, entry in self._unanswered.items() if matters(entry[0])
         }
@@ -70,7 +71,11 @@ class ExpiredSyns:
         return connection not in self._previous_sample or connection in self._unanswered
 
     def _is_short_lived(self, session: Session) -> bool:
-        """An entry with the usual timeout has as little time left at its end, but we have seen it before."""
+        """Return whether the entry was created with the short timeout of `redispatch`.
+
+        A small remaining timeout does not prove that, because an ordinary entry has one shortly before it
+        expires. But an ordinary entry would have been in the previous sample already.
+        """
         connection = connection_of(session)
         is_new = connection not in self._previous_sample
         return session.timeout <= SECOND_TIMEOUT and (is_new or connection in self._unanswered)

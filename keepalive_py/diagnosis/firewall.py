@@ -56,6 +56,7 @@ INTERFACE_NAME_SIZE: Final = 16
 COMPARISONS: Final = (operator.eq, operator.ne, operator.lt, operator.le, operator.gt, operator.ge)
 AT_MOST: Final = COMPARISONS.index(operator.le)
 AT_LEAST: Final = COMPARISONS.index(operator.ge)
+# Expressions and iptables targets that do not decide a packet's fate, and are skipped.
 HARMLESS: Final = frozenset(("counter", "log", "last", "LOG", "NFLOG", "MARK", "CONNMARK", "TCPMSS"))
 # These may take a packet elsewhere, or change what later rules see.
 DIVERTING: Final = frozenset(
@@ -64,7 +65,7 @@ DIVERTING: Final = frozenset(
 REGISTER_BYTES: Final = 64
 UNKNOWN: Final = Verdict(ACCEPT, "?")  # the packet may pass, and it may not
 RTN_LOCAL: Final = 2
-TO_LOCAL: Final = 1 << RTN_LOCAL  # a `target_type`
+TO_LOCAL: Final = 1 << RTN_LOCAL  # the `Packet.target_type` of a packet for this host
 TYPE_OF_TARGET: Final = (3, 2)  # NFT_FIB_RESULT_ADDRTYPE, NFTA_FIB_F_DADDR
 OBJECT_COUNTER: Final = 1  # NFT_OBJECT_COUNTER
 
@@ -93,7 +94,7 @@ class Hook(enum.IntEnum):
 
 
 class Ruleset(typing.Protocol):
-    """See `KernelRuleset`. The content of a set can be unknown."""
+    """The rules to simulate, as `KernelRuleset` reads them. `set` returns None if the content is unknown."""
 
     def base_chains(self) -> Sequence[BaseChain]: ...
     def rules(self, table: Table, chain: str) -> Sequence[Rule]: ...
@@ -112,9 +113,9 @@ class Packet:
     target: Address | None = None
     target_port: int = 0
     tcp_flags: int | None = None
-    state: int | None = None
-    status: int | None = None  # of its connection
-    target_type: int | None = None  # the bit of the type of its route
+    state: int | None = None  # conntrack's state: INVALID, ESTABLISHED or NEW
+    status: int | None = None  # conntrack's status bits of the connection
+    target_type: int | None = None  # 1 << the route type (RTN_*) of the destination
     incoming: tuple[int, str] | None = None
     outgoing: tuple[int, str] | None = None
 
@@ -174,8 +175,9 @@ def dropping(ruleset: Ruleset, hook: Hook, packet: Packet, before: int = sys.max
 class Inquiry:
     """A series of questions about packets from one source address.
 
-    It records how far the answers generalize. They also hold for all higher addresses below `next_source`,
-    and for all incoming interfaces unless `has_read_interface` is set.
+    It records for which other packets the answers would be the same, so that a caller need not try every
+    client. They are the same for all sources from this address up to, but excluding, `next_source`. They are
+    also the same for all incoming interfaces, unless `has_read_interface` is set.
     """
 
     def __init__(self, ruleset: Ruleset) -> None:
@@ -203,7 +205,11 @@ class Inquiry:
     def note_test(self, source: Address, held: Bytes, values: Sequence[bytes]) -> None:
         """Lower `next_source` to the next address for which a test may have another result.
 
-        The test compares the register's bytes `held` with the sorted `values`.
+        The test compares the register's bytes `held` with the sorted `values`. Take a test for 10.1.0.0/16:
+
+        - From source 1.0.0.0, the result is the same until 10.1.0.0.
+        - From source 10.1.0.0, it is the same until 10.2.0.0.
+        - From source 10.2.0.0, it never changes again, so `next_source` is left alone.
         """
         source_bytes = [(at, byte) for at, byte in enumerate(held) if isinstance(byte, _SourceByte)]
         if not source_bytes:
@@ -212,7 +218,8 @@ class Inquiry:
         size = len(source.packed)
         present = int(source)
         tested_bits = sum(byte.bits << 8 * (size - 1 - byte.place) for _, byte in source_bytes)
-        # The lowest tested bit: so many addresses in a row look the same to the test.
+        # The value of the lowest tested bit. Aligned blocks of this many addresses look the same to the test,
+        # so the result cannot change before the next block.
         step = tested_bits & -tested_bits
         following: float = present - present % step + step
         is_prefix_mask = tested_bits + step == 1 << 8 * size
@@ -244,7 +251,11 @@ def chains_at(ruleset: Ruleset, hook: Hook, packet: Packet) -> Iterator[BaseChai
 
 
 class _Ways(NamedTuple):
-    """How a packet can leave a chain, other than by a drop. `rule` is the last that can drop it."""
+    """The possible outcomes of a chain for a packet. If both flags are false, it is certainly dropped.
+
+    `may_return` means that it may reach a `return` or the end of the chain. `rule` names the last rule that
+    may drop it, or is "".
+    """
 
     may_accept: bool = False
     may_return: bool = False
@@ -252,8 +263,11 @@ class _Ways(NamedTuple):
 
 
 class _Walk:
-    """The passage of one packet through the chains of one table. Unless it `is_thorough`, it ends at the
-    first way that may accept the packet."""
+    """Simulates the passage of one packet through the chains of one table.
+
+    By default it stops as soon as the packet may be accepted, which rules out a certain drop. With
+    `is_thorough` it goes on, to find the rules that may drop the packet.
+    """
 
     def __init__(self, inquiry: Inquiry, table: Table, packet: Packet, *, is_thorough: bool = False) -> None:
         self._inquiry = inquiry
@@ -268,7 +282,9 @@ class _Walk:
 
     def chain(self, name: str) -> _Ways:
         if name not in self._known:
-            self._known[name] = _Ways(may_accept=True)  # ends a loop, which a change while reading can make
+            # A placeholder that ends the recursion if chains jump in a circle. They can seem to, if the rules
+            # have changed while they were read.
+            self._known[name] = _Ways(may_accept=True)
             self._known[name] = self._follow(name)
         return self._known[name]
 
@@ -300,7 +316,10 @@ class _Walk:
         return _Ways(may_accept, may_return=True, rule=dropper)
 
     def _run(self, rule: Rule) -> tuple[Verdict, bool]:
-        """Return the verdict that a rule can give, and whether it certainly does."""
+        """Return the verdict that a rule can give, and whether it certainly does.
+
+        BREAK means that the rule does not match, and CONTINUE that it has no verdict.
+        """
         self._registers = [None] * REGISTER_BYTES
         is_certain = True
         for name, fields in rule.expressions:
@@ -313,7 +332,11 @@ class _Walk:
         return Verdict(CONTINUE), is_certain
 
     def _execute(self, name: str, fields: Fields) -> Verdict | bool | None:
-        """Return a verdict, or whether the rule goes on; None if that is unknown."""
+        """Execute one expression of a rule.
+
+        Return a Verdict if the expression gives one. Otherwise return True if the rule goes on, False if it
+        does not match, and None if that is unknown.
+        """
         target = nft_rules.name_of(name, fields)
         if target in ("reject", "REJECT"):
             return Verdict(DROP)
@@ -354,6 +377,9 @@ class _Walk:
         return None if None in results else True
 
     def _load(self, name: str, fields: Fields) -> None:
+        """Execute an expression that writes to a register. What is not known of the packet is written as
+        None.
+        """
         value: Sequence[int | None] | None
         register = fields.get("dreg")
         if register is None:  # a statement that sets a mark or the like
@@ -385,6 +411,7 @@ class _Walk:
             flips = nft.value_in(fields, "xor")
             value = list(map(_masked, self._read(fields, len(masks)), masks, flips))
         start = _offset(register)
+        # The length of an unknown value is unknown too, so it invalidates all following bytes.
         value = [None] * (REGISTER_BYTES - start) if value is None else value
         self._registers[start : start + len(value)] = value
 
@@ -403,6 +430,7 @@ class _Walk:
             self._inquiry.note_test(self._packet.source, held, values)
 
     def _look_up(self, fields: Fields) -> Verdict | bool | None:
+        """Execute a lookup in a set or map. The result is as that of `_execute`."""
         is_verdict_map = fields.get("dreg") == bytes(4)  # register 0 holds the verdict
         is_map = "dreg" in fields
         # A set of blocked clients can be large, and is not read for an unknown address.
@@ -415,6 +443,7 @@ class _Walk:
             self._registers = [None] * REGISTER_BYTES
             return UNKNOWN if is_verdict_map else None
         self._note_test(self._read(fields, nft_set.key_length), nft_set.keys)
+        # In a set of intervals, the nearest bound at or below the key tells whether an interval is open.
         if nft_set.bounds:
             index = bisect(nft_set.bounds, (key, True))
             key, is_member = nft_set.bounds[index - 1] if index else (b"", False)
@@ -437,6 +466,9 @@ def _masked(byte: int | None, mask: int, flip: int) -> int | None:
 
 
 def _offset(register: bytes) -> int:
-    """Registers 1 to 4 have 16 bytes; those from 8 are the same memory in pieces of 4."""
+    """Return a register's offset in `_registers`.
+
+    Registers 1 to 4 have 16 bytes each. The registers from 8 on are the same memory in pieces of 4 bytes.
+    """
     number = int.from_bytes(register)
     return (number - 1) * 16 if number < 8 else (number - 8) * 4

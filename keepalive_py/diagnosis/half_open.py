@@ -19,7 +19,8 @@ from keepalive_py.sessions.model import Session
 
 SAMPLE_SIZE: Final = 2000  # entries
 HALF_OPEN: Final = frozenset(("SYN_RECV", "SYN_SENT", "SYNACK"))
-UNPROVEN: Final = HALF_OPEN | {"CLOSE", "NONE"}  # a reset may have refused the connection
+# The states that do not prove a completed handshake. CLOSE is one, because a reset may have refused the SYN.
+UNPROVEN: Final = HALF_OPEN | {"CLOSE", "NONE"}
 MIN_STUCK: Final = 2  # connections; one may be a stray packet
 
 # The first fields of a Session identify its connection: protocol, client, virtual address, and their ports.
@@ -30,7 +31,11 @@ Target = tuple[bytes, int, bytes, int]  # the virtual address and the server, wi
 
 
 def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
-    """Return TCP connections of `ipvs` or `nftables`. Blocks. Raises KeepaliveError, OSError."""
+    """Return the TCP connections among the first SAMPLE_SIZE entries of `ipvs` or `nftables`.
+
+    `copies_too` includes the entries that were replicated from other nodes. Blocks. Raises KeepaliveError,
+    OSError.
+    """
     if dataplane == IPVS:
         sessions = list(kernel.read_ipvs(lambda lines: islice(lines, SAMPLE_SIZE), synced_too=copies_too))
     else:
@@ -41,7 +46,10 @@ def read_sample(dataplane: str, *, copies_too: bool = False) -> list[Session]:
 
 
 def traffic_stamp(dataplane: str) -> str:
-    """Return a text that changes with each packet through IPVS, or "". It costs less than a sample."""
+    """Return a text that changes with each packet through IPVS, or "" if there is no such text.
+
+    It is cheaper than a sample, so a caller can skip the sample while the text stays the same.
+    """
     with contextlib.suppress(FileNotFoundError):
         return (thread_net() / "ip_vs_stats_percpu").read_text() if dataplane == IPVS else ""
     return ""
@@ -59,13 +67,17 @@ def target_of(session: Session) -> Target:
 class HalfOpenTracker:
     """Finds stuck handshakes by comparing samples that are at least a second apart.
 
-    A connection that was half open in the last two samples is `stuck` if its server has completed no
-    connection since it began, and `overtaken` if the server has. A half-open connection that first appears
-    together with a completed one is in neither list, because their order is unknown.
+    After each `update`, a connection that was half open in the last two samples is in one of these lists:
 
-    `completed` counts, by target, the connections of the last sample that prove a handshake. Since the sample
-    before, the targets in `progressing` have got a new connection that is not closed, and those in `reset` a
-    closed one.
+    - `stuck`: its server has completed no connection since it began.
+    - `overtaken`: its server has completed a later connection, so the server works.
+    - Neither, if it first appeared together with a completed connection, because their order is unknown.
+
+    The other results are by target, which is a virtual address with one of its servers:
+
+    - `completed` counts the connections of the last sample that prove a handshake.
+    - `progressing` has the targets with a new connection that is not closed.
+    - `reset` has the targets with a new connection that is closed.
     """
 
     def __init__(self) -> None:
@@ -75,14 +87,20 @@ class HalfOpenTracker:
         self.progressing: set[Target] = set()
         self.reset: set[Target] = set()
         self._was_half_open: dict[Connection, bool] = {}
-        self._excused: set[Connection] = set()  # half open, but their server has completed another one
+        # The half-open connections that never count as stuck, because their server has completed another
+        # connection at the same time or later.
+        self._excused: set[Connection] = set()
 
     @property
     def has_half_open(self) -> bool:
         return any(self._was_half_open.values())
 
     def update(self, sample: Iterable[Session], *, is_baseline: bool = False) -> None:
-        """Take the next sample. With `is_baseline`, the age of its completed connections is unknown."""
+        """Compare the next sample with the previous one.
+
+        Set `is_baseline` for a first sample. Its completed connections may be old, so they do not show that a
+        server works now.
+        """
         sessions = {connection_of(session): session for session in sample}
         was_half_open = self._was_half_open
         half_open = {key: session for key, session in sessions.items() if session.state in HALF_OPEN}

@@ -12,7 +12,8 @@ from keepalive_py.sessions.model import Session
 __all__ = ["HandshakeCounter", "Result"]
 
 STUCK_TIME: Final = 0.9  # s, just under the time after which a client repeats its SYN
-# A sample is the beginning of the table. In a larger table, old connections drift in and out at its end.
+# A sample is the first entries of the kernel's table. If the table is larger, old connections drift in and
+# out at the end of the sample, and would look new. So only this first part is searched for new connections.
 STEADY_PART: Final = SAMPLE_SIZE * 3 // 4
 
 
@@ -26,7 +27,10 @@ class Result(enum.Enum):
 
 
 class HandshakeCounter:
-    """Gives each connection its result once. Those of the first sample are older, and get none."""
+    """Reports the result of each new connection's handshake exactly once.
+
+    The connections of the first sample began before the counting did, and are not reported.
+    """
 
     def __init__(self) -> None:
         self._present: set[object] | None = None
@@ -45,6 +49,7 @@ class HandshakeCounter:
             since = self._waiting_since.get(connection)
             if connection not in earlier and index < STEADY_PART:
                 since = now
+            # The connection is neither new nor still waiting, so it has been reported or is too old.
             if since is None:
                 continue
             if session.state not in UNPROVEN:

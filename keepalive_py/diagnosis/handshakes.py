@@ -19,7 +19,8 @@ class Handshakes(NamedTuple):
     """What the daemon has lately seen of the handshakes of clients."""
 
     completed: Sequence[Session] = ()  # a recent connection of each client with each server
-    # Half-open connections, as `HalfOpenTracker` sorts them.
+    # Half-open connections. One is stuck if its server has completed no connection since it began, and
+    # overtaken if the server has.
     stuck: Sequence[Session] = ()
     overtaken: Sequence[Session] = ()
 

@@ -23,7 +23,9 @@ ANY_CLIENT: Final = {
 
 
 def sysctl_command(family: Family, name: str, value: int, *links: str) -> str:
-    """Return the command that sets a value for interfaces. sysctl has a slash for a dot in their names."""
+    """Return the command that sets `name` on these interfaces. In a key, a dot in their names becomes a
+    slash.
+    """
     keys = (f"{dotted(SETTINGS[family])}.{link.replace('.', '/')}.{name}={value}" for link in links)
     return shlex.join(["sysctl", "-w", *keys])
 
@@ -42,8 +44,10 @@ def local_programs() -> frozenset[Listener]:
 
 
 def full_conntrack() -> tuple[str, str, str, str] | None:
-    """Return kind, text, evidence and remedy if conntrack takes no new connection, which looks like a
-    firewall."""
+    """Return a problem's kind, text, evidence and remedy if the conntrack table is 99% full; else None.
+
+    The kernel then drops new connections, which looks as if a firewall did.
+    """
     count, limit = (int(read_sysctl(f"net/netfilter/nf_conntrack_{name}") or 0) for name in ("count", "max"))
     if not limit or count < 0.99 * limit:
         return None
@@ -53,6 +57,7 @@ def full_conntrack() -> tuple[str, str, str, str] | None:
 
 
 def rp_filter_drops() -> int:
+    """Return the kernel's count of the packets that reverse path filtering has dropped."""
     names, values = map(str.split, (thread_net() / "netstat").read_text().splitlines()[:2])
     return int(values[names.index("IPReversePathFilter")])
 

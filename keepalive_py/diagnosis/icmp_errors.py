@@ -1,6 +1,7 @@
 """Read the ICMP errors that arrive at this node, outside of the firewall. Needs CAP_NET_RAW.
 
-A trace shows which rule drops an error, but is too short to show which connection the error quotes.
+An ICMP error quotes the start of the packet that caused it. An nftables trace shows which rule drops the
+error, but has too few of its bytes to identify that packet's connection. So a packet socket reads the errors.
 """
 
 from __future__ import annotations
@@ -77,9 +78,11 @@ class ErrorListener:
             return
         sender, receiver, protocol, _ = packets.split_packet(packet)
         if protocol == packets.TCP:
-            return  # it came before the filter was attached
+            return  # `parse_reply` also accepts TCP, which can be queued before the filter is attached
+        # A packet is seen once on its port, and again on each bridge, bond or VLAN above that. To count it
+        # once, only the first interface on which its sender was seen is used.
         if self._interfaces.setdefault(sender, interface) != interface:
-            return  # the same packet again, on the bridge, bond or VLAN above its port
+            return
         errors = self._by_ends.setdefault((quote.source, quote.target), [])
         if len(errors) < MAX_OF_ONE:
             errors.append(IcmpError(sender, receiver, quote))

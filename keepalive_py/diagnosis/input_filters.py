@@ -1,8 +1,11 @@
 """Finds clients that the host's filters at the hook `input` would deny, but that are served all the same.
 
-The packets of the nftables dataplane and of the FULLNAT kernel do not pass that hook. So it is a problem
-unless every served client can be shown to be admitted there. Client addresses are tried in ascending order,
-and each attempt yields the next address that any of its rules would treat differently (`firewall.Inquiry`).
+With plain IPVS, an operator can restrict a service by rules at `input`. The packets of the nftables dataplane
+and of the FULLNAT kernel do not pass that hook, so such rules silently stop working. This module reports a
+problem unless it can show that `input` would admit every client that is served.
+
+It does not have to try every address. They are tried in ascending order, and each attempt yields the next
+address that one of the rules would treat differently (`firewall.Inquiry`).
 """
 
 from __future__ import annotations
@@ -29,6 +32,7 @@ NO_CLIENTS: Final = {
     Family.INET: ("0.0.0.0/8", "127.0.0.0/8", "224.0.0.0/4", "255.255.255.255/32"),
     Family.INET6: ("::/127", "fe80::/10", "ff00::/8"),
 }
+# A part of the remedy in `bypassed`. It is left out for the FULLNAT kernel.
 LISTS: Final = "the clients in an allow_address_group or deny_address_group of it, or "
 
 
@@ -49,6 +53,7 @@ class InputFilters:
         self._admitted: dict[tuple[Policy, Family], list[Span]] = {}
 
     def bypassed(self, service: Service) -> Iterator[Problem]:
+        """Yield at most one problem: that the service has clients which `input` denies, or may deny."""
         if service.vs.bypass_input_filter or self._lists.config.global_defs.bypass_input_filter:
             return
         denial = None  # the first certain denial, or else the first possible one
@@ -61,7 +66,8 @@ class InputFilters:
             return
         what = f"clients that the firewall {'denies' if denial.is_certain else 'may deny'} are served"
         evidence = f"{denial.evidence}, but {self._checks.forwarder} does not pass `input`"
-        # A firewall that closes the port on all addresses to everybody may never have meant the service.
+        # If the firewall closes this port to everybody on all addresses, the rule may never have been meant
+        # for the service. That is only a warning.
         is_critical = denial.is_certain and not dropped_from_outside(
             self._checks.ruleset,
             self._checks.host,
@@ -80,6 +86,7 @@ class InputFilters:
         return replace(self._checks.first_packet(service), state=NEW)
 
     def _denials(self, service: Service) -> Iterator[Denial]:
+        """Yield a denial for each range of served clients that `input` may drop, or that is unknown."""
         family = service.key.family
         attempts = 0
         yield from (
@@ -94,7 +101,9 @@ class InputFilters:
         spans = self._clients(service)
         links = [link for link in self._checks.host.links.values() if link.is_up and not link.is_loopback]
         address_class = IPv4Address if family is Family.INET else IPv6Address
-        number = 0.0  # the lowest address that no attempt has covered
+        # The lowest address that no attempt has covered, as a number. It becomes infinite when all are
+        # covered.
+        number = 0.0
         while True:
             index = bisect(spans, number, key=lambda span: span[1])  # the first span that ends after it
             if index == len(spans):
@@ -109,6 +118,7 @@ class InputFilters:
                     return
                 packet = replace(request, source=client, incoming=(link.ifindex, link.name))
                 yield from _try(inquiry, service, packet, f"{client} on {link.name}", self._checks.is_patched)
+                # No rule has looked at the interface, so the other interfaces would give the same result.
                 if not inquiry.has_read_interface:
                     break
             number = inquiry.next_source

@@ -38,7 +38,11 @@ LOOP_REMEDY: Final = (
 class InstanceClients:
     """Finds out from overheard handshakes whether clients of a VRRP address get through.
 
-    If a `client` is given, only its connections count."""
+    If a `client` is given, only its connections count.
+
+    The caller captures packets until `have_arrived`, calls `close_list`, captures a little longer for the
+    answers, and then asks for the `findings`.
+    """
 
     def __init__(self, config: Config, host: Host, wire: Overheard, client: Address | None) -> None:
         self.gaps: list[str] = []  # what could not be seen
@@ -50,8 +54,11 @@ class InstanceClients:
         self._begun: list[Handshake] = []
 
     def awaited(self, instance: VrrpInstance) -> list[Address]:
-        """Return the addresses whose clients go to a program here. With virtual servers an address without a
-        program is usually a gateway, and their own examination watches the clients."""
+        """Return the instance's addresses on this node at which a local program should accept clients.
+
+        There are none if the configuration has virtual servers. An address without a program is then usually
+        a gateway, and the examination of the virtual servers watches the clients.
+        """
         if self._config.virtual_servers:
             return []
         return [address for address in addresses_of(instance) if address in self._host.own_addresses]
@@ -117,13 +124,19 @@ class InstanceClients:
         )
         is_expected = problem.unless_expected(self._config.global_defs.expected_problems) != problem
         is_refused = sum(handshake.server.address in addresses for handshake in self._wire.refused) > 1
+        # Without a listener, the node may still be a gateway that forwards the packets. That is ruled out if
+        # forwarding is off or several clients were refused. An expected problem is returned too, and the
+        # report lowers it to a note.
         if is_expected or is_refused or is_forwarding_off(instance.family):
             return failed(Step.LISTENER, problem)
         self.gaps.append(f"nothing listens on {addresses[0]}; {GATEWAY_REMEDY}")
         return untested(Step.LISTENER, "there is none, but the node forwards")
 
     def _failure(self, where: str, begun: list[Handshake]) -> Problem:
-        """Explain the failures at the port that has the most. A single one may be that of a scanner."""
+        """Explain the failed connections at the port that has the most.
+
+        A single failure may be a scanner's, so it is only a warning unless the operator has named the client.
+        """
         server, count = Counter(handshake.server for handshake in begun).most_common(1)[0]
         failures = [handshake for handshake in begun if handshake.server == server]
         severity = Severity.CRITICAL if self._client or count > 1 else Severity.WARNING
@@ -156,6 +169,7 @@ class InstanceClients:
         if not any(map(self._host.is_local, servers)):
             return ""
         choose_alike = vs.scheduler in BY_CLIENT
+        # A backup gets no clients to watch, so the loop is inferred from its set-up.
         if not election.is_master:
             masters = [advert.source for advert in election.heard if advert.source in servers]
             if masters and not choose_alike and self._host.is_local(vs.endpoint.address):
@@ -163,13 +177,20 @@ class InstanceClients:
             return ""
         for handshake, server in self.returned():
             if choose_alike and self._host.is_local(handshake.client.address):
-                continue  # The doctor's own probe went to that server against its hash.
+                # This is the doctor's own probe. It went to that server whatever the hash says, so its return
+                # does not show that the two nodes choose differently.
+                continue
             if handshake.server == vs.endpoint and server in servers:
                 return f"the server {server} has sent a connection of {handshake.client.address} back"
         return ""
 
     def returned(self) -> Iterator[tuple[Handshake, Address]]:
-        """Yield each SYN that this node has sent on and got back, with each address of its sender."""
+        """Yield each handshake whose SYN this node has forwarded and got back, with the host that returned
+        it.
+
+        That host is known by its MAC address, so the handshake is yielded once for each IP address of the
+        host.
+        """
         if not self._wire.passed_on:
             return
         for (_, address), mac in self._host.neighbours().items():

@@ -24,7 +24,7 @@ from keepalive_py.wire.vrrp import GROUP_IPV4, GROUP_IPV6
 
 __all__ = ["Election", "addresses_of"]
 
-Row = Mapping[str, Any]
+Row = Mapping[str, Any]  # the daemon's status of one instance
 
 SAME_SETTINGS: Final = "give the instance the same {} on all nodes"
 STACKED: Final = ("macvlan", "ipvlan")  # the links of use_vmac and use_ipvlan
@@ -35,14 +35,20 @@ def addresses_of(instance: VrrpInstance) -> list[Address]:
 
 
 def _explains_split(problem: Problem) -> bool:
-    """A refusal that is only a warning may concern another cluster."""
+    """Return whether a problem of the daemon can cause two masters.
+
+    A refused advert that is only a warning may belong to another cluster, so it does not count.
+    """
     is_refusal = problem.kind == "vrrp_advert_refused" and problem.severity is Severity.CRITICAL
     return is_refusal or problem.kind == "vrrp_advert_not_sent"
 
 
 def _as_cause_of_split(cause: Finding) -> Finding:
-    """Turn a warning into the critical cause of a split. The consequence that its text predicts, after ", so
-    ", is replaced by the fact that two nodes are masters."""
+    """Turn a warning into the critical cause of a split.
+
+    A warning's text may end with a predicted consequence: "CAUSE, so EFFECT". The split is now a fact, so the
+    text becomes "two nodes are masters: CAUSE".
+    """
     assert cause.problem is not None
     if cause.problem.severity is not Severity.WARNING:
         return cause
@@ -83,14 +89,17 @@ class Election:
         for address in self._addresses:
             for mac in sorted(claims.get(address, ())):
                 self._owners[mac] = address
-        # A single advert may be the last of an election.
+        # One advert of another node may be its last before it gave way. Only repeated adverts show a master.
         self._hears_repeatedly = any(wire.adverts[advert] > 1 for advert in self.heard)
         has_rival = bool(self._owners or self._hears_repeatedly or row.get("other_master"))
         self._is_split = self.is_master and self.is_steady and has_rival
 
     def findings(self, diagnostics: Sequence[Diagnostic], known: Sequence[Problem]) -> Iterator[Finding]:
-        """`known` are the daemon's problems with the adverts. If two nodes are masters, the cause is shown in
-        place of that symptom, and is critical."""
+        """Yield the findings of the instance. `known` are the daemon's problems with its adverts.
+
+        The four sources of causes are tried in order, and the first that finds any is used. If two nodes are
+        masters, those causes become critical, and are shown in place of the split itself.
+        """
         reported = [problem for problem in known if _explains_split(problem)]
         for problem in known:
             if problem not in reported and problem.kind != "vrrp_second_master":
@@ -125,13 +134,14 @@ class Election:
         return failed(step, Problem(kind, what, self.where, evidence, remedy, severity))
 
     def _is_on_link(self, address: Address) -> bool:
-        """A DR server has the address too, on its loopback."""
+        """Return whether this host has the address other than on its loopback, where a DR server has it."""
         links = self._host.links
         return any(own.ip == address and not links[index].is_loopback for index, own in self._host.addresses)
 
     # ------------------------------------------------------------ causes
 
     def _of_lines(self, diagnostics: Sequence[Diagnostic]) -> Iterator[Finding]:
+        """Yield the parser's diagnostics about a `unicast_peer` that is a virtual address."""
         for diagnostic in diagnostics:
             is_of_instance = diagnostic.context == self._instance.where
             if diagnostic.code == "peer-is-virtual" and is_of_instance and diagnostic.subject:
@@ -140,8 +150,10 @@ class Election:
                 yield self._problem(Step.PEERS, "vrrp_wrong_peer", diagnostic.summary, line, remedy)
 
     def _of_interface(self) -> Iterator[Finding]:
-        """Find unicast peers on another interface. A backup that hears its master shows that the path
-        works."""
+        """Find unicast peers that are on another interface than the instance uses.
+
+        The search is skipped on a backup that hears its master, because that shows that the path works.
+        """
         own = self._instance.interface
         if not own or self._row.get("master"):
             return
@@ -196,6 +208,7 @@ class Election:
         return bool(peers) and all(peer.address != address for peer in peers)
 
     def _received(self, row: Row) -> object:
+        """Return the parts of a status that change when the daemon accepts or refuses an advert."""
         return row.get("statistics", {}).get("advert_rcvd"), row.get("refused_advert")
 
     def _other_setting(self, advert: SeenAdvert) -> str:
@@ -217,11 +230,12 @@ class Election:
         return "unicast address" if instance.source not in (None, advert.destination) else ""
 
     def _other_peers(self) -> list[Address]:
-        """A file that all nodes share may list this node too."""
+        """Return the unicast peers without this node, which a file that all nodes share may list too."""
         peers = self._instance.unicast_peers
         return [peer.address for peer in peers if not self._host.is_local(peer.address)]
 
     def _of_peers(self) -> Iterator[Finding]:
+        """Find from the answers to ARP that the other master is no unicast peer, or that a peer is silent."""
         peers = self._other_peers()
         macs = {mac for peer in peers for mac in self._claims.get(peer, ())}
         is_known = all(peer in self._claims for peer in peers) and not self._instance.has_own_links
@@ -254,7 +268,9 @@ class Election:
             if self._is_whole:
                 evidence += ", and no advert of it arrives"
             remedy = moving_remedy(address)
-            if not self._row.get("other_master"):  # a master would claim it again and again
+            # A second master would keep announcing the address, and the daemon would have noticed it. So this
+            # is some other host with the same address.
+            if not self._row.get("other_master"):
                 kind = "second_owner"
         else:
             what = "another node is master too"

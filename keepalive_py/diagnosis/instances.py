@@ -30,7 +30,8 @@ Rows = Mapping[str, Mapping[str, Any]]  # of /v1/vrrp, by name
 MAX_ASKED: Final = 4  # virtual addresses of one instance
 ADVERT_MARGIN: Final = 0.3  # s beyond two intervals
 ANSWER_TIME: Final = 0.3  # s for the answer to the last SYN, and for a second round of ARP
-STEPS: Final = {  # of the problems of the daemon; the others concern the adverts
+# The step at which each kind of the daemon's problems is shown. All other kinds concern the adverts.
+STEPS: Final = {
     "vrrp_fault": Step.TRACKERS, "vrrp_tracker_failed": Step.TRACKERS, "vrrp_unfit": Step.TRACKERS,
     "vrrp_no_master": Step.TRACKERS, "vrrp_notify_failed": Step.ADDRESS,
 }  # fmt: skip
@@ -39,8 +40,10 @@ STEPS: Final = {  # of the problems of the daemon; the others concern the advert
 class InstanceDoctor:
     """Examines the VRRP instances of this node, and makes a report for each.
 
-    It listens from its creation on, so that the time of other examinations counts. `read_rows` asks the
-    daemon, and returns None without one. All methods but `close` need the network namespace of VRRP."""
+    It captures packets from its creation on, so the time that the caller spends on other examinations before
+    `examine` counts as listening time. `read_rows` returns the daemon's status of the instances, or None if
+    no daemon runs. All methods but `close` must run in the network namespace of VRRP.
+    """
 
     def __init__(
         self, config: Config, instances: Sequence[VrrpInstance], read_rows: Callable[[], Rows | None]
@@ -110,7 +113,10 @@ class InstanceDoctor:
         )
 
     def _listen(self, clients: InstanceClients, wait: float) -> bool:
-        """Return whether that was long enough for two adverts of each master."""
+        """Capture adverts and, if a local program should have clients, a first client and its answer.
+
+        Return whether the capture has lasted long enough for two adverts of each master.
+        """
         wire = self._wire
         needed = 2 * max(instance.advert_interval for instance in self._instances) + ADVERT_MARGIN
         wire.listen(wire.began + min(needed, wait))
@@ -131,6 +137,7 @@ class InstanceDoctor:
                 for question in questions
                 if not prober.claims.get(question.address) and not host.is_local(question.address)
             ]
+            # Ask once more, and wait longer, before an address counts as unanswered.
             if silent:
                 prober.run((), 0, silent)
                 prober.listen(ANSWER_TIME)

@@ -32,8 +32,12 @@ def errors_sent(family: Family) -> int:
 
 
 def are_mostly_too_big(counters: Counters, errors: int, mtu: int) -> bool:
-    """Return whether the ICMP errors account for several packets of each connection of a service, and for
-    half of all that it has received. IPVS counts a packet before it refuses it."""
+    """Return whether the service's traffic looks like repetitions of packets that do not fit the tunnel.
+
+    That is so if the errors amount to several packets per connection, and to half of the received bytes. The
+    bytes include refused packets, because IPVS counts a packet before it refuses it.
+    """
+    # `errors` counts for the whole host. This service cannot have caused more than it got large packets.
     refused = min(errors, counters.bytes_in // mtu)
     is_repeated = counters.connections > 0 and refused >= MIN_ERRORS_PER_CONNECTION * counters.connections
     return is_repeated and 2 * refused * mtu >= counters.bytes_in

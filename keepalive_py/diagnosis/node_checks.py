@@ -41,7 +41,7 @@ DNAT_PRIORITY: Final = -100  # of the nftables dataplane at prerouting
 PATCHED_PRIORITY: Final = -201  # of an IPVS with the FULLNAT patches at prerouting
 SYN = 0x02
 SYN_ACK = 0x12
-SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore
+SILENT_ARP: Final = (1, 2, 8)  # values of arp_ignore with which an address on `lo` gets no ARP replies
 MAX_LOCAL_ADDRESSES: Final = 64  # that are examined of one service
 LEGACY_TABLES: Final = {Family.INET: "ip_tables_names", Family.INET6: "ip6_tables_names"}
 IPTABLES: Final = ("filter", "mangle", "nat", "raw", "security")
@@ -63,6 +63,8 @@ class NodeChecks:
         self.host = Host()
         self.managed = ManagedAddresses(config)
         self.has_ipvs = dataplane == IPVS
+        # There are three cases: plain IPVS, the only one whose packets pass the hook `input`; IPVS with the
+        # FULLNAT patches (`is_patched`); and the nftables dataplane.
         self.is_patched = self.has_ipvs and has_kernel_fullnat()
         self.passes_input = self.has_ipvs and not self.is_patched
         self.priority: int = DNAT_PRIORITY  # of the hook at which the dataplane takes packets
@@ -74,7 +76,7 @@ class NodeChecks:
         self._dropped = dropped_by_vrrp(config) if self.passes_input else {}
         self._ruleset: KernelRuleset | None = None
         self._routed: tuple[Forwarding, ...] | None = None
-        # Like `host`, these keep what they have read: hundreds of servers are behind one link.
+        # Cached for the life of this object, because hundreds of servers can be behind one link.
         self._forwards_except = cache(_forwards_except)
         self._firewall_result = cache(firewall_result)
 
@@ -90,11 +92,12 @@ class NodeChecks:
 
     @property
     def forwarder(self) -> str:
+        """The name of the dataplane in messages. It is only meaningful if not `passes_input`."""
         return "the FULLNAT kernel" if self.is_patched else "the nftables dataplane"
 
     @property
     def early_chain(self) -> str:
-        """Where a rule sees the packets of a `forwarder`, which do not pass `input`."""
+        """For remedies: where a rule must be to see the packets of a dataplane that skips `input`."""
         if self.is_patched:
             return "PREROUTING of the iptables table `raw`"
         return "a chain with `type filter hook prerouting priority -150`"
@@ -167,7 +170,8 @@ class NodeChecks:
         elif route.is_local:
             yield from self._local_server(service, server)
         elif server.forwarding is Forwarding.DR and route.gateway is not None:
-            if not self.host.has_host_route(address):  # whose next hop can be the server itself
+            # With a host route, the gateway may be another address of the server itself, and DR works.
+            if not self.host.has_host_route(address):
                 yield failed(Step.ROUTE, not_on_link(where, f"the route is {route}"))
         elif server.forwarding in self.routed and self._forwards_except(family, route.link.name):
             link = route.link.name
@@ -177,6 +181,7 @@ class NodeChecks:
             yield failed(Step.FORWARDING, problem)
 
     def _local_server(self, service: Service, server: Server) -> Iterator[Finding]:
+        """Yield the findings about a server whose address the kernel routes to this node itself."""
         address = server.endpoint.address
         vip = service.address
         where = service.name_of(server)
@@ -189,6 +194,8 @@ class NodeChecks:
                 remedy = "give the server an address of an interface"
                 yield failed(Step.ROUTE, Problem("loopback_server", what, where, "", remedy))
         elif address not in self.host.own_addresses:
+            # No interface has the server's address. The kernel takes a whole prefix on `lo` as local, so look
+            # for a virtual address with a prefix that covers the server.
             for _, own in self.host.addresses:
                 if own.ip != vip or address not in own.network:
                     continue
@@ -198,7 +205,10 @@ class NodeChecks:
                 yield failed(Step.ADDRESS, replace(problem, severity=Severity.CRITICAL))
 
     def unbound_problem(self, service: Service, address: Address) -> Problem | None:
-        """Return the problem of a local address that servers would look for on a link, in vain."""
+        """Return a problem if a local address of FULLNAT is in a subnet of this node, but on no interface.
+
+        The servers of that subnet then ask for it by ARP or neighbour discovery, and get no reply.
+        """
         if service.local[address] or address in self.managed:  # the daemon adds it to an interface
             return None
         subnet = self.host.subnet_of(address)
@@ -237,6 +247,7 @@ class NodeChecks:
         return []
 
     def first_packet(self, service: Service) -> Packet:
+        """Return what is known of any client's first packet, for the simulation of the firewall."""
         key = service.key
         return Packet(
             family=key.family, protocol=key.protocol, tcp_flags=SYN, target=service.address,
@@ -260,13 +271,15 @@ class NodeChecks:
     def _server_drops(
         self, ruleset: KernelRuleset, service: Service, server: Server, route: Route, request: Packet
     ) -> Iterator[Problem]:
+        """Yield the rules that certainly drop the requests to one server, or its answers."""
         link = (route.link.ifindex, route.link.name)
         end = server.endpoint
         where = service.name_of(server)
         onward = replace(request, outgoing=link)
         if server.forwarding in TRANSLATED:
             onward = replace(onward, target=end.address, target_port=end.port)
-        if self.has_ipvs:  # it sends them as packets of this host
+        # IPVS sends the requests on as if this host had made them, so they pass `output` and not `forward`.
+        if self.has_ipvs:
             drop = dropping(ruleset, Hook.OUTPUT, replace(onward, state=None))
         else:
             drop = dropped_from_outside(ruleset, self.host, Hook.FORWARD, onward)
@@ -287,6 +300,7 @@ class NodeChecks:
         for hook in (Hook.PREROUTING, Hook.FORWARD):
             if drop := dropping(ruleset, hook, answer, IPVS_PRIORITY):
                 problem = firewall_problem(drop, answer, "the answers of the server", where)
+                # The answer would pass if it were tracked, so the remedy is tracking and not a new rule.
                 if not dropping(ruleset, hook, replace(answer, state=ESTABLISHED), IPVS_PRIORITY):
                     evidence = f"{problem.evidence}: conntrack does not follow IPVS, so they are invalid"
                     problem = replace(problem, evidence=evidence, remedy="sysctl -w net.ipv4.vs.conntrack=1")
@@ -312,7 +326,10 @@ def dropped_from_outside(
 
 
 def firewall_result(family: Family) -> Finding:
-    """Return the finding for rules of nf_tables that let a packet pass."""
+    """Return the finding if no rule of nf_tables certainly drops the packet.
+
+    It is UNTESTED and not OK, because the rules may still drop some clients.
+    """
     with contextlib.suppress(OSError):
         if tables := (thread_net() / LEGACY_TABLES[family]).read_text().split():
             return untested(
@@ -334,6 +351,7 @@ def firewall_problem(drop: Drop, packet: Packet, packets: str, where: str) -> Pr
 
 
 def _is_of_iptables(table: Table, chain: str) -> bool:
+    """Guess whether iptables-nft manages a chain: it is in a standard table, and not named in lower case."""
     return table.name in IPTABLES and table.family in IPTABLES_FAMILIES and not chain.islower()
 
 

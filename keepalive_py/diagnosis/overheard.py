@@ -24,9 +24,11 @@ from keepalive_py.wire.probes import ETHERTYPE
 
 SNAP_BYTES: Final = 4200  # an advert with 255 IPv6 addresses
 MAX_HANDSHAKES: Final = 2000
-MAX_LATE: Final = 5000  # packets that are read after the time
+# After the deadline, queued packets are still read, but only this many times, so that a flood cannot go on.
+MAX_LATE: Final = 5000
 TCP_HEAD: Final = struct.Struct("!HH9xB")  # the ports and the flags
 # Two filters in classic BPF. An instruction is: opcode, jump if true, jump if false, operand.
+# ADVERTS passes VRRP, and for IPv4 also AH, which can wrap an advert.
 ADVERTS: Final = (
     (0x28, 0, 0, 0xFFFFF000),  # ldh the Ethernet type
     (0x15, 0, 2, ETHERTYPE[4]),
@@ -76,7 +78,8 @@ class Overheard:
 
     def __init__(self, addresses: Collection[Address]) -> None:
         """Raises OSError."""
-        self.adverts: Counter[SeenAdvert] = Counter()  # only those that claim mastership
+        # How often each advert was seen. Those with priority 0, by which a master resigns, are left out.
+        self.adverts: Counter[SeenAdvert] = Counter()
         self.begun: dict[Handshake, set[Neighbour]] = {}  # with the neighbours that have delivered the SYN
         self.accepted: set[Handshake] = set()
         self.refused: set[Handshake] = set()
@@ -84,7 +87,8 @@ class Overheard:
         self.began = time.monotonic()
         self._addresses = addresses
         self._sockets: list[socket.socket] = []
-        for program in (ADVERTS, HANDSHAKES):  # a flood of SYNs must not displace the adverts
+        # Each filter has its own socket, so that a flood of SYNs cannot displace the adverts from the buffer.
+        for program in (ADVERTS, HANDSHAKES):
             opened = socket.socket(
                 socket.AF_PACKET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK, socket.htons(ETH_P_ALL)
             )
@@ -97,7 +101,11 @@ class Overheard:
             listener.close()
 
     def listen(self, until: float, is_enough: Callable[[], object] = bool) -> None:
-        """Read until this time of the monotonic clock, and what has come meanwhile."""
+        """Read packets until the monotonic time `until`, or until `is_enough()`; then read those still
+        queued.
+
+        The default `bool` returns False when called without arguments, so it never ends the reading early.
+        """
         late = 0
         while late < MAX_LATE:
             left = 0.0 if is_enough() else max(until - time.monotonic(), 0.0)

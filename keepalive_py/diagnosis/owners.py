@@ -24,7 +24,8 @@ def questions(host: Host, service: Service) -> Iterator[WhoHas]:
     for address in (service.address, *islice(service.local, MAX_LOCAL_ADDRESSES)):
         if address is None:
             continue
-        # Ask from another address: an owner would take a question from the address itself for a forgery.
+        # Ask from another address of this node. An owner would ignore a question whose source is its own
+        # address, as forged.
         subnet = host.subnet_of(address, without_itself=True)
         if subnet:
             link, own = subnet
@@ -48,7 +49,8 @@ def second_owners(
 ) -> Iterator[Finding]:
     """Yield a finding for each other host that should not have answered.
 
-    If this node does not have an address, one other owner is normal, unless it is a real server.
+    If this node does not have an address, one other owner is normal: it is the node that serves now. But a
+    real server must never answer for the virtual address.
     `neighbours` is the kernel's neighbour table: hardware addresses by interface and address.
     """
     own_macs = {link.mac for link in host.links.values()}

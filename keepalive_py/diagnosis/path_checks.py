@@ -28,7 +28,9 @@ from keepalive_py.problem import Problem, Severity
 from keepalive_py.sessions.model import Session
 from keepalive_py.wire.probes import IP_HEADER, TCP_HEADER, Kind, overhead
 
-ANY_PORT: Final = 9  # for a service of all ports: a reset from "discard" proves the path
+# The port to probe if a service has all ports. It is "discard"; even a reset from it proves that the path
+# works.
+ANY_PORT: Final = 9
 CLIENT_MTU: Final = 1500
 MAX_SOURCES: Final = 8  # local addresses of FULLNAT that are tried for each server
 ARP_REMEDY: Final = "sysctl -w net.ipv4.conf.all.arp_ignore=1 net.ipv4.conf.all.arp_announce=2"
@@ -59,12 +61,19 @@ class Path:
             self.method = Forwarding.NAT
         self._is_tcp = service.key.protocol is Protocol.TCP and bool(server.endpoint.port)
         self.direct = Probe(route.source, Endpoint(self._address, self._port)) if route.source else None
+        # `plan` sets the rest: the next hop, and the further probes.
         self._neighbour: Neighbour | None = None
-        self._along: list[Probe] = []  # as the packets of clients go
-        self._datagram: Probe | None = None
-        self._into_tunnel: Probe | None = None  # to the server's own address
-        self._from_outside: Probe | None = None  # from an address that is not in the server's subnet
-        self._padded: tuple[Probe, ...] = ()  # with one byte, and of full size
+        self._along: list[Probe] = []  # SYNs that are sent as the packets of clients would be
+        self._datagram: Probe | None = None  # the first of these as UDP, for a UDP service
+        # Through the tunnel, but to the server's own address. It tells a broken tunnel from a missing virtual
+        # address.
+        self._into_tunnel: Probe | None = None
+        # From an address outside the server's subnet. Its answer shows whether the return route of NAT leads
+        # through this node.
+        self._from_outside: Probe | None = None
+        # Two SYNs with data, for the MTU. One has a single byte, to see whether the server answers such a SYN
+        # at all. The other has the full size.
+        self._padded: tuple[Probe, ...] = ()
 
     @property
     def probes(self) -> list[Probe | None]:
@@ -77,7 +86,7 @@ class Path:
         return self.route.mtu - (overhead(self._address, self.server.tunnel) if is_tunnel else 0)
 
     def client_packet_size(self, prober: Prober) -> int:
-        """Return the size of the packets that the server asks clients for."""
+        """Return the size of a client's largest packets, from the MSS in the server's answers."""
         answers = map(prober.answer, (*self._along, self.direct))
         mss = next((answer.mss for answer in answers if answer.mss), CLIENT_MTU)
         return min(CLIENT_MTU, mss + self._headers)
@@ -111,8 +120,9 @@ class Path:
             self._padded = (first._replace(padding=1), first._replace(padding=max(1, size - self._headers)))
 
     def _plan_translated(self, direct: Probe) -> None:
+        """Plan the probes of NAT and FULLNAT, and of a server on this node."""
         if self.method is Forwarding.FNAT and not self.route.is_local:
-            # Addresses that the daemon or VRRP has yet to add cannot be answered.
+            # Skip the local addresses that the daemon or VRRP has yet to add: no answer could reach them.
             usable = [
                 address
                 for address, interface in self.service.local.items()
@@ -133,6 +143,11 @@ class Path:
             self._from_outside = direct._replace(source=vip)
 
     def _plan_untranslated(self, direct: Probe, vip: Address) -> None:
+        """Plan the probes of DR and TUN, which are addressed to the virtual address.
+
+        Their source must be another address of this node. The server has the virtual address itself, so an
+        answer to that would never leave the server.
+        """
         others = (own.ip for _, own in self._host.addresses if own.version == vip.version and own.ip != vip)
         routable = (address for address in others if not (address.is_loopback or address.is_link_local))
         source = direct.source if direct.source.version == vip.version else next(routable, None)
@@ -144,7 +159,8 @@ class Path:
             self._along = [Probe(source, target, ends)]
             self._into_tunnel = direct._replace(via=ends) if source == direct.source else None
         elif self._neighbour is not None:
-            # A next hop that is a router, and not the server, must not send it on.
+            # The gateway may be the server itself or a router. A hop limit of 1 keeps a router from
+            # forwarding the probe.
             self._along = [Probe(source, target, self._neighbour, hops=1 if self.route.gateway else 64)]
 
     def _is_beside(self, address: Address) -> bool:
@@ -177,6 +193,7 @@ class Path:
         answers = [prober.answer(probe) for probe in self._along]
         if all(answer.kind is Kind.NOT_SENT for answer in answers):
             why = next((answer.detail for answer in answers), "this node has no address to probe from, or to")
+            # Sending fails with EPERM if netfilter drops the packet, for a rule or a full conntrack table.
             if why == os.strerror(errno.EPERM) and (full := full_conntrack()):
                 yield self._failed(Step.FORWARDING, *full)
             elif why == os.strerror(errno.EPERM):
@@ -326,6 +343,8 @@ class Path:
         direct = prober.answer(self.direct)
         outside = prober.answer(self._from_outside)
         vip = self.service.address
+        # The server's answer to the outside address came from another neighbour than its direct answer. So
+        # the server routes such answers through a router, and not straight to this node.
         is_detour = (
             outside.has_arrived and not self.route.gateway and direct.sender not in (None, outside.sender)
         )
@@ -344,6 +363,7 @@ class Path:
         return untested(Step.RETURN_PATH, "only a client's connection shows it")
 
     def _half_open(self, stuck: Sequence[Session], *, is_answering: bool, is_probe_lost: bool) -> Finding:
+        """Return the most likely reason why the connections `stuck` stay half open."""
         clients = [ip_address(session.client) for session in stuck]
         evidence = f"connections stay half open: {len(stuck)}, such as from {clients[0]}"
         if self.method in TRANSLATED and self._host.route(clients[0]) is None:
@@ -354,7 +374,8 @@ class Path:
             what = "the client is in the subnet of the server, which answers it directly, past this node"
             remedy = f"use FNAT or DR; or on the server: ip route add {clients[0]} via {self.route.source}"
             return self._failed(Step.RETURN_PATH, "client_beside_server", what, evidence, remedy)
-        # conntrack has SYN_RECV only after the answer has passed. The state in IPVS does not tell.
+        # Whether the server's answer has passed this node. In conntrack, the state SYN_RECV proves that. IPVS
+        # has that state from the client's SYN on, so there it proves nothing.
         has_passed = is_answering or (not self._checks.has_ipvs and stuck[0].state == "SYN_RECV")
         if self.method is Forwarding.NAT and not has_passed:
             is_guessed = self._checks.has_ipvs and not is_probe_lost
@@ -376,7 +397,7 @@ class Path:
 
 
 def tunnel_device(server: Server, vip: Address | None) -> str:
-    """Return the interface that takes the packets of any remote end."""
+    """Return the kernel's fallback device for the server's type of tunnel, which accepts any remote end."""
     if server.tunnel.type is TunnelType.GRE:
         return "gre0" if server.endpoint.address.version == 4 else "ip6gre0"
     if server.endpoint.address.version == 6:
@@ -385,6 +406,7 @@ def tunnel_device(server: Server, vip: Address | None) -> str:
 
 
 def tunnel_command(server: Server, vip: Address | None) -> str:
+    """Return the shell commands that set up the end of the tunnel on the server."""
     device = tunnel_device(server, vip)
     modules = {"gre0": "ip_gre", "ip6gre0": "ip6_gre", "ip6tnl0": "ip6_tunnel", "sit0": "sit"}
     module = modules.get(device, "ipip")

@@ -1,8 +1,8 @@
 """Send probes as the kernel would forward a client's packet, and collect the answers.
 
-The answers are read from a packet socket, because the kernel drops some of them: those of DR and TUN come
-from an address of this node. A handshake is never completed, so no application sees a connection. Needs
-CAP_NET_RAW.
+The answers are read from a packet socket, because an ordinary socket would miss those of DR and TUN: their
+source is the virtual address, which this node has too, so the kernel drops them. A handshake is never
+completed, so no application sees a connection. Needs CAP_NET_RAW.
 """
 
 from __future__ import annotations
@@ -27,12 +27,15 @@ FIRST_PORT: Final = 61000  # of the probes' sources; above the ports that Linux 
 PORTS: Final = 65536 - FIRST_PORT
 ATTEMPTS: Final = 3  # each from another port
 BATCH_SIZE: Final = 32  # probes between two readings of the answers
-MAX_LATE: Final = 1000  # packets that are read after the time
+# After a deadline, at most this many queued packets are still read, so that a flood cannot prolong a run.
+MAX_LATE: Final = 1000
 ETH_P_ALL: Final = 3
 SNAP_BYTES: Final = 256
 BUFFER_BYTES: Final = 4 << 20
-CLAIM_TIME: Final = 0.1  # s
-RETRANSMISSION_GAP: Final = 0.15  # s; Linux waits at least 0.2 s
+CLAIM_TIME: Final = 0.1  # s to wait for the answers to ARP or neighbour discovery
+# Two errors about one segment show a retransmission if they are this many seconds apart. Linux waits at
+# least 0.2 s before it retransmits.
+RETRANSMISSION_GAP: Final = 0.15
 # Classic BPF for ARP, ICMP, and the resets and SYN-ACKs to our ports.
 # An instruction is: opcode, jump if true, jump if false, operand.
 FILTER: Final = (
@@ -72,7 +75,10 @@ class TunnelEnds(NamedTuple):
 
 
 class Probe(NamedTuple):
-    """A SYN with `padding` bytes of data, or an empty datagram. Without `via` it is routed."""
+    """A SYN with `padding` bytes of data, or an empty datagram.
+
+    `via` sends it to a neighbour's MAC address, as DR does, or through a tunnel. Otherwise it is routed.
+    """
 
     source: Address
     target: Endpoint
@@ -125,6 +131,8 @@ class Prober:
         self._senders: dict[object, socket.socket] = {}
         self._answers: dict[Probe, Answer] = {}
         self._sent: dict[int, tuple[Probe, int]] = {}  # by source port, with the sequence number
+        # When this node first sent a "too big" error, by the source, target and sequence number of the
+        # segment.
         self._too_big: dict[tuple[Endpoint, Endpoint, int], float] = {}
         start = secrets.randbelow(PORTS)
         self._ports = (FIRST_PORT + number % PORTS for number in itertools.count(start))
@@ -138,10 +146,13 @@ class Prober:
         return Answer(Kind.NOT_SENT) if probe is None else self._answers.get(probe, SILENT)
 
     def run(self, probes: Iterable[Probe | None], timeout: float, questions: Sequence[WhoHas] = ()) -> None:
-        """Return when all are answered, or after `timeout` seconds."""
+        """Send the ARP `questions` and the probes that are not None, and retry the unanswered probes.
+
+        Return when all probes are answered, or after about `timeout` seconds.
+        """
         wanted = list(dict.fromkeys(probe for probe in probes if probe is not None))
         for address, source, interface in dict.fromkeys(questions):
-            with contextlib.suppress(OSError):  # the probes on the same link report it
+            with contextlib.suppress(OSError):  # a probe on the same link fails too, and reports it
                 sender = self._sender(interface)
                 kind, request = packets.who_has(address, source, sender.getsockname()[4])
                 sender.sendto(request, (interface, kind, 0, 0, packets.request_destination_mac(address)))
@@ -190,11 +201,13 @@ class Prober:
         probe, sequence = self._sent.get(reply.source.port, (None, 0))
         if probe is None or probe.target != reply.target:
             return
+        # The reply must refer to the probe's sequence number. A server may also acknowledge the padding.
         if probe.is_udp or (reply.sequence - sequence) % tcp.MODULUS <= probe.padding:
             self._answers.setdefault(probe, Answer(reply.kind, reply.mss, reply.detail, sender))
             if reply.kind is Kind.ACCEPTED:
+                # Reset the half-open connection. If that fails, the server times it out.
                 source = Endpoint(probe.source, reply.source.port)
-                with contextlib.suppress(OSError):  # the server then gives up by itself
+                with contextlib.suppress(OSError):
                     self._send(
                         probe, source, packets.segment(source, probe.target, reply.sequence + 1, tcp.RST)
                     )
@@ -210,7 +223,7 @@ class Prober:
         try:
             self._send(probe, source, packet)
         except BlockingIOError:
-            pass  # the queue waits for neighbours; the next attempt follows
+            pass  # the send buffer is full of packets that wait for ARP; `run` retries
         except OSError as error:
             self._answers[probe] = Answer(Kind.NOT_SENT, detail=error.strerror or "")
 

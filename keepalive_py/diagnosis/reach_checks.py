@@ -29,6 +29,8 @@ def withdrawn_address(
         if problem.kind in WITHHOLDING and problem.has_first_place(where):
             yield failed(Step.ADDRESS, replace(problem, where=where))
             return
+    # The announcer shows an address's state by the interface on which it puts the address. This maps the name
+    # of each such interface to the text of the finding.
     holders = {}
     for block in _announcers(config):
         holders[block.not_announced_interface] = WITHDRAWN
@@ -46,8 +48,12 @@ def withdrawn_address(
 
 
 def moved_connections(config: Config, service: Service) -> Iterator[Finding]:
-    """Yield a finding if `mh` would let this node continue the connections of another, but IPVS refuses
-    them. Without an announcer this may be the only node."""
+    """Yield a finding if IPVS would reset connections that a router moves here from another node.
+
+    With DR or TUN, the scheduler `mh` picks the same server on every node, so a connection could continue.
+    But IPVS takes up a connection without its SYN only with `sloppy_tcp`. Without a BGP announcer this may be
+    the only node, so the finding is then just a note.
+    """
     is_direct = any(server.forwarding not in TRANSLATED for server in service.servers)
     if not is_direct or service.vs.scheduler != "mh" or read_sysctl(SLOPPY_TCP) != "0":
         return

@@ -33,7 +33,7 @@ from keepalive_py.kernel.nft_ruleset import KernelRuleset
 from keepalive_py.net import Address, Endpoint, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 
-# The kinds of interfaces that can stand for the one that a module creates.
+# The link kind of each default tunnel device. Any interface of that kind can be the end of the tunnel.
 TUNNEL_KINDS: Final = {
     "tunl0": "ipip",
     "sit0": "sit",
@@ -42,6 +42,7 @@ TUNNEL_KINDS: Final = {
     "ip6tnl0": "ip6tnl",
 }
 MAX_LOCAL_ADDRESSES: Final = 64
+# The steps whose failure proves nothing if a DNAT rule on this host may redirect the packets.
 REDIRECTED: Final = (Step.ADDRESS, Step.ARP, Step.LISTENER)
 
 
@@ -69,7 +70,7 @@ class Role:
 
 
 def examine(host: Host, role: Role) -> Report:
-    """Raises KeepaliveError, OSError."""
+    """Return the report on how well this host fits `role`. Raises KeepaliveError, OSError."""
     findings = [passed(Step.CONFIGURATION, f"a real server for {role.server.forwarding.value}")]
     if role.server.forwarding is Forwarding.TUN:
         findings += _tunnel(host, role)
@@ -117,7 +118,11 @@ def _tunnel(host: Host, role: Role) -> Iterator[Finding]:
 
 
 def _filters_sources(host: Host, link: Link) -> bool:
-    """The loose mode 2 also drops on an interface without an address (net/ipv4/fib_frontend.c)."""
+    """Return whether rp_filter drops the packets of clients that arrive on a tunnel device.
+
+    The strict mode 1 does. The loose mode 2 does too if the device has no IPv4 address
+    (net/ipv4/fib_frontend.c).
+    """
     mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
     return mode == 1 or (
         mode > 1 and not any(at == link.ifindex and own.version == 4 for at, own in host.addresses)
@@ -193,7 +198,9 @@ def _listener(role: Role) -> Finding:
     ]
     is_direct_udp = role.protocol is Protocol.UDP and role.server.forwarding not in TRANSLATED
     for endpoint in bound:
+        # The socket listens on all addresses. `::` also takes IPv4, whereas 0.0.0.0 does not take IPv6.
         is_wildcard = endpoint.address.is_unspecified and endpoint.address.version >= target.address.version
+        # The server's own address is not known, so a socket on any address but the loopback will do.
         is_any = (
             target.address.is_unspecified
             and endpoint.family is target.family
@@ -248,10 +255,14 @@ def _return_path(host: Host, role: Role) -> Finding:
 
 
 def _option_kind(role: Role) -> Finding:
-    """Compare the option that the nodes send with those that are read. A kernel module does not tell."""
+    """Compare the number of the TCP option in which the nodes send client addresses with those read here.
+
+    Only the eBPF program tells which numbers it reads. With a kernel module, a mismatch cannot be proven.
+    """
     readers = ", ".join(role.toa)
     if role.sent_kind in role.read_kinds:
         return passed(Step.CLIENT_ADDRESS, f"the TCP option {role.sent_kind} is read by: {readers}")
+    # `toa` names the eBPF program, if it is loaded, and the modules. So any further name is a module.
     programs = 1 if role.read_kinds else 0
     has_module = len(role.toa) > programs
     if has_module or not role.sent_kind:

@@ -1,8 +1,13 @@
-"""Find servers that refuse their clients, from the sample of connections, without a rule or a packet.
+"""Find servers that refuse their clients, without adding a firewall rule or sending a packet.
 
-IPVS shows a refused connection as closed, like one that was reset later. conntrack deletes it, so that only
-the counter of the nftables dataplane remains. Either is a suspicion. The server's counters confirm it: a
-refused connection has one packet in each direction.
+A server first becomes a suspect, from the sample of the kernel's connections:
+
+- IPVS shows a refused connection as closed. But so it does a connection that was reset later.
+- conntrack deletes a refused connection. So the nftables dataplane has counted new connections for the
+  server, and the sample has none of them.
+
+The server's packet counters then confirm the suspicion: a refused connection has one packet in each
+direction, the SYN and the reset.
 """
 
 from __future__ import annotations
@@ -24,9 +29,10 @@ from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.kernel import has_kernel_fullnat
 from keepalive_py.sessions.owners import Member, Owners, Path
 
-MIN_CONNECTIONS: Final = 2  # of one comparison
-IDLE_TIME: Final = 15.0  # s without them after which a server is no longer watched
-RESET_BYTES: Final = {4: 40, 6: 60}  # a SYN-ACK has options
+MIN_CONNECTIONS: Final = 2  # new connections that a comparison of counters needs
+IDLE_TIME: Final = 15.0  # s without that many connections after which a server is no longer watched
+# The size of a reset, by IP version. A SYN-ACK is at least 4 bytes longer, because it has TCP options.
+RESET_BYTES: Final = {4: 40, 6: 60}
 
 
 class Refusals:
@@ -37,16 +43,22 @@ class Refusals:
 
     def __init__(self, dataplane: str) -> None:
         self._dataplane = dataplane
+        # For `_vanished`: the table's services, their kinds, and the last values of the nftables counters.
         self._keys: list[ServiceKey] = []
-        self._kinds: set[Kind] = set()  # of these services
+        self._kinds: set[Kind] = set()
         self._counted: dict[tuple[str, bytes], int] = {}
-        self.watched: dict[Member, tuple[float, Counters] | None] = {}  # with the time of these counters
+        # The suspects, each with the time and the values of its last counters; None before the first reading.
+        self.watched: dict[Member, tuple[float, Counters] | None] = {}
+        # The confirmed servers, each with the number of connections in the last comparison.
         self._refused: dict[Member, int] = {}
 
     def find_suspects(
         self, table: Table, tracker: HalfOpenTracker, is_ours: Callable[[ServiceKey], bool]
     ) -> None:
-        """It blocks, in the namespace of the table. Raises KeepaliveError, OSError."""
+        """Add the new suspects to `watched`, and drop the servers that no longer get clients.
+
+        Blocks, and must run in the network namespace of the table. Raises KeepaliveError, OSError.
+        """
         new = _closed(table, tracker) if self._dataplane == IPVS else self._vanished(table, tracker)
         members = [
             (key, server)
@@ -57,6 +69,7 @@ class Refusals:
         self._refused = {member: count for member, count in self._refused.items() if member in self.watched}
 
     def compare(self, counters: Mapping[ServiceKey, ServiceCounters], now: float) -> None:
+        """Confirm or clear each suspect, by how its counters have grown since the last comparison."""
         for member, earlier in list(self.watched.items()):
             key, server = member
             after = counters[key].destinations.get(server) if key in counters else None
@@ -87,7 +100,7 @@ class Refusals:
             )
 
     def _vanished(self, table: Table, tracker: HalfOpenTracker) -> Iterator[Member]:
-        """Yield the servers with new connections of which the sample has none."""
+        """Yield the servers whose nftables counter has grown, but that have no new sampled connection."""
         before = self._counted
         self._counted = {}
         present = tracker.progressing | tracker.reset
@@ -97,7 +110,7 @@ class Refusals:
         keys = list(table)
         if keys != self._keys:
             self._keys = keys
-            # The counter of a firewall mark may be that of UDP.
+            # Only TCP services count. The counter of a firewall mark may include UDP, so it is skipped.
             self._kinds = {kind_of(key) for key in keys if key.protocol is Protocol.TCP}
         with contextlib.closing(NamedTable(SERVICES_TABLE)) as kernel:
             for kind in self._kinds:
@@ -106,6 +119,7 @@ class Refusals:
                     if count > before.get((kind.name, raw), 0) and raw[kind.key_length :] not in seen:
                         key = kind.decode(raw[: kind.key_length])
                         server = decode_endpoint(raw[kind.key_length :], kind.family)
+                        # A counter without a port stands for all servers of the service at that address.
                         own = [server] if server.port or key not in table else table[key].destinations
                         yield from (
                             (key, candidate) for candidate in own if candidate.address == server.address
@@ -131,5 +145,6 @@ def _are_refusals(before: Counters, after: Counters, server: Endpoint) -> bool:
     count = after.connections - before.connections
     answers = after.packets_out - before.packets_out
     is_bare = after.bytes_out - before.bytes_out < answers * (RESET_BYTES[server.address.version] + 4)
-    sent = after.packets_in - before.packets_in  # none, if the firewall of this node has reset them
+    # This is 0 if this node's firewall has reset the connections, which is not the server's fault.
+    sent = after.packets_in - before.packets_in
     return is_bare and answers > count / 2 and count / 2 < sent < 1.5 * count

@@ -11,7 +11,7 @@ from keepalive_py.problem import Problem, Severity, merged
 
 
 class Step(enum.Enum):
-    """A step of a connection's path, in order. RETURN_PATH is the return path.
+    """A step of a connection's path. Reports list the steps in this order.
 
     TUNNEL, ARP and LISTENER are examined on a real server; TRACKERS, PEERS, ADVERTS and LISTENER for a VRRP
     instance.
@@ -97,10 +97,14 @@ class StepResult:
 
 @dataclass(slots=True)
 class Report:
-    """The findings about one service or VRRP instance. `is_seen`: a client was seen to be served.
-    `is_waiting`: clients complete their handshake, but none was seen to get an answer.
-    `gap`: why the result is unknown, although clients were served.
-    `rival_may_be_backup`: the signs of a second master may be a backup's answers for a prefix on `lo`."""
+    """The findings about one service or VRRP instance, which `service` names.
+
+    - `is_seen`: a client was seen to be served.
+    - `is_waiting`: clients complete their handshake, but none was seen to get an answer.
+    - `gap`: the reason why the result is unknown although clients were served, or "".
+    - `rival_may_be_backup`: what looks like a second VRRP master may be a backup, which answers ARP for a
+      prefix on its `lo`.
+    """
 
     service: str
     findings: list[Finding] = field(default_factory=list)
@@ -126,7 +130,7 @@ class Report:
         return [problem for result in self.steps() for problem in result.problems]
 
     def expect(self, expected: Sequence[Sequence[str]]) -> None:
-        """Apply the lines of `expected_problem`."""
+        """Lower to notes the problems that the `expected_problem` lines of the configuration name."""
         findings = []
         for finding in self.findings:
             if finding.problem is None:

@@ -9,7 +9,8 @@ from keepalive_py.diagnosis.half_open import IDENTITY_FIELDS, UNPROVEN, Target, 
 from keepalive_py.problem import Problem, Severity, server_place
 from keepalive_py.sessions.model import Session, show_end
 
-# A router may have a route to the address, and the next hop to a DR server may be that server.
+# The warnings that can be false alarms. A router may deliver an address that this node lacks or does not
+# answer ARP for, and what looks like a router before a DR server may be that server itself.
 SUSPICIONS: Final = frozenset({"address_missing", "address_hidden", "not_on_link"})
 MAX_AGE: Final = 60.0  # s for which a new connection is evidence
 
@@ -22,10 +23,12 @@ class Served:
     """The services and servers with which a client has completed a connection since the first sample."""
 
     def __init__(self) -> None:
+        # The completed connections of the previous sample; None before the first sample.
         self._known: set[object] | None = None
         self._seen_at: dict[Target, float] = {}
 
     def update(self, sample: Iterable[Session], now: float) -> None:
+        # A connection from the virtual address is this node's own, and does not show that others reach it.
         complete = [
             session
             for session in sample
@@ -41,7 +44,7 @@ class Served:
         self._seen_at = seen_at
 
     def places(self, now: float) -> set[str]:
-        """Return these services and servers, spelled as in the `where` of a problem."""
+        """Return the services and servers that were served within MAX_AGE, spelled as in `Problem.where`."""
         places = set()
         for (virtual, port, server, server_port), at in self._seen_at.items():
             if now - at < MAX_AGE:

@@ -41,6 +41,7 @@ def probe_servers(
                 results[service.key, server.endpoint] = _result_of(list(checks.route(service, server)))
             else:
                 paths.append(Path(checks, service, server, route, Severity.CRITICAL))
+        # The direct probes go first. They make the kernel resolve the neighbours, which `plan` needs.
         prober.run([path.direct for path in paths], TIMEOUT)
         neighbours = checks.host.neighbours()
         for path in paths:

@@ -29,9 +29,9 @@ class Server(NamedTuple):
 class Service:
     """One address and port, or one firewall mark, of a virtual server.
 
-    `table_key` differs from `key` if its group is served by fwmark. `local` has the local addresses of
-    FULLNAT, each with the interface to which the daemon adds it, or "". `sorry` has the sorry server, if
-    there is one.
+    `key` is what clients connect to. `table_key` is the entry in the kernel's table, which differs if the
+    daemon serves a whole group through one firewall mark. `local` has the local addresses of FULLNAT, each
+    with the interface to which the daemon adds it, or "". `sorry` has the sorry server, if there is one.
     """
 
     vs: VirtualServer
@@ -46,7 +46,7 @@ class Service:
         return None if self.key.endpoint is None else self.key.endpoint.address
 
     def is_at(self, wanted: Endpoint) -> bool:
-        """Port 0 stands for any."""
+        """Return whether the service has this address and port. Port 0 in `wanted` matches any port."""
         own = self.key.endpoint
         return own is not None and own.address == wanted.address and wanted.port in (0, own.port)
 
@@ -58,6 +58,10 @@ class Service:
 def services_of(
     config: Config, virtual_servers: Iterable[VirtualServer], marks: FwmarkAllocation = NO_MARKS
 ) -> Iterator[Service]:
+    """Yield a `Service` for each address and port, or mark, of these virtual servers and their groups.
+
+    `marks` are the firewall marks that the daemon has allocated to groups.
+    """
     for vs in virtual_servers:
         by_mark = marks.of_group(vs.group, vs.protocol) if vs.group is not None else ()
         table_keys = {key.family: key for key in by_mark}
@@ -67,6 +71,7 @@ def services_of(
             key = slot.service.key
             servers = []
             for rs in members:
+                # This is None for a server that cannot be used for this address of the virtual server.
                 endpoint = place_in(slot, rs.endpoint, rs.forwarding)
                 if endpoint is not None:
                     servers.append(Server(endpoint, rs.forwarding, rs.tunnel, rs is vs.sorry_server))

@@ -22,11 +22,16 @@ from keepalive_py.sessions.model import Session
 def suspects(
     checks: NodeChecks, service: Service, sessions: Iterable[tuple[Session, Server]], *, has_served: bool
 ) -> Iterator[Finding]:
-    """Yield the suspicions. `has_served` says that the table has completed connections. Raises
-    KeepaliveError, OSError."""
+    """Yield what might keep clients from the service, or hide their addresses.
+
+    It looks for source NAT in `sessions`, the service's connections, and for a strict rp_filter. Unless the
+    service has completed connections (`has_served`), it also looks for a firewall mark that nothing sets, and
+    for rules that divert the packets. Raises KeepaliveError, OSError.
+    """
     where = str(service.key)
     address = service.address
     for session, server in sessions:
+        # `local` is the source as the server sees it. NAT keeps the source, so another rule has changed it.
         if server.forwarding is Forwarding.NAT and session.local not in (b"", session.client):
             yield hidden_clients(where, f"{ip_address(session.client)} became {ip_address(session.local)}")
             break
@@ -36,6 +41,7 @@ def suspects(
         link, _ = subnet
         back = checks.host.route(ANY_CLIENT[Family.INET])
         mode = max(link_setting(Family.INET, name, "rp_filter") for name in ("all", link.name))
+        # The strict mode drops a packet that arrives on another link than the route back to its source uses.
         if mode == 1 and back is not None and back.link != link:
             what = f"rp_filter may drop the clients on {link.name}: the default route is {back}"
             remedy = sysctl_command(Family.INET, "rp_filter", 2, link.name)

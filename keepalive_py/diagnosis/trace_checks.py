@@ -1,8 +1,9 @@
 """Turns the traced packets of one client's connection into findings: how far they got, and what ended them.
 
 A trace is the passage of one packet through the hooks of netfilter. Its `first` header is as it arrived, and
-its `last` as it left or ended. `watch` collects the traces. The result is a `Sighting`, which `evidence`
-weighs.
+its `last` as it left or ended. Its `places` are the checkpoints that it has reached: "first_input" is before
+all other chains of the hook `input`, and "last_input" is after them. `watch` collects the traces. The result
+is a `Sighting`, which `evidence` weighs.
 """
 
 from __future__ import annotations
@@ -29,6 +30,7 @@ from keepalive_py.net import Address, Family, Protocol
 from keepalive_py.problem import Problem, Severity
 from keepalive_py.wire.tcp import RST
 
+# For each way in which a rule can change a packet: the problem's kind, and the start of its text.
 MISDIRECTED: Final = {
     Change.NOTRACK: ("not_tracked", "NAT needs connection tracking, but a rule exempts"),
     Change.DNAT: ("diverted", "another translation takes"),
@@ -49,9 +51,9 @@ class Sighting(NamedTuple):
     findings: list[Finding]  # the steps that were seen to work
     failure: Finding | None = None
     is_located: bool = False  # `failure` has the cause, and not only the packet's last position
-    has_handshake: bool = False  # so the client has proven its address
+    has_handshake: bool = False  # the handshake is complete, so the client's address is not forged
     may_be_forged: bool = False  # a SYN with a false source would fail in the same way
-    # These five are as in `Connection`.
+    # These five are copied from `watch.Connection`, which explains them.
     is_waiting: bool = False
     has_answer: bool = False
     is_one_way: bool = False
@@ -83,8 +85,11 @@ def closing_servers(judged: Sequence[tuple[Connection, Sighting]]) -> Iterator[F
 
 
 def silent_servers(judged: Sequence[tuple[Connection, Sighting]], timeout: float) -> Iterator[Finding]:
-    """Yield the servers that have answered no request, while others of the service have. If none answers,
-    the protocol may have no answers. With DR the packets do not show the server, so the service is named."""
+    """Yield a finding for each server that has answered no request, while others of the service have.
+
+    If no server answers, nothing is reported, because the protocol may have no answers. With DR the packets
+    do not show the server, so the finding names the service.
+    """
     answering = {sighting.server for _, sighting in judged if sighting.has_answer}
     if not answering:
         return
@@ -93,6 +98,7 @@ def silent_servers(judged: Sequence[tuple[Connection, Sighting]], timeout: float
         service = connection.service
         if not (sighting.is_complete and sighting.is_waiting and connection.is_overdue):
             continue
+        # The connection is over, or has more packets than are traced, so an answer may have been missed.
         is_cut_short = connection.has_ended or len(connection.requests) >= FIRST_PACKETS
         if is_cut_short or (server is not None and server in answering):
             continue
@@ -109,13 +115,19 @@ def advice_for_late_answers(service: Service) -> str:
 
 
 def may_answer_late(service: Service, expected: Sequence[Sequence[str]]) -> bool:
-    """Return whether the lines of `expected_problem` say so. Packets do not tell long polling from a hang."""
+    """Return whether `expected_problem` declares that the service answers late or never by design.
+
+    The operator has to say so, because long polling and a hang look the same in the packets.
+    """
     problem = Problem(UNANSWERED, "", str(service.key))
     return problem.unless_expected(expected).severity is Severity.NOTE
 
 
 class TraceChecks:
-    """The evaluation of one connection. `rp_filter_before` is `rp_filter_drops()` before it began."""
+    """Evaluates one connection; call `judge` once.
+
+    `rp_filter_before` is the value of `rp_filter_drops()` before the connection began.
+    """
 
     def __init__(self, checks: NodeChecks, connection: Connection, rp_filter_before: int) -> None:
         self._checks = checks
@@ -123,15 +135,20 @@ class TraceChecks:
         self._rp_filter_before = rp_filter_before
         self._connection = connection
         self._service = connection.service
+        # The first request that has passed this node, or else the very first request.
         self._request = max(connection.requests, key=lambda each: each.has_passed)
         self._client = self._request.first.source
         self._virtual = self._request.first.target
         self._server = next(filter(self._is_chosen, self._service.servers), None)
+        # DR or TUN: the packets are not translated, and the answers do not pass this node.
         self._is_routed = self._server is not None and self._server.forwarding not in TRANSLATED
         self._is_balanced = self._server is not None
         if self._server is not None and self._server.forwarding is Forwarding.DR:
-            self._server = None  # only its MAC address differs
+            # With DR, the packets to all servers differ only in their MAC address. So the match above was
+            # just the first DR server, and the real one is unknown.
+            self._server = None
         self._findings = [passed(Step.CLIENT, f"packets arrive on {self._link(self._request)}")]
+        # These two become fields of the `Sighting`. The method that explains a failure may change them.
         self._is_located = True
         self._may_be_forged = False
 
@@ -168,11 +185,13 @@ class TraceChecks:
             yield passed(Step.MTU, "large answers reach a client")
 
     def _is_chosen(self, server: Server) -> bool:
+        """Return whether the request, as it was last seen, fits having been sent to this server."""
         request = self._request
         target = self._request.last.target
         own = server.endpoint
         if server.forwarding in TRANSLATED:
             return target.address == own.address and own.port in (0, target.port)
+        # IPVS sends DR and TUN packets through `output`. Without that, only a server on this node can fit.
         if "first_output" not in request.places:
             return "last_input" in request.places and self._host.is_local(own.address)
         return target.address == (self._virtual if server.forwarding is Forwarding.DR else own).address
@@ -190,7 +209,8 @@ class TraceChecks:
             self._findings.append(self._beyond_limit(lost))
             return None  # the node does what its configuration asks for
         if self._service.vs.syn_proxy:
-            return None  # it takes the packets, and makes new ones
+            return None  # the SYN proxy consumes the packets and sends its own, so traces prove nothing
+        # A rule may have dropped the first SYN although a repetition has passed.
         first = connection.requests[0]
         problem = self._dropped(first).problem if _is_dropped_by_operator(first) else None
         if problem:
@@ -261,6 +281,7 @@ class TraceChecks:
         return self._failed(Step.FIREWALL, "firewall_drops", what, evidence, remedy)
 
     def _stalled(self) -> Finding | None:
+        """Explain a connection whose data is retransmitted again and again without an acknowledgement."""
         attempts = self._connection.unacknowledged()
         if len(attempts) < transfer.MIN_ATTEMPTS or not self._connection.is_overdue:
             return None
@@ -278,6 +299,7 @@ class TraceChecks:
         return self._failed(Step.MTU, "data_unacknowledged", what, evidence, remedy)
 
     def _source(self) -> Iterator[Finding]:
+        """Yield whether the server sees the client's address. FULLNAT hides it by design, and is skipped."""
         source = self._request.last.source.address
         if self._server is not None and self._server.forwarding is Forwarding.FNAT:
             return
@@ -287,6 +309,7 @@ class TraceChecks:
             yield hidden_clients(str(self._service.key), self._describe(self._request))
 
     def _unanswered(self) -> Finding | None:
+        """Explain a request that was sent to a server, and for which no answer was traced."""
         request = self._request
         source = self._request.last.source.address
         is_fullnat = self._server is not None and self._server.forwarding is Forwarding.FNAT
@@ -344,11 +367,15 @@ class TraceChecks:
             return finding
         if trace.has_left and (finding := self._misdirected(trace, Change.SNAT)):
             return finding
+        # The packet has vanished within prerouting, where conntrack drops it if its table is full.
         if trace.places[-1:] == ["first_prerouting"] and (full := full_conntrack()):
             return self._failed(Step.FORWARDING, *full)
+        # The packet has passed prerouting and reached no further hook, so the routing has dropped it.
         if trace.places[-1:] == ["last_prerouting"]:
             return self._unrouted(trace)
-        self._is_located = trace in self._connection.answers  # no probe can tell more about it
+        # For a request, the probes may still find a better cause. For an answer they cannot, so this is
+        # final.
+        self._is_located = trace in self._connection.answers
         if self._is_located and (finding := self._misdirected(self._request, Change.NOTRACK)):
             return finding
         what = f"{self._name(trace)} are not translated and passed on"
@@ -358,6 +385,7 @@ class TraceChecks:
         return self._failed(Step.FORWARDING, "not_balanced", what, self._describe(trace), remedy)
 
     def _misdirected(self, trace: Trace, *suspects: Change) -> Finding | None:
+        """Return a finding if an operator's rule has changed the packet in one of the ways in `suspects`."""
         needs_tracking = not self._checks.has_ipvs or bool(self._service.local)
         for change, name in self._changes(trace):
             if change in suspects and (needs_tracking or change is not Change.NOTRACK):

@@ -1,7 +1,10 @@
 """What the traced packets of a TCP connection say about its data. Pure.
 
-Only some packets of a busy connection are traced, so a missing acknowledgement proves nothing. That the
-sender repeats its data does.
+Only some packets of a busy connection are traced, so a missing acknowledgement does not prove that data was
+lost. A retransmission of the data does.
+
+A trace has a packet's header as it arrived (`first`) and as it left (`last`). `sent` are the traces of one
+side of a connection, and `received` those of the other side.
 """
 
 from __future__ import annotations
@@ -12,8 +15,10 @@ from typing import Final
 from keepalive_py.kernel.codecs.nft_trace import Trace
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
 
-MIN_ATTEMPTS: Final = 3  # of one segment, from which it counts as lost for good
-AT_ONCE: Final = 0.3  # s after its last data, in which a client that closes has waited for no answer
+# A segment counts as lost for good once it has been sent this many times.
+MIN_ATTEMPTS: Final = 3
+# A client that closes within this many seconds of its last data has not waited for an answer.
+AT_ONCE: Final = 0.3
 
 
 def _is_after(number: int, other: int) -> bool:
@@ -50,7 +55,10 @@ def unacknowledged(sent: Sequence[Trace], received: Sequence[Trace]) -> list[Tra
 
 
 def _has_got_more(attempt: Trace, sent: Sequence[Trace]) -> bool:
-    """With DR and TUN the answers pass elsewhere, but the client acknowledges them."""
+    """Return whether the sender has acknowledged further data since `attempt`, so its peer has answered.
+
+    With DR and TUN this is the only sign of an answer, because the answers do not pass this node.
+    """
     return _is_after(sent[-1].first.acknowledged, attempt.first.acknowledged)
 
 
@@ -61,6 +69,7 @@ def is_one_way(requests: Sequence[Trace], answers: Sequence[Trace]) -> bool:
     fin = next((packet for packet in requests if packet.first.flags & FIN), None)
     if fin is None or not with_data or fin.seen_at - with_data[-1].seen_at > AT_ONCE:
         return False
+    # Up to its own FIN, the client has acknowledged neither data nor a FIN of the server.
     is_client_first = acknowledged_bytes(requests[: requests.index(fin) + 1]) == 0
     # With DR and TUN, only the client's acknowledgement shows the server's FIN.
     has_server_closed = (
@@ -79,4 +88,5 @@ def is_closed_unanswered(requests: Sequence[Trace], answers: Sequence[Trace]) ->
         or (client_close is not None and client_close.seen_at < server_close.seen_at)
     ):
         return False
+    # The server's SYN takes one sequence number. Any further advance is data, even if it was not traced.
     return not _is_after(server_close.first.sequence, answers[0].first.sequence + 1) and not has_data(answers)

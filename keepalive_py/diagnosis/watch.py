@@ -24,8 +24,11 @@ from keepalive_py.net import Endpoint, Protocol
 from keepalive_py.wire.probes import ICMP, ICMP6
 from keepalive_py.wire.tcp import ACK, FIN, RST, SYN
 
-WINDOW: Final = 0.8  # s from the first client of a service, in which others are followed too
-SYN_REPEAT_MARGIN: Final = 0.25  # s; a client repeats a lost SYN after 1 s, which is the default timeout
+# Once each service has had a client, further clients are collected for this many seconds.
+WINDOW: Final = 0.8
+# Seconds that are added to the timeout. A client repeats a lost SYN after 1 s, which is also the default
+# timeout, so without a margin the repetition would just be missed.
+SYN_REPEAT_MARGIN: Final = 0.25
 
 
 @dataclass(slots=True)
@@ -52,6 +55,7 @@ class Connection:
 
     @property
     def is_complete(self) -> bool:
+        """Whether the client's ACK of the handshake has passed; without TCP, whether an answer has left."""
         if self.is_tcp:
             return any(
                 packet.has_passed and packet.first.flags & (SYN | ACK | RST) == ACK
@@ -60,7 +64,7 @@ class Connection:
         return any(map(self.is_right_answer, self.answers))
 
     def unacknowledged(self) -> list[Trace]:
-        """Return the attempts of either side to send the data at which it is held up."""
+        """Return the transmissions of a segment that is not acknowledged, from the side that has more."""
         of_client = transfer.unacknowledged(self.requests, self.answers)
         of_server = transfer.unacknowledged(self.answers, self.requests)
         return max(of_client, of_server, key=len)
@@ -82,7 +86,7 @@ class Connection:
 
     @property
     def attempts(self) -> int:
-        """How often the data at which it is held up was sent."""
+        """How often a segment that has not got through was sent; 0 if there is no such segment."""
         return max(len(self.unacknowledged()), len(self.too_big()))
 
     @property
@@ -90,7 +94,8 @@ class Connection:
         """Whether the client has got data. With DR and TUN only its acknowledgements show that."""
         if not self.is_tcp:
             return self.is_complete
-        least = 1 if transfer.has_data(self.answers) else 2  # one may be a FIN
+        # A FIN is acknowledged like one byte. So unless data of the server was traced, one byte is no proof.
+        least = 1 if transfer.has_data(self.answers) else 2
         return transfer.acknowledged_bytes(self.requests) >= least
 
     @property
@@ -119,12 +124,15 @@ class Connection:
         return self.is_complete and not self.attempts and (self.has_ended or not self.is_waiting)
 
     def is_right_answer(self, trace: Trace) -> bool:
+        """Return whether an answer has left this node from the virtual address to the client."""
         ends = self.requests[0].first.target, self.client
         return trace.has_left and (trace.last.source, trace.last.target) == ends
 
     def dropped(self) -> Trace | None:
-        """Return a packet that a rule has ended, and of which no repetition has passed. The end of a
-        connection does not count: firewalls rightly drop what comes late."""
+        """Return a packet that a rule has dropped or taken, and of which no retransmission has passed.
+
+        FIN and RST do not count, because firewalls rightly drop such packets when they come late.
+        """
         for traces in (self.requests, self.answers):
             passed = {(packet.first.flags, packet.first.sequence) for packet in traces if packet.has_passed}
             for packet in traces:
@@ -142,9 +150,14 @@ def watch(
     meanwhile: Callable[[], None],
     wants_more: Callable[[Sequence[Connection]], bool],
 ) -> list[Connection]:
-    """Wait up to `wait` seconds for a client of each service, then up to `timeout` for the answers, and
-    twice as long while data is being repeated. `meanwhile` is called after each reading. `wants_more`
-    prolongs the time for further clients beyond WINDOW, but not beyond `wait`."""
+    """Trace clients of the services, and return their connections. There are two phases.
+
+    1. Wait for a client of each service, and then collect further clients for WINDOW, or for longer while
+       `wants_more` says so. This phase lasts at most `wait` seconds.
+    2. Wait up to `timeout` for the answers to those clients, or twice as long while data is retransmitted.
+
+    Both end early if the tracer has missed packets. `meanwhile` is called after each reading of traces.
+    """
     with contextlib.closing(tracer), contextlib.closing(ErrorListener()) as errors:
         end = time.monotonic() + wait
         seen = list[Connection]()
@@ -167,6 +180,7 @@ def watch(
                 break
             tracer.read(0.1)
             meanwhile()
+            # Connections that begin in this phase are cut off, so that they cannot prolong it.
             seen = _with_errors(tracer.traces.all, services, errors)[: len(seen)]
         tracer.finish()
         seen = _with_errors(tracer.traces.all, services, errors)
@@ -243,6 +257,7 @@ def _is_redispatched(trace: Trace, connection: Connection) -> bool:
 
 
 def _begins(trace: Trace, service: Service) -> bool:
+    """Return whether a packet can be the first of a connection to the service."""
     key = service.key
     header = trace.first
     if header.target.family is not key.family or header.flags & ACK:
