@@ -15,7 +15,7 @@ from keepalive_py.testing.servers import Server
 __all__ = ["Application", "ApplicationServer", "is_application", "start_application"]
 
 CHUNK_SIZE: Final = 65536
-SHUTDOWN_TIMEOUT: Final = 0.001  # s for handlers that still run; 0 would be no limit
+SHUTDOWN_TIMEOUT: Final = 0.001  # s to wait for running handlers at the end; 0 would mean no limit
 
 Application = web.Application | AsgiApplication
 
@@ -45,7 +45,11 @@ class ApplicationServer(Server):
         self._handlers = handlers
 
     def withholds_reply(self, client: Any, target: tuple[str, int]) -> bool:
-        """A handler in a thread needs real time, for which the virtual clock has to wait."""
+        """Return False while a handler runs in a thread, and otherwise what `Server` returns.
+
+        Such a handler needs real time. If it counted as withholding its reply, the virtual clock would jump
+        ahead to the check's timeout.
+        """
         is_working = self.behaviour == "serve" and works_in_thread()
         return not is_working and super().withholds_reply(client, target)
 
@@ -56,7 +60,9 @@ class ApplicationServer(Server):
         request = await read_request(self, reader, writer)
         if request is None:
             return
-        # A Unix socket delivers at once. So when the loop is idle, the application waits for time to pass.
+        # The application is reached through a Unix socket pair, because that delivers data at once. So if the
+        # loop is idle and there is no response, the application is waiting for time to pass, and the virtual
+        # clock may advance.
         server_socket, application_socket = socket.socketpair()
         end = _ApplicationEnd(application_socket, writer)
         await asyncio.get_running_loop().connect_accepted_socket(self._handlers, end)
@@ -71,6 +77,9 @@ class ApplicationServer(Server):
             to_application.close()
 
     async def _copy(self, response: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        """Copy the response to the client. Until its first byte, the client counts as waiting for time to
+        pass.
+        """
         with self._keeping_waiting(writer):
             data = await response.read(CHUNK_SIZE)
         while data and not writer.is_closing():

@@ -1,4 +1,7 @@
-"""The keyword arguments of the fixtures, for type checkers. A test compares them with the functions."""
+"""The keyword arguments of the pytest fixtures, as types for type checkers.
+
+They repeat the parameters of `run_daemon`, `run_pair` and `Server`. A test checks that they stay the same.
+"""
 
 from __future__ import annotations
 

@@ -35,6 +35,7 @@ def is_asgi(value: object) -> TypeGuard[AsgiApplication]:
 
 def works_in_thread() -> bool:
     """Tell whether a synchronous handler of Starlette or FastAPI is running in a thread of anyio."""
+    # anyio is not imported here: if the application has not imported it, there are no such threads.
     threads = sys.modules.get("anyio.to_thread")
     return threads is not None and threads.current_default_thread_limiter().borrowed_tokens > 0
 
@@ -91,7 +92,7 @@ class _Exchange:
     def __init__(self, request: web.Request) -> None:
         self._request = request
         self._response = web.StreamResponse()
-        self._has_body = False
+        self._has_body = False  # the application has received the request's body
         self._is_answered = asyncio.Event()
 
     async def run(self, application: AsgiApplication, state: dict[str, Any]) -> web.StreamResponse:
@@ -120,6 +121,7 @@ class _Exchange:
         }
 
     async def _receive(self) -> Message:
+        """ASGI's `receive`: first the whole body, and then, once the response is sent, the disconnect."""
         if self._has_body:
             await self._is_answered.wait()
             return {"type": "http.disconnect"}

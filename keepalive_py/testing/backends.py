@@ -61,7 +61,9 @@ class Backend:
 
     @property
     def has_content(self) -> bool:
-        """Whether the test has decided what the pages contain."""
+        """Whether the test has decided what the pages contain, so that they are not those that the kit
+        derived.
+        """
         return self.server.answers != self.derived
 
 
@@ -69,10 +71,12 @@ class Backends:
     """The backends of a daemon or a pair, by the target of their checks.
 
     `chosen` is one server or application for all real servers, or a mapping of them by ADDRESS:PORT or
-    ADDRESS. With None, checks of loopback addresses are not redirected.
+    ADDRESS. Any other target gets a default server. If `chosen` is None, checks of loopback addresses are not
+    redirected, so that a configuration can name the test's own servers.
     """
 
     def __init__(self, chosen: BackendChoice | Mapping[str, BackendChoice] | None = None) -> None:
+        # Whether checks of loopback addresses are redirected too.
         self._is_complete = chosen is not None
         self._common: BackendChoice | None = None
         self._named: Mapping[str, BackendChoice] = {}
@@ -88,10 +92,13 @@ class Backends:
                     f"the backend for {name} is no scripted server and no application of aiohttp or ASGI"
                 )
         self._backends: dict[Target, Backend] = {}
-        # Where checks go while their backend ignores SYNs: the kernel repeats a SYN in real time.
+        # A server that drops all SYNs for ever. A check goes there while its own backend is set to
+        # `blackhole`. At the backend itself, the kernel would retransmit the SYN in real time, and could
+        # connect at an arbitrary virtual time once the backend serves again.
         self.blackhole: Server | None = None
         self._by_server: dict[str, list[Target]] = {}  # by the name of the real server
         self._runners: dict[int, web.AppRunner] = {}  # by the id of the application
+        # Tells whether a MISC_CHECK is mocked. `SimulatedHost` replaces it with `MockScripts.is_wanted`.
         self.wants_mock: Callable[[RealServer, MiscCheck], bool] = lambda rs, check: False
 
     def _checks(self, config: Config) -> Iterator[tuple[Endpoint, NetworkCheckConfig]]:
@@ -109,7 +116,7 @@ class Backends:
                 yield from ((rs.endpoint, check) for check in checks)
 
     def check_names(self, configs: list[Config]) -> None:
-        """Raises LookupError for a name that no check would use."""
+        """Raise LookupError if the test has given a backend for a server that no check goes to."""
         known: set[str] = set()
         for config in configs:
             for server, check in self._checks(config):
@@ -125,7 +132,9 @@ class Backends:
 
     async def configure(self, config: Config, sandbox: Sandbox) -> None:
         """Start the backends that `config` needs. Those that exist keep their behaviour."""
+        # Backends belong to the test, so they are created outside the daemon's sandbox.
         with inside(None):
+            # The first check of a target creates its backend, so the order decides the backend's protocol.
             for server, check in sorted(self._checks(config), key=lambda pair: _precedence(pair[1])):
                 target = target_of(check)
                 if check.KIND == "PING_CHECK" and self.of_host(target.endpoint.address):
@@ -198,7 +207,7 @@ class Backends:
         return self._backends.get(target_of(check))
 
     def of_server(self, endpoint: Endpoint) -> Backend | None:
-        """Return the backend that a mocked script of a real server follows; None if that server is real."""
+        """Return the backend whose behaviour decides the result of a server's mocked script, or None."""
         own = (Target(endpoint, is_datagram=False), Target(endpoint, is_datagram=True))
         for target in (*own, *self._by_server.get(str(endpoint), ())):
             if target in self._backends:
@@ -210,7 +219,7 @@ class Backends:
         return next(iter(self.of_host(endpoint.address)), None)
 
     def of_host(self, address: Address) -> list[Backend]:
-        """Return the backends over TCP that have an address."""
+        """Return the TCP backends that replace targets at this address."""
         return [
             backend
             for target, backend in self._backends.items()
@@ -239,7 +248,11 @@ class Backends:
         raise unknown("backend for", name, known, "backends")
 
     def is_absent(self, endpoint: Endpoint, *, is_datagram: bool | None) -> bool:
-        """Tell whether nothing listens where the table sends clients. None: by any protocol and port."""
+        """Tell whether nothing listens at a real server's endpoint.
+
+        That is never so here, because these backends adapt to the configuration; `DescribedBackends`
+        overrides it. `is_datagram=None` asks for any protocol and port of the address.
+        """
         return False
 
     async def aclose(self) -> None:
@@ -316,6 +329,6 @@ def _derive_answers(backend: Backend, check: NetworkCheckConfig) -> None:
 
 
 def raise_descriptor_limit() -> None:
-    """Each backend needs two descriptors, and the usual limit is 1024."""
+    """Raise the limit of open files to its maximum. Each backend needs two, and the usual limit is 1024."""
     hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))

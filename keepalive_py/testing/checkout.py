@@ -27,7 +27,8 @@ from keepalive_py.text import encode_text
 
 __all__ = ["CONFIG_DIRECTORY", "Checkout", "ConfigSource", "Values"]
 
-FILE_NAME: Final = re.compile(r"[^\s#!]+\.(conf|cfg|j2|jinja2?)")  # no configuration looks like this
+# A string that matches this is taken as a path, because no configuration text is one such word.
+FILE_NAME: Final = re.compile(r"[^\s#!]+\.(conf|cfg|j2|jinja2?)")
 # The files for a configuration and for values that the test gives without a file.
 CONFIG_FILE: Final = "given.conf"
 VALUES_FILE: Final = "given.json"
@@ -73,12 +74,14 @@ class Checkout(CheckoutFiles):
         if isinstance(config, str) and FILE_NAME.fullmatch(config):
             config = Path(config)
         if isinstance(config, os.PathLike):
+            # Another file is not a template merely because the previous one was; its name or values decide.
             is_template &= os.path.abspath(config) == os.path.abspath(main)
             main = find_template(os.fspath(config))
             self._texts = {}
         elif config is not None and Path(main) == self._home / CONFIG_FILE:
             Path(main).write_text(config)
         elif config is not None:
+            # The main file is the user's own and must not be overwritten, so the text is kept in memory.
             self._texts = {main: config}
         if isinstance(values, Mapping):
             (self._home / VALUES_FILE).write_text(json.dumps(dict(values), indent=1, default=str))
@@ -92,7 +95,7 @@ class Checkout(CheckoutFiles):
         return options
 
     def source(self, options: Options) -> Source:
-        """Return the files, or the rendered template with them."""
+        """Return the source to parse: this checkout, or the rendered template with its includes."""
         if options.template is None:
             return self
         inputs = TemplateInputs(self._texts, {}) if self._texts else None

@@ -22,14 +22,19 @@ from keepalive_py.observer.kernel_source import POLL_INTERVAL
 from keepalive_py.observer.source import Counts, Reading
 from keepalive_py.observer.targets import Members, Target, Way, names_of
 
-# For a service by firewall mark, whose file does not say where clients connect to.
+# The virtual address and port that clients are taken to use, if the configuration does not say: for a service
+# by firewall mark.
 ANY_ADDRESS: Final = {Family.INET: parse_address("192.0.2.1"), Family.INET6: parse_address("2001:db8::1")}
 ANY_PORT: Final = 80
 PORT_FIELD_SIZE: Final = 4  # bytes at the end of an encoded endpoint
 
 
 class SimulatedClients:
-    """A `Source` of the observer. A server with a fault gets a client at each poll while it has a weight."""
+    """A `Source` of the observer, with invented counts of connections.
+
+    At each poll, every real server with a weight gets one new client. That client completes its handshake
+    unless the server is in `faults`. The test changes `faults`, and then sets `changed`.
+    """
 
     def __init__(self, faults: dict[Endpoint, Reason]) -> None:
         self._faults = faults
@@ -43,7 +48,10 @@ class SimulatedClients:
         self._members = members
 
     async def waiting(self) -> dict[Target, float]:
+        """Simulate one poll, and return the targets at which a client waits for its handshake."""
         clock = asyncio.get_running_loop().time
+        # Without faults, stop polling until the next change. But first go on long enough for the observer to
+        # probe each ejected server again.
         all_probed_again = clock() - self._changed_at > 2 * MAX_PROBE_INTERVAL
         if not self._faults and all_probed_again:
             await self.changed.wait()
@@ -53,7 +61,8 @@ class SimulatedClients:
         await asyncio.sleep(POLL_INTERVAL)
         waiting = {}
         for target, server in self._served():
-            if target not in self._begun:  # it has served before its fault
+            # Begin with one completed connection, as of a server that has worked before its fault.
+            if target not in self._begun:
                 self._begun[target] = self._completed[target] = 1
             self._begun[target] += 1
             if server in self._faults:
@@ -73,6 +82,9 @@ class SimulatedClients:
                 if not weight:
                     continue
                 address = server.rs.endpoint.address
+                # Build the key by which the observer knows the server: its address, the virtual address
+                # unless the answers pass this node, and the port. Of several possible names, take a fixed
+                # one.
                 way, name = min(names_of(service, server.rs), key=lambda pair: (pair[0].name, pair[1]))
                 if name == address.packed:  # the name has no port
                     name = encode_endpoint(address, ANY_PORT)
@@ -95,6 +107,7 @@ class SimulatedClients:
     async def connect(self, target: Target, rs: RealServer) -> Verdict:
         fault = self._faults.get(rs.endpoint)
         if fault is Reason.TIMEOUT:
+            # Wait for ever; the caller's timeout ends it.
             await asyncio.Event().wait()
         return PASSED if fault is None else Failed(fault)
 

@@ -1,16 +1,18 @@
 """A virtual clock for an event loop of asyncio.
 
 It replaces the time of the loop: timeouts, sleeps, intervals of checks, retries of the table writer and
-hold-down times of the announcer all wait for `advance`, which goes from one deadline to the next and runs all
-that is due before it continues. Nothing sleeps.
+hold-down times of the announcer all wait for `advance`. That jumps from one deadline to the next, and runs
+all that is due before it continues. No real time is spent on a timer.
 
-Sockets do not follow the clock, so between two deadlines it has to wait for real work. A function in `busy`
-returns what is in progress. Work that takes longer than IDLE_TIMEOUT is taken to wait for virtual time. The
-threads of the loop count as such work, and have THREAD_TIMEOUT before time passes because of `run` or a
-timer.
+Sockets and threads do not follow the clock, so before each jump it waits in real time for their work:
 
-Runs are equal because the clock always starts at the same number, so that deadlines are rounded in the same
-way, and because timers of the same moment fire in the order in which they were set.
+- Each function in `busy` returns the work that is in progress. Work that takes longer than IDLE_TIMEOUT is
+  assumed to wait for virtual time, and is not waited for again.
+- Calls in the loop's threads are such work too. Within `run`, and after a timer has fired, they get the
+  longer THREAD_TIMEOUT.
+
+Runs are reproducible for two reasons. The clock always starts at the same number, so deadlines are rounded in
+the same way. And timers of the same moment fire in the order in which they were set.
 """
 
 from __future__ import annotations
@@ -30,8 +32,11 @@ T = TypeVar("T")
 IDLE_TIMEOUT: Final = 1.0  # real seconds
 THREAD_TIMEOUT: Final = 30.0  # real seconds
 SLEEP_TIMEOUT: Final = 10.0  # real seconds for which a test may sleep while the clock stands
-START: Final = 2.0**22  # 48 days; from 2**24 on, a float is coarser than the nanosecond that asyncio needs
-IDLE_ITERATIONS: Final = 3  # iterations of the loop without a callback
+# The first value of the clock, 48 days. It must stay below 2**24, from where a float is coarser than the
+# nanosecond that asyncio needs.
+START: Final = 2.0**22
+# The loop counts as idle after this many iterations in a row without a ready callback.
+IDLE_ITERATIONS: Final = 3
 POLL_INTERVAL: Final = 0.0005  # real seconds
 
 Busy = Callable[[], Iterable[Hashable]]
@@ -54,12 +59,13 @@ class VirtualClock:
         self.busy: list[Busy] = []
         self.before_close: list[Callable[[], Awaitable[None]]] = []  # see `aclose`
         self.driver: asyncio.Task[Any] | None = None  # the task of the test
-        self._timed_out: set[Hashable] = set()
-        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._timed_out: set[Hashable] = set()  # work in progress that is no longer waited for
+        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []  # a heap, by time and `_count`
         self._count = 0
         self._call_at: Callable[..., asyncio.TimerHandle] = loop.call_at
         self._threads = Threads.of(loop)
         self._threads.is_inline = True
+        # Patch the loop. These instance attributes shadow its methods until `close` deletes them.
         self._move_timers(START - loop.time())
         loop.time = _VirtualTime(self)
         loop.call_at = self._record_timer
@@ -84,7 +90,7 @@ class VirtualClock:
             self._move_timers(self.loop.time() - self.now)
 
     def _move_timers(self, seconds: float) -> None:
-        """Let the timers of the loop keep the time that they have left."""
+        """Shift the loop's timers when its time jumps by `seconds`, so that each keeps its remaining time."""
         for handle in self.loop._scheduled:
             handle._when += seconds
 
@@ -165,16 +171,22 @@ class VirtualClock:
             idle = 0 if self.loop._ready else idle + 1
 
     def _record_timer(self, when: float, callback: Callable[..., Any], *args: Any, **options: Any) -> Any:
+        """Replaces `loop.call_at`. It also records the timer, so that `next_due` knows it."""
         self._count += 1
         handle = self._call_at(_Deadline(when, self._count), callback, *args, **options)
         heapq.heappush(self._timers, (when, self._count, handle))
+        # This is the callback that `asyncio.sleep` schedules; its first argument is the sleep's future.
         is_sleep = getattr(callback, "__name__", "") == "_set_result_unless_cancelled"
         if is_sleep and self.driver is not None and asyncio.current_task(self.loop) is self.driver:
             self._watch_sleep(args[0])
         return handle
 
     def _watch_sleep(self, sleep: asyncio.Future[None]) -> None:
-        """Fail a test that sleeps while nothing advances the clock. Only a thread still has the real time."""
+        """Fail a test that calls `asyncio.sleep` while nothing advances the clock, instead of letting it
+        hang.
+
+        The watchdog is a thread, because a timer of the loop would wait for virtual time too.
+        """
         began = self.now
 
         def fail() -> None:

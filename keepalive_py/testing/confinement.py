@@ -42,8 +42,8 @@ DEFAULT_PORTS: Final = {"http": 80, "https": 443}
 class Confinement:
     """The rewriter of one node's configurations.
 
-    A path that is not the test's own moves below `directory`/root. `shares_loopback` is true in a pair, whose
-    nodes have the same loopback addresses.
+    A path that is not the test's own moves below `directory`/root. `shares_loopback` is true for the nodes of
+    a pair. They run in one process, so they cannot all listen on the same loopback port.
     """
 
     def __init__(
@@ -55,7 +55,7 @@ class Confinement:
         self._shares_loopback = shares_loopback
 
     def path(self, path: str | os.PathLike[str]) -> Path:
-        """Return what the daemon uses in place of a path. Its directory exists."""
+        """Return the path that the daemon uses in place of `path`. Create the directory of a moved path."""
         if self._sandbox.owns_path(path):
             return Path(path)
         moved = self._directory / "root" / os.path.abspath(path).lstrip("/")
@@ -86,7 +86,7 @@ class Confinement:
         try:
             address = parse_socket(socket or DEFAULT_SOCKET)
         except ValueError:
-            return True  # the daemon reports it
+            return True  # leave SNMP on, so that the daemon reports the invalid socket
         if isinstance(address, str):
             return self._sandbox.owns_path(address)
         return self._sandbox.may_reach(*address)
@@ -120,12 +120,17 @@ class Confinement:
         return self._move(block, "state_directory")
 
     def _cluster(self, block: Cluster) -> object:
+        # No member of etcd can be reached, so the start must not wait for one.
         if not any(may_reach_url(self._sandbox, url) for url in block.endpoints):
             block = replace(block, start_timeout=0.0)
         return self._move(block, "config_file")
 
     def _control(self, block: ControlApi) -> object:
-        """Listen on loopback, where the test may call the API, or not at all."""
+        """Return the block of the control API with a safe address, or None to remove it.
+
+        An address that `reach` names stays. Otherwise a single daemon may listen on loopback, which also
+        replaces a wildcard address. Any other address is removed, as is the API of a node of a pair.
+        """
         address = block.listen.address
         port = block.listen.port
         if self._sandbox.is_named(str(address), port):
@@ -143,7 +148,10 @@ def may_reach_url(sandbox: Sandbox, url: str) -> bool:
 
 
 def _with_keys(instance: VrrpInstance) -> VrrpInstance:
-    """Derive the keys of `auth_hmac` that stand in files from their paths: a test needs no secrets."""
+    """Replace each key file of `auth_hmac` with a key derived from its path, so that a test needs no secrets.
+
+    Nodes that name the same file get the same key.
+    """
     if instance.hmac is None:
         return instance
     keys = (

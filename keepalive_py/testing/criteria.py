@@ -27,6 +27,7 @@ from keepalive_py.vrrp.protocol import states
 
 __all__ = ["FIELDS", "HEALTH_FIELDS", "Criteria", "instance_name"]
 
+# The fields of each base class of health events. The most specific class comes first.
 BASE_FIELDS: Final[dict[type, tuple[str, ...]]] = {
     events.CheckEvent: ("service", "server", "check", "reason"),
     events.ServerEvent: ("service", "server", "reason"),
@@ -77,6 +78,7 @@ FIELDS: Final[dict[str, tuple[str, ...]]] = {
     "drift": ("service", "reason"),
 }
 HEALTH_REASONS: Final = frozenset(reason.value for reason in Reason if reason not in LOCAL_REASONS)
+# The reasons that each kind of event can have. A later entry overrides an earlier one of the same kind.
 REASONS: Final[dict[str, Collection[str]]] = {
     **dict.fromkeys(HEALTH_FIELDS, HEALTH_REASONS),
     **dict.fromkeys(("check_passed", "part_passed"), ("recovered",)),
@@ -115,7 +117,10 @@ class Criteria:
 
     @classmethod
     def read(cls, kind: str, names: Names, seen: Collection[RecordedEvent], **written: object) -> Criteria:
-        """Read a test's arguments. Raises UnknownName for what no configuration can cause."""
+        """Build the filter from a test's arguments, `written`. Raises UnknownName for what no event can have.
+
+        `seen` are the events so far. Their reasons are accepted too, even if REASONS does not list them.
+        """
         kind = choose("kind of event", FORMER_KINDS.get(kind, kind), FIELDS)
         given = {name: value for name, value in written.items() if value is not None}
         for name in given.keys() - FIELDS[kind]:

@@ -70,7 +70,7 @@ class Daemon(Faults, Expectations):
         self.environment = environment
         self._loop = asyncio.get_running_loop()
         self._was_started = self._is_running = False
-        self._killed: list[asyncio.Task[None]] = []
+        self._killed: list[asyncio.Task[None]] = []  # the shutdowns of the runtimes that `kill` has cut off
 
     @property
     def name(self) -> str:
@@ -138,8 +138,9 @@ class Daemon(Faults, Expectations):
         return self.environment.records.history.events
 
     def backend(self, server: str, kind: str | None = None) -> Server:
-        """Return the backend that plays ADDRESS:PORT. `kind` selects among several. Raises LookupError,
-        RuntimeError if the checks of this daemon use no sockets."""
+        """Return the test server that replaces ADDRESS:PORT. `kind` selects among several. Raises
+        LookupError, RuntimeError if the checks of this daemon use no sockets.
+        """
         if self.environment.backends is None:
             raise RuntimeError("the checks of a mock daemon have no backends: set their results instead")
         return self.environment.backends.find(server, kind)
@@ -196,7 +197,7 @@ class Daemon(Faults, Expectations):
         service: str | None = None,
         check: str | None = None,
     ) -> None:
-        """Set how the next runs of the checks of a real server end. The last result lasts.
+        """Set how the next runs of the checks of a real server end. The last result repeats from then on.
 
         A result is a Verdict, a Reason, its value ("refused", "timeout", …) or "passed". `server` and
         `service` are ADDRESS:PORT, `check` is a kind such as TCP_CHECK; the default is every check of the
@@ -324,7 +325,8 @@ class Daemon(Faults, Expectations):
             return
         if self._was_started:
             self._note("start")
-            if self.runtime.environment is not self.environment:  # after `kill`
+            # `kill` has replaced the environment, so this start follows a reboot.
+            if self.runtime.environment is not self.environment:
                 self.environment.booted_at = asyncio.get_running_loop().time()
             self.runtime = self.runtime.successor(self.environment)
         self._was_started = True
@@ -387,8 +389,9 @@ class Daemon(Faults, Expectations):
         await self._override("enable", server, service)
 
     def _is_real_server(self, name: str, service: str | None) -> bool:
-        """Tell whether `name` means a real server. Without `service`, an address that is both a real and a
-        virtual one means the virtual one.
+        """Tell whether `name` means a real server, as opposed to a virtual address.
+
+        An address can be both. It then means the real server only if `service` is given.
         """
         try:
             is_virtual = self.has_virtual_address(parse_address(address_name(name)))
@@ -399,6 +402,7 @@ class Daemon(Faults, Expectations):
     async def _override(
         self, action: str, server: str, service: str | None, weight: int | None = None
     ) -> None:
+        """Make an operator's request, as the API would, for each real server that the names select."""
         self._require_running()
         wanted_service = service and canonical(service)
         wanted_server = canonical(server)
@@ -419,6 +423,7 @@ class Daemon(Faults, Expectations):
             for real in self._servers(wanted_service, wanted_server)
         )
         try:
+            # If no server is selected, pass the names on as they are, so that the API reports the error.
             for name, endpoint in targets or [(service or "", server)]:
                 await self._run(request({**fields, "service": name, "server": endpoint}, "the test"))
         except ApiError as error:
@@ -453,6 +458,7 @@ class Daemon(Faults, Expectations):
         its virtual addresses: `dataplane` and `network` are new objects."""
         self._note("kill")
         old = self.environment
+        # Record the loss of the virtual addresses in the history.
         for entry in old.network.machine.addresses.values():
             self.host.on_machine_change("no address", entry)
         self.environment = dataclasses.replace(
@@ -461,7 +467,8 @@ class Daemon(Faults, Expectations):
             network=old.network.after_reboot(),
             sandbox=old.sandbox.renewed(),
         )
-        # Tasks cannot be killed. So the daemon stops in order, but cut off from all that the test can see.
+        # Tasks cannot be killed as a process can. So the old runtime shuts down normally, but in isolation:
+        # its records are thrown away, its sandbox refuses everything, and its packets reach no other node.
         old.records = Records()
         old.sandbox.is_dead = True
         old.switch.detach(old.network.machine)
@@ -494,7 +501,11 @@ class Daemon(Faults, Expectations):
             clock.busy.remove(self._pending_work)
 
     def _pending_work(self) -> Iterable[Hashable]:
-        """Yield the probes and deliveries for which the kernel, a thread or a process has still to act."""
+        """Yield the real work for which the virtual clock must wait before it advances.
+
+        That is each mail or webhook in delivery, and each running check, unless a test server deliberately
+        withholds its reply. Such a check can only end when virtual time passes.
+        """
         yield from self.host.deliveries
         for target, source in self.balancer.engine.running_endpoints():
             address = ("", 0) if target is None else (str(target.address), target.port)
@@ -564,7 +575,8 @@ async def run_daemon(
                 lambda: test_backends.aclose() if clock is None else clock.run(test_backends.aclose())
             )
         stack.push_async_callback(daemon.close)
-        if clock is not None:  # pytest may end the fixture of the clock first
+        # pytest may tear down the clock's fixture before this block ends, and stopping needs a running clock.
+        if clock is not None:
             clock.before_close.append(daemon.stop)
         await daemon.start()
         yield daemon

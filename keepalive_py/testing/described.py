@@ -1,7 +1,7 @@
 """Real servers that the test describes independently of the configuration (the argument `servers`).
 
-Default backends adapt to the checks, so that these pass. Described servers do not, and no other server
-exists, so a wrong address, port or path in the configuration makes its check fail.
+The kit's default backends adapt to the checks, so that every check passes. Described servers do not adapt,
+and no other server exists. So a wrong address, port or path in the configuration makes its check fail.
 """
 
 from __future__ import annotations
@@ -51,6 +51,7 @@ def _server_kinds() -> dict[str, str]:
 
 
 KINDS: Final = _server_kinds()
+# The name in the certificate of a server with `tls=True`.
 NO_NAME: Final = "unnamed.invalid"
 
 Page = str | bytes | int | Answer
@@ -60,8 +61,12 @@ Page = str | bytes | int | Answer
 class DescribedServer:
     """What listens at ADDRESS:PORT. Raises ValueError for a description that no server can have.
 
-    `pages` has a body, a status or an Answer by path; any other path is 404. `tls` is True, the name in a
-    certificate that the checks trust, or a context. With `proxy_protocol` it needs the header of v1 or v2."""
+    - `pages`: a body, a status or an Answer for each path. Any other path gets 404.
+    - `app`: an aiohttp or ASGI application that answers in place of `pages`.
+    - `tls`: True for a certificate with a placeholder name, a string for a certificate with that name, or the
+      server's own context. The checks trust the certificates that the kit creates.
+    - `proxy_protocol`: the server requires the PROXY header, of v1 or v2.
+    """
 
     endpoint: str
     protocol: str = "http"
@@ -113,6 +118,7 @@ class DescribedBackends(Backends):
         self._sandbox = Sandbox()
 
     async def configure(self, config: Config, sandbox: Sandbox) -> None:
+        # Only the first call starts servers, because they do not depend on the configuration.
         if self.blackhole is not None:
             return
         self._sandbox = sandbox
@@ -124,6 +130,7 @@ class DescribedBackends(Backends):
             await silent.hang()
             for target, description in self._described.items():
                 self._backends[target] = await self._start(description)
+            # An unknown address is silent. A known address refuses, as a server does that was never started.
             absent = {
                 (False, False): self.blackhole, (False, True): Server(),
                 (True, False): silent, (True, True): DatagramServer(kind="udp"),
@@ -172,7 +179,11 @@ class DescribedBackends(Backends):
         return self._absent[target_of(check).is_datagram, address in self._addresses]
 
     def _without_own_backend(self, endpoint: Endpoint) -> Backend | None:
-        """A real server without a port stands for its whole host."""
+        """Return the backend for a real server that is not described under its endpoint.
+
+        A server without a port takes any backend of its address. Otherwise it is treated as a TCP_CHECK of
+        that endpoint would be.
+        """
         on_host = None if endpoint.port else super()._without_own_backend(endpoint)
         return on_host or self.of_check(TcpCheck(target=endpoint))
 

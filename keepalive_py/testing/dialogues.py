@@ -38,7 +38,7 @@ class Answer:
 
 
 class Script(Protocol):
-    """The part of a server that its dialogue uses."""
+    """The attributes of `servers.Server` that a dialogue uses. That class explains them."""
 
     behaviour: str
     is_strict: bool
@@ -58,9 +58,9 @@ async def echo(_: Script, reader: StreamReader, writer: StreamWriter) -> None:
 
 
 async def read_request(server: Script, reader: StreamReader, writer: StreamWriter) -> bytes | None:
-    """Return the head of an HTTP request. Anything else gets the status 400."""
+    """Read and record the head of an HTTP request. For anything else, send the status 400 and return None."""
     request = await reader.read(1)
-    is_http = request.isalpha()  # a TLS ClientHello is not, for example
+    is_http = request.isalpha()  # a method begins with a letter, and a TLS ClientHello does not
     if is_http and server.is_strict:
         request += await reader.readuntil(b"\r")
         is_http = b" HTTP/1." in request
@@ -89,7 +89,7 @@ async def http(server: Script, reader: StreamReader, writer: StreamWriter) -> No
 
 
 async def smtp(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
-    """Send the answer for each command: "/GREETING", "/HELO", …."""
+    """Speak SMTP. `answers` can override each reply, under keys such as "/GREETING" and "/HELO"."""
     if server.behaviour == "fail":
         writer.write(b"421 set to fail\r\n")
         return
@@ -132,7 +132,10 @@ async def agent(server: Script, reader: StreamReader, writer: StreamWriter) -> N
 
 
 async def lines(server: Script, reader: StreamReader, writer: StreamWriter) -> None:
-    """Send the default answer as a greeting, then the answer for each line. An unknown line closes."""
+    """Send the answer "" as a greeting, and then for each line the answer with that line as its key.
+
+    A line without an answer closes the connection.
+    """
     writer.write(server.answers[""].body)
     while data := await reader.read(65536):
         server.requests.append(data)

@@ -15,7 +15,7 @@ from keepalive_py.testing.spellings import choose, unknown
 
 __all__ = ["PlayedDns", "SimulatedResolver", "Srv"]
 
-PLAYED = "played by the test"
+PLAYED = "played by the test"  # the detail of a simulated failure
 
 
 class Srv(NamedTuple):
@@ -37,6 +37,7 @@ class PlayedDns:
         self._failures: dict[str, Cause] = {}
 
     def learn(self, config: Config) -> None:
+        """Remember the names of a configuration's pools. The test can set records only for such names."""
         self._pool_names.update(pool.name for vs in config.virtual_servers for pool in pools_of(vs))
 
     def set_records(self, name: str, records: Iterable[str | Srv], ttl: float) -> None:
@@ -44,7 +45,7 @@ class PlayedDns:
         name = self._require(name)
         records = tuple(records)
         for record in records:
-            _as_record(record)
+            _as_record(record)  # only to raise ValueError for an invalid address now
         self._records[name] = records
         self._ttls[name] = ttl
         self._failures.pop(name, None)
@@ -59,6 +60,7 @@ class PlayedDns:
         self._failures.pop(self._require(name), None)
 
     def plays(self, name: str) -> bool:
+        """Return whether the test has set records or a failure for this name."""
         return name in self._records or name in self._failures
 
     def answer(self, question: Question) -> Answer:
@@ -89,7 +91,11 @@ def _as_record(record: str | Srv) -> Record:
 
 
 class SimulatedResolver:
-    """A resolver with the test's answers. It asks a real name server only if `reach` names that server."""
+    """A resolver with the test's answers.
+
+    It asks real name servers only if the test has set nothing for the name, the pool has its own name
+    servers, and the test's `reach` allows all of them.
+    """
 
     def __init__(
         self, played: PlayedDns, sandbox: Sandbox, open_real: Callable[[], Awaitable[Resolver]]

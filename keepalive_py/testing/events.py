@@ -16,24 +16,31 @@ from keepalive_py.health.messages.names import vs_name
 from keepalive_py.testing.spellings import service_name
 
 MAX_EVENTS_SHOWN: Final = 20
-NUMBERS: Final = itertools.count(1)  # of all events and marks, in their order
+# One sequence numbers all events and marks. It orders them even if they have the same virtual time.
+NUMBERS: Final = itertools.count(1)
 
 
 @dataclass(frozen=True, slots=True)
 class Mark:
-    """A moment between two events, for `since`."""
+    """A moment between two events. Pass it as `since` to an expectation, to ignore the earlier events."""
 
     number: int = field(default_factory=NUMBERS.__next__)
 
 
 @dataclass(frozen=True, slots=True)
 class RecordedEvent:
-    """One event. `at`: seconds since the start of the daemon; `kind`: as in the JSON log (server_down,
-    quorum_lost, …); `reason`: the value of a Reason; `service` and `server`: ADDRESS:PORT or another name
-    (FWM 7, [group]:0); `text`: the line of the log, if the event has one.
+    """One event of the daemon, or one action of the test.
 
-    Events of VRRP have `instance` and `state`, those of a virtual address `address`. `node` is the name of
-    the node in a pair. `full_service` also has the protocol or family."""
+    - `at`: seconds since the start of the daemon.
+    - `kind`: as in the JSON log (server_down, quorum_lost, …).
+    - `reason`: the value of a Reason.
+    - `service` and `server`: ADDRESS:PORT, or another name (FWM 7, [group]:0). `full_service` also has the
+      protocol or family.
+    - `text`: the line of the log, if the event has one.
+    - `node`: the name of the node in a pair.
+    - `instance` and `state`: only for events of VRRP.
+    - `address`: only for events of a virtual address.
+    """
 
     at: float
     kind: str
@@ -83,7 +90,7 @@ def format_criteria(criteria: Mapping[str, str | None]) -> str:
 def format_events(
     events: Sequence[RecordedEvent], is_relevant: Callable[[RecordedEvent], bool] = lambda event: True
 ) -> str:
-    """Return the last events that concern a failure, and the test's own actions, for its text."""
+    """Format the last relevant events, and the test's own actions, for the message of a failed assertion."""
     relevant = [event for event in events if event.kind == "test" or is_relevant(event)]
     notes = []
     if len(relevant) > MAX_EVENTS_SHOWN:

@@ -43,6 +43,9 @@ class Expectations:
 
     In real time an assertion waits up to `within` seconds. On a virtual clock it decides at once, after the
     daemon has done all that is possible without time passing.
+
+    `__tracebackhide__` makes pytest leave a method out of the traceback, so that a failure points at the
+    test.
     """
 
     environment: InProcessEnvironment
@@ -150,7 +153,10 @@ class Expectations:
         return members or [name]
 
     def _table_warnings(self, service: str | None) -> Iterator[str]:
-        """Yield why a correct table proves little. There is no warning if the test sets the results."""
+        """Yield the reasons why a table that is as expected proves little.
+
+        There are none without backends, because the test then sets the results of the checks itself.
+        """
         backends = self.environment.backends
         if backends is None:
             return
@@ -181,7 +187,8 @@ class Expectations:
         )  # fmt: skip
         events = await self._poll(lambda: self._matching_events(criteria, since), bool, within)
         if not events:
-            await self._require_known(criteria)  # only now: a reload may have brought the name meanwhile
+            # Check for a typo only after the wait, because a reload may have added the name meanwhile.
+            await self._require_known(criteria)
             self._fail(
                 f"no event with {criteria}{' since the mark' if since else ''}", self._of_subject(criteria)
             )
@@ -201,7 +208,7 @@ class Expectations:
         since: Mark | RecordedEvent | None = None,
         lasting: float = 0.0,
     ) -> None:
-        """Expect that no event so far matches, nor one in the next `lasting` seconds, which pass."""
+        """Expect that no event matches, neither so far nor while a further `lasting` seconds pass."""
         __tracebackhide__ = True
         criteria = Criteria.read(
             kind, self.environment.names, self._events_since(None), server=server, service=service,
@@ -221,7 +228,9 @@ class Expectations:
             )
             self._fail(f"there is an event with {criteria}:\n  {event}", self._of_subject(subject))
         await self._require_known(criteria)
-        # With `alpha` a server starts down, so its failing checks cause no event.
+        # With `alpha` a server starts down, so checks that fail from the start cause no event. The test would
+        # then pass although the server is broken. That is a failure with real checks and without `since`, and
+        # otherwise a warning.
         never_up = list(self._down_from_the_start(criteria))
         if never_up and since is None and self.environment.backends is not None:
             self._fail(
@@ -296,6 +305,7 @@ class Expectations:
         ]
 
     def _events_since(self, since: Mark | RecordedEvent | None) -> list[RecordedEvent]:
+        """Return this node's events after `since`, from `events`, `history` and the event log."""
         if not isinstance(since, Mark | RecordedEvent | None):
             raise TypeError(f"`since` is the result of mark() or expect_event(), not {since!r}")
         others = (event for event in self.history if event.node == self.name and not event.service)
@@ -303,6 +313,7 @@ class Expectations:
         return [event for event in events if since is None or event.number > since.number]
 
     async def _require_known(self, criteria: Criteria) -> None:
+        """Raise UnknownName for a name that no configuration has, unless an event has matched."""
         if not await self._matching_events(criteria, None):
             criteria.require_known(self.environment.names)
 

@@ -32,7 +32,10 @@ class Faults:
         raise NotImplementedError
 
     def fail_script(self, name: str, status: int = 1) -> None:
-        """Let a vrrp_script end with this exit status. If it has a check, its connection is refused."""
+        """Let a vrrp_script end with this exit status.
+
+        If the block has a built-in check instead of a command, that check fails with "refused".
+        """
         self._set_script(name, status, f"script {name} fails")
 
     def hang_script(self, name: str) -> None:
@@ -156,7 +159,10 @@ class Faults:
             self.host.modules.update()
 
     def path(self, path: str | os.PathLike[str]) -> Path:
-        """Return the file that stands for a path of the configuration."""
+        """Return the file that the daemon uses in place of a path in its configuration.
+
+        Paths outside the test's own directories are moved into the daemon's directory.
+        """
         return self.environment.confinement.path(path)
 
     def write_file(self, path: str | os.PathLike[str], text: str) -> None:
@@ -164,6 +170,7 @@ class Faults:
         config = self.environment.programs.config
         root = str(self.environment.directory / "root")
         tracked = {config.global_defs.reload_time_file, *(file.path for file in config.track_files.values())}
+        # The daemon does not watch this file, so the path is probably a typo.
         if str(self.path(path)) not in tracked and not self.environment.sandbox.owns_path(path):
             written = [file.removeprefix(root) for file in tracked if file]
             warn("write_file has no effect", [str(unknown("track_file has", path, written))])
@@ -171,4 +178,5 @@ class Faults:
         write_atomic(str(self.path(path)), text.encode(), mode=0o644)
 
     def _note(self, text: str) -> None:
+        """Record an action of the test in the history, which failure messages show."""
         self.environment.records.add("test", text)

@@ -1,4 +1,4 @@
-"""Adds the names of earlier releases to the test kit."""
+"""Keep tests that were written for earlier releases working, by adding the old names as aliases."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from keepalive_py.aliases.python import add_members, with_former_arguments
 
 
 def add_former_names(kit: dict[str, Any]) -> None:
-    """`kit` is the namespace of the package."""
+    """Add the old names of arguments, members and exports. `kit` is the package's `globals()`."""
     for (owner, method), names in PYTHON_ARGUMENTS.items():
         setattr(kit[owner], method, with_former_arguments(getattr(kit[owner], method), names))
     for owner, names in PYTHON_MEMBERS.items():

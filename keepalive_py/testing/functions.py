@@ -44,7 +44,7 @@ async def run_function(
     options: Mapping[str, str] | None = None,
     connect_timeout: float = 5.0,
 ) -> Verdict:
-    """Return the verdict of one run against a scripted server or an application."""
+    """Return the verdict of one call of a PYTHON_CHECK function against a server or an application."""
     async with AsyncExitStack() as stack:
         if not isinstance(backend, Server):
             runner = await start_application(backend)
@@ -61,8 +61,8 @@ async def run_function(
 class SimulatedPythonChecks(Component):
     """The component that runs PYTHON_CHECK functions in the test's event loop.
 
-    Like a script, a function runs outside the sandbox. Each reload executes its file again. If `runs` is
-    false, only the test's own files are validated, and only their syntax.
+    Like a script, a function runs outside the sandbox. Each reload executes the function's file again. If
+    `runs` is false, no file is imported: those that belong to the test are only checked for their syntax.
     """
 
     name = "python checks"
@@ -73,9 +73,11 @@ class SimulatedPythonChecks(Component):
         self._checkout = checkout
         self._runs = runs
         self._errors: list[str] = []  # why functions of the running configuration cannot run
+        # The cache of `_load_functions`, so that a reload executes the files once and not twice.
         self._last_load: tuple[Config, Importer, list[str]] | None = None
         self._importer = Importer()
         self._tasks: set[asyncio.Task[None]] = set()
+        # From now on the engine hands each call of a function to this component.
         engine.start_call = self._start_call
 
     async def review_reload(self, config: Config) -> list[ReloadReason]:
@@ -125,6 +127,7 @@ class SimulatedPythonChecks(Component):
         await cancel_and_wait(list(self._tasks))
 
     def _start_call(self, request: Call, on_result: Callable[[Verdict], None]) -> Ticket:
+        # `run` uses `ticket`, which is assigned below, before the task starts.
         async def run() -> None:
             with inside(None):
                 verdict = await self._evaluate(request.check)

@@ -132,12 +132,17 @@ class InProcessEnvironment:
 
 
 class SimulatedHost(Host):
-    """The host for one run of a daemon. It calls the real one only for what is the test's own."""
+    """The host for one run of a daemon.
+
+    It falls back on the real `Host` only for files and peers that the sandbox counts as the test's own.
+    """
 
     def __init__(self, environment: InProcessEnvironment) -> None:
         self.environment = environment
-        self.deliveries: set[object] = set()  # of mails and webhooks, for which virtual time waits
+        # The mails and webhooks that are being sent. The virtual clock does not advance until they are done.
+        self.deliveries: set[object] = set()
         self.clients = SimulatedClients(environment.client_faults)
+        # These three are set when the daemon asks for them, so that the test can inject faults.
         self.bfd: SimulatedBfd | None = None
         self.modules: SimulatedModules | None = None
         self.vrrp_process: SimulatedVrrpProcess | None = None
@@ -146,6 +151,7 @@ class SimulatedHost(Host):
             self._mock_scripts = MockScripts(
                 backends, environment.programs, environment.sandbox, environment.checkout
             )
+            # A mocked script needs a backend, so `backends` must be able to ask which scripts are mocked.
             backends.wants_mock = self._mock_scripts.is_wanted
 
     async def provide(self, config: Config) -> None:
@@ -159,6 +165,7 @@ class SimulatedHost(Host):
 
     def on_machine_change(self, kind: str, entry: object) -> None:
         """Record the addresses that the daemon adds, and their removal."""
+        # The daemon marks its addresses with `proto`; those that the kit or the test adds have none.
         if isinstance(entry, AddressEntry) and entry.proto:
             link = self.environment.network.machine.links[entry.ifindex].name
             event = "address_added" if kind == "address" else "address_removed"
@@ -172,6 +179,7 @@ class SimulatedHost(Host):
         return self.confine(loaded(options, known, capture, self.environment.checkout))
 
     def confine(self, ready: LoadedConfig) -> LoadedConfig:
+        """Make a loaded configuration safe to run in a test, and remember its names for the assertions."""
         if ready.config is None:
             return ready
         environment = self.environment
@@ -212,6 +220,7 @@ class SimulatedHost(Host):
             registry=registry,
             on_error=log.checker_error,
             clock=asyncio.get_running_loop().time,
+            # Equal checks normally share one run. A test must be able to give each its own result.
             share=environment.verdicts is None,
             create_launcher=lambda reactor, resolve: SimulatedLauncher(
                 reactor, programs, lambda command: environment.records.add_command(command)
@@ -238,7 +247,7 @@ class SimulatedHost(Host):
         return self._record_script
 
     def examine_scripts(self, config: Config) -> list[Problem]:
-        """The name and the unit of the real daemon are not known here."""
+        """Report nothing: the real host needs the daemon's process name and unit for this."""
         return []
 
     def _record_script(self, script: Script, on_exit: Callable[[], None]) -> Running:
@@ -251,6 +260,7 @@ class SimulatedHost(Host):
         reads_fifo = any(
             fifo and fifo.script and script.argv == (*fifo.script.argv, fifo.path) for fifo in fifos
         )
+        # The reader of a FIFO runs until it is killed. Every other script ends at once.
         return SimulatedRun(on_exit, None if reads_fifo else 0.0)
 
     def set_priority(self, priority: int) -> None:

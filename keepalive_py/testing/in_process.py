@@ -28,7 +28,11 @@ __all__ = ["InProcessDaemon", "InProcessEnvironment", "load_runnable", "loaded"]
 
 
 class InProcessDaemon(DaemonRuntime):
-    """The daemon between `begin` and `end`; calls take the place of signals."""
+    """The real daemon's runtime, inside the test's event loop.
+
+    `begin` starts it, and `end` stops it as SIGTERM would. An instance runs only once; `successor` creates
+    the one for a restart.
+    """
 
     def __init__(self, options: Options, environment: InProcessEnvironment, ready: LoadedConfig) -> None:
         self.environment = environment
@@ -39,14 +43,19 @@ class InProcessDaemon(DaemonRuntime):
             options = replace(options, snmp=False)
         ready = host.confine(ready)
         files = paths(options, ready.settings)
+        # The flag file of reloads moves into the test's directory.
         flag = str(environment.directory / Path(files.reload_flag).name)
         # The default socket belongs to the host's real daemon, so only a named one is opened.
         control = None if options.control is None else files.control
         files = replace(files, control=control, vrrp_pid="", reload_flag=flag)
+        # Each daemon gets its own registry of problems, because several can run in one process.
         self.conditions = ProblemRegistry()
         with self.conditions.use():
             super().__init__(options, ready, files, ServiceNotifier({}), host)
-            self.state = state_directory(options, {})  # not the one that systemd has given to the test
+            # The empty environment keeps the daemon from using a state directory that systemd has given to
+            # the test's process.
+            self.state = state_directory(options, {})
+            # A function, because `Daemon.kill` replaces the records.
             self.event_log = RecordingEventLog(lambda: environment.records)
             self.history = ConfigHistory(self.state, options.config_history)
         environment.programs.config = self.running.config

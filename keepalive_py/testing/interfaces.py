@@ -50,12 +50,14 @@ def provide_interfaces(network: MemoryNetwork, config: Config, number: int) -> N
 
 
 def provide_unicast_addresses(networks: Mapping[str, MemoryNetwork], configs: Mapping[str, Config]) -> None:
-    """Give a node without `unicast_src_ip` the address by which the other nodes know it."""
+    """Give each node without `unicast_src_ip` the address that the other nodes list as their unicast peer."""
     for node, config in configs.items():
         for instance in config.vrrp_instances.values():
             own_peers = [peer.address for peer in instance.unicast_peers]
             known_as = _peers_of_partners(instance, config, configs)
-            # Where every file lists all nodes, itself included, the first free address is taken.
+            # This node's address is one that the others list and that it does not list itself. If every file
+            # lists all nodes, there is no such address, and the node takes the first one that no node has
+            # yet.
             candidates = [address for address in known_as if address not in own_peers] or known_as
             network = networks[node]
             link = instance.interface or DEFAULT_LINK
@@ -85,7 +87,8 @@ def _peers_of_partners(instance: VrrpInstance, own: Config, configs: Mapping[str
 def find_segments(configs: Mapping[str, Config]) -> dict[tuple[str, str], str]:
     """Return the network segment, by node and link, of each VRRP interface that not all nodes have.
 
-    Such interfaces are connected in the order of their first use: the first of each node, then the second.
+    Links with the same name are connected anyway. The others are paired in the order of their first use. If
+    lb1 uses eth0 and eth1, and lb2 uses ens3 and ens4, then eth0 is connected to ens3, and eth1 to ens4.
     """
     links_by_node = {}
     for node, config in configs.items():
@@ -110,6 +113,7 @@ def _links(config: Config) -> Iterator[str]:
 
 
 def _can_send(address: Address, instance: VrrpInstance) -> bool:
+    """Return whether an address can be the source of the instance's adverts. IPv6 needs a link-local one."""
     if instance.family is Family.INET:
         return address.version == 4
     return address.is_link_local and address.version == 6

@@ -48,11 +48,12 @@ class MachineKernel:
         self._on_route_deleted: Callable[[], None] = lambda: None
 
     async def pause(self) -> None:
-        """Take the time of a request: none."""
+        """A hook for the time that a request takes. Here it takes none."""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
         self._queue += [("link", link) for link in self.machine.links.values()]
         self._queue += [("address", entry) for entry in self.machine.addresses.values()]
+        # Read the present state before `on_change` is set, so that it is not reported as a change.
         self._read()
         self.table.on_change = on_change
         self._on_route_deleted = on_route_deleted
@@ -63,6 +64,10 @@ class MachineKernel:
         self.machine.notify = lambda kind, entry: None
 
     def _notify(self, kind: str, entry: Any) -> None:
+        """Queue a change of the machine. VRRP gets it later and in a batch, as from a netlink socket.
+
+        `kind` is "link" or "address" for a new or changed entry, and begins with "no " for a deleted one.
+        """
         if kind == "no route":
             self._call_soon(self._on_route_deleted)
             return
@@ -71,6 +76,7 @@ class MachineKernel:
         self._queue.append((kind, entry))
 
     def _read(self) -> None:
+        """Apply the queued changes to `table`, and report them to VRRP in one call."""
         if not self._queue:
             return
         queue = self._queue
@@ -141,6 +147,7 @@ class MachineKernel:
         return await self._change_each(self._add, addresses)
 
     async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
+        """Test whether each address can be added, by adding it and, if that works, deleting it again."""
         return await self._change_each(
             lambda place: self._add(place) or self.machine.delete_address(place), addresses
         )
@@ -170,10 +177,10 @@ class MachineKernel:
                     self.machine.announced[key] = link.hardware_address
 
     def configure(self, settings: InterfaceSettings) -> None:
-        """Do nothing: the model has no rates."""
+        """Do nothing: the model does not limit the rate of gratuitous ARP."""
 
     def cancel_gratuitous(self, owner: str) -> None:
-        """Do nothing: the model has no queue."""
+        """Do nothing: the model sends gratuitous ARP at once, so none is queued."""
 
     def watch_announcements(self, on_announcements: object) -> None:
-        """Do nothing: the model has no frames."""
+        """Do nothing: the model carries no ARP frames of other hosts."""

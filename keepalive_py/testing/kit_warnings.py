@@ -62,7 +62,11 @@ def warn(title: str, reasons: Iterable[str]) -> None:
 
 
 def about_checks(servers: Iterable[ServerState], kind: str | None = None, *, are_real: bool) -> Iterator[str]:
-    """Yield a text for each check that has no result yet, or cannot run. `kind` None means any kind."""
+    """Yield a text for each check that has no result yet, or that cannot run.
+
+    `kind` None means any kind. `are_real` is false if the test sets the results; "cannot run" is then what
+    the test has asked for, and is not reported.
+    """
     for server in servers:
         for checker in server.checkers:
             check = checker.config
@@ -102,11 +106,13 @@ def about_kind(
 
 
 def about_clients(servers: Iterable[ServerState], backends: Backends) -> Iterator[str]:
-    """Yield the servers that pass their checks, and whose clients would fail."""
+    """Yield a text for each server that passes its checks, although nothing listens where its clients go."""
     for server in servers:
         if server.alive and server.service is not None:
             vs = server.service.vs
             endpoint = server.rs.endpoint
+            # None stands for any protocol: a group or firewall mark has no single port, and the kit has no
+            # SCTP.
             is_datagram = None
             if vs.endpoint is not None and vs.protocol is not Protocol.SCTP:
                 is_datagram = vs.protocol is Protocol.UDP

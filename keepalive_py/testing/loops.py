@@ -6,7 +6,10 @@ import asyncio
 
 
 def require_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Raises RuntimeError if another loop runs: nothing would happen on this one."""
+    """Raise RuntimeError unless `loop` is the running loop.
+
+    Otherwise the test would wait for ever for a daemon or clock whose loop does not run.
+    """
     if asyncio.get_running_loop() is not loop:
         raise RuntimeError(
             "the test runs on another event loop than its fixture. Give both the same scope: the test by "

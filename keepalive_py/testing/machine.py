@@ -26,7 +26,8 @@ __all__ = ["Machine", "parts_of"]
 MTU: Final = 1500
 IPV4_LENGTH: Final = 4  # bytes
 
-# "link", "address" or either after "no ", with the entry; or "no route".
+# Is called with the kind of a change and its entry. The kinds are "link" and "address" for a new or changed
+# entry, "no link" and "no address" for a deleted one, and "no route", whose entry is None.
 Observer = Callable[[str, Any], None]
 
 
@@ -61,10 +62,11 @@ class Machine:
         self.routes: set[Route] = set()
         self.filters: dict[str, Filters] = {}
         self.sysctls: dict[str, int] = {}
-        self.claims = Claims()  # on the disk
+        # What the VRRP process saves on the disk about the things that it has set up.
+        self.claims = Claims()
         self.announced: dict[AddressKey, bytes] = {}  # the MAC address in the last gratuitous ARP
         self.refused: set[bytes] = set()  # packed addresses that cannot be added
-        self.unplugged: set[int] = set()
+        self.unplugged: set[int] = set()  # the indexes of the links without a carrier
         self.notify: Observer = lambda kind, entry: None
         self.observers: list[Observer] = []
         self._knows_subnets = knows_subnets
@@ -77,6 +79,7 @@ class Machine:
         return index in self.links and bool(self.links[index].flags & IFF_RUNNING)
 
     def add_link(self, name: str, mac: bytes, base: int = 0, kind: str = "veth") -> int:
+        """Create a link that is down. `base` is the index of the link on which it is stacked, or 0."""
         if self.link(name):
             return errno.EEXIST
         if base and base not in self.links:
@@ -87,6 +90,10 @@ class Machine:
         return 0
 
     def set_link(self, index: int, **changes: Any) -> None:
+        """Change fields of a link, and derive IFF_RUNNING for it and for the links that are stacked on it.
+
+        A link runs if it is up and has a carrier. Setting it down deletes its routes.
+        """
         link = self.links[index]._replace(**changes)
         has_carrier = self.is_running(link.base) if link.base else index not in self.unplugged
         flags = link.flags & IFF_UP
@@ -120,6 +127,7 @@ class Machine:
         if entry.address.packed in self.refused:
             return errno.EACCES
         self.addresses[key] = entry
+        # An address that the daemon adds anew has not been announced yet.
         if entry.proto:
             self.announced.pop(key, None)
         self._send("address", entry)
@@ -168,7 +176,10 @@ class Machine:
         return [key for key, entry in self.addresses.items() if entry.ifindex == index]
 
     def _same_subnet(self, place: AddressKey) -> list[AddressKey]:
-        """Return the IPv4 addresses of the same link and subnet, oldest first. Others are alone."""
+        """Return the IPv4 addresses of the same link and subnet as `place`, oldest first.
+
+        An IPv6 address or a /32 has no secondary addresses, so the result is only `place` itself.
+        """
         index, packed, length = place
         if len(packed) != IPV4_LENGTH or length >= 8 * IPV4_LENGTH:
             return [place]

@@ -38,11 +38,12 @@ class MockScripts:
         self._checkout = checkout
 
     def is_wanted(self, rs: RealServer, check: MiscCheck) -> bool:
-        """Tell whether to mock a script. The test's own choice wins.
+        """Tell whether to mock a script.
 
-        If scripts do not run, the script is mocked when its server has no network check. If they run, it is
-        mocked when its command names the server's address and no file of the test: the test cannot rely on
-        the real result of such a script.
+        - If the test has passed `mock_scripts`, that decides.
+        - If scripts do not run, a script is mocked when its server has no network check.
+        - If scripts run, a script is mocked when its command names the server's address and no file of the
+          test. It would ask the real server, so the test could not rely on its result.
         """
         if self._programs.mocks_scripts is not None:
             return self._programs.mocks_scripts
@@ -62,6 +63,10 @@ class MockScripts:
         return self.is_wanted(rs, check) and self._backends.of_server(rs.endpoint) is not None
 
     def probe(self, checker: CheckerState, check: MiscCheck, *_: object) -> op.Probe:
+        """Return the result of a mocked script, from the behaviour of its server's backend.
+
+        Like every probe, this is a generator that yields operations to the engine.
+        """
         backend = self._backends.of_server(checker.server.rs.endpoint) if checker.server else None
         if backend is None or self._sandbox.is_dead:
             return PASSED
@@ -83,7 +88,10 @@ class MockScripts:
         return evaluate(op.Exit(status=server.exit_status if is_served else 1), check.dynamic)
 
     def _missing_file(self, check: MiscCheck) -> str:
-        """Look for the program, and for a script in the checkout that it is to interpret."""
+        """Return why the script could not run on a real node, or "".
+
+        This checks the program, and also its first argument if that is a script in the checkout.
+        """
         program, *arguments = self._checkout.script(check.script).argv
         if not shutil.which(program):
             return f"{program} is missing or not executable"
@@ -93,7 +101,10 @@ class MockScripts:
         return ""
 
     def _wait(self, seconds: float) -> op.Probe:
-        """Let time pass in the way that the virtual clock knows: by a connection that gets no answer."""
+        """Spend `seconds` in a probe, by connecting to a server that never answers.
+
+        The virtual clock recognizes such a connection as waiting for time, and advances.
+        """
         silent = self._backends.blackhole
         assert silent is not None
         self._sandbox.allow_check(silent.address, silent.port)

@@ -69,7 +69,11 @@ class Names:
             self.prefixes.update(block.prefixes)
 
     def is_service(self, wanted: str | None, service: str) -> bool:
-        """Tell whether `wanted` selects a service. Each address of a group selects it, and so does None."""
+        """Tell whether the name `wanted`, which the test wrote, selects the virtual server `service`.
+
+        It does if it is a spelling of the service, the value of its keyword `name`, or any address of its
+        group. None selects every service.
+        """
         if service in self._services and wanted in self._services[service].names:
             return True
         entries = self._services[service].entries if service in self._services else ()
@@ -128,8 +132,10 @@ class Names:
 
 
 def table_name(name: object, present: Collection[str]) -> str:
-    """Return the one of the `present` services or servers that is meant, or else the canonical name. Raises
-    UnknownName if several are."""
+    """Return the entry of `present`, the table's services or servers, that the test's `name` means.
+
+    If none matches, return the canonical form of `name`. Raises UnknownName if several match.
+    """
     wanted = canonical(name)
     matches = [wanted] if wanted in present else [other for other in present if wanted in spellings(other)]
     if len(matches) > 1:

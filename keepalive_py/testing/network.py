@@ -22,7 +22,12 @@ EVENTFD_VALUE: Final = (1).to_bytes(8, "little")
 
 
 class MemoryNetwork(Rtnetlink):
-    """Implements Rtnetlink on a `Machine`, which VRRP uses too. `marks` False: as a kernel before 5.18."""
+    """Implements Rtnetlink on a `Machine`, which VRRP uses too.
+
+    The *mark* of an address is the protocol number (`proto`) by which the daemon recognizes the addresses
+    that it has added; 0 means none. `marks=False` imitates a kernel before 5.18, which does not report marks.
+    `requests` counts the requested changes of addresses.
+    """
 
     def __init__(self, *links: str, marks: bool = True) -> None:
         self.marks = marks
@@ -38,6 +43,7 @@ class MemoryNetwork(Rtnetlink):
 
     def set_link(self, name: str, *, up: bool = True, carrier: bool = True, kind: str = "dummy") -> None:
         """Create or change a link."""
+        # This has no effect if the link exists.
         self.machine.add_link(name, HARDWARE_ADDRESS)
         index = self._index(name)
         if carrier:
@@ -81,17 +87,18 @@ class MemoryNetwork(Rtnetlink):
 
     @property
     def held(self) -> MutableMapping[Place, int]:
-        """The mark of each address, by the address and the index of its link."""
+        """A writable view of all addresses: the mark of each, by (address, index of the link)."""
         return _Marks(self.machine)
 
     @held.setter
     def held(self, marks: Mapping[Place, int]) -> None:
+        # Copy first: the argument may be this very view, which is cleared next.
         marks = dict(marks)
         self.held.clear()
         self.held.update(marks)
 
     def after_reboot(self) -> MemoryNetwork:
-        """Return a copy without what the daemon has added."""
+        """Return a copy without what the daemon has added: the marked addresses, and the stacked links."""
         network = MemoryNetwork(marks=self.marks)
         for link in self.links().values():
             if not self.machine.links[link.ifindex].base:
@@ -176,6 +183,7 @@ class MemoryNetwork(Rtnetlink):
         return {position: number for position, number in results if number}
 
     def _change(self, change: AddressChange) -> int:
+        """Add an address, or delete it if the change has no mark. Return an errno or 0."""
         self.requests += 1
         address, index, mark, _ = change
         if mark is None:

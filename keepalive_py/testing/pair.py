@@ -65,8 +65,11 @@ class Pair:
         await self.clock.advance(seconds)
 
     def split(self, *sides: str | Collection[str]) -> None:
-        """Let adverts pass only within each side, which is a name or several. The nodes that are not named
-        are one more side. Without arguments each node is alone. Links stay up, and checks go on."""
+        """Partition the network, so that adverts pass only within each side.
+
+        A side is the name of a node, or several names. The nodes that are not named form one more side.
+        Without arguments each node is alone. Links stay up, and checks go on.
+        """
         groups = [[side] if isinstance(side, str) else list(side) for side in (sides or self.nodes)]
         self._require_nodes(name for group in groups for name in group)
         self._switch.split(groups)
@@ -93,10 +96,11 @@ class Pair:
     async def expect_holder(
         self, address: str, *nodes: str, within: float = 0.0, not_before: float = 0.0, lasting: float = 0.0
     ) -> float:
-        """Advance the time until exactly these nodes hold the address, and return the seconds that it took.
+        """Advance the time until exactly these nodes have the address, and return the seconds that it took.
 
-        Raises AssertionError if that takes more than `within` or less than `not_before` seconds, or if it
-        changes in the next `lasting` seconds, which pass too."""
+        Raises AssertionError if that takes more than `within` or less than `not_before` seconds. With
+        `lasting`, the time then advances by that many more seconds, in which the holders must not change.
+        """
         __tracebackhide__ = True
         self._require_nodes(nodes)
         expected = f"{address} on {_listed(nodes)}"
@@ -156,11 +160,17 @@ async def run_pair(
     servers: Iterable[DescribedServer] | None = None,
     values: Values | None = None,
 ) -> AsyncIterator[Pair]:
-    """Run nodes until the end of the block: one for each name with the same `config`, or one for each entry
-    of a mapping. The name of a node is what its `@id` lines are compared with.
+    """Run several nodes until the end of the block.
 
-    With `start` False the test starts the nodes. With `backends` their checks are real. `clock` None: that
-    of the loop, or a new one. The other arguments are those of `run_daemon`."""
+    Pass either one configuration and the names of the nodes, or a mapping from each name to its
+    configuration. The name of a node is what its `@id` lines are compared with.
+
+    - `start`: if False, the test starts the nodes itself.
+    - `backends`, `servers`: with either, the checks use sockets. Otherwise the test sets their results.
+    - `clock`: the default is the loop's virtual clock, or a new one.
+
+    The other arguments are those of `run_daemon`.
+    """
     sources = dict(config) if isinstance(config, Mapping) else dict.fromkeys(names, config)
     if len(sources) < 2 or not all(sources) or (isinstance(config, Mapping) and names):
         raise ValueError("a pair needs a configuration and two or more names, or a configuration by name")
@@ -206,6 +216,10 @@ def _options_of(name: str, options: Options | None) -> Options:
 
 
 def _connect(nodes: Mapping[str, Daemon], switch: Switch) -> None:
+    """Connect the nodes' links on the switch, and give them their addresses.
+
+    The unicast addresses come first, so that `provide_interfaces` invents none for those links.
+    """
     configs = {name: node.environment.programs.config for name, node in nodes.items()}
     switch.segments = find_segments(configs)
     provide_unicast_addresses({name: node.network for name, node in nodes.items()}, configs)

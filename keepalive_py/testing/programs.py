@@ -46,11 +46,15 @@ class Programs:
         self.failed_sessions: set[str] = set()
         self.failed_modules: set[str] = set()
         self._runs_checks = runs_checks
+        # The scripts that may really run, by `id`. Keeping the object prevents the reuse of its id.
         self._allowed: dict[int, Script] = {}
 
     @classmethod
     def chosen(cls, run_scripts: bool | None, mock_scripts: bool | None) -> Programs:
-        """Create it from the arguments of `run_daemon`."""
+        """Create it from the arguments of `run_daemon`, where None means that the test has not chosen.
+
+        Scripts run unless `run_scripts` is False. An explicit True also turns all mocking off.
+        """
         return cls(runs_checks=run_scripts is not False, mocks_scripts=False if run_scripts else mock_scripts)
 
     def allow(self, script: Script) -> bool:
@@ -70,10 +74,14 @@ class Programs:
         return id(script) in self._allowed
 
     def tracked_as(self, script: Script) -> str | None:
-        """Return the name of the vrrp_script."""
+        """Return the name of the vrrp_script to which a script belongs, or None.
+
+        Two blocks can have equal scripts, so identity is tried first. Equality finds a script that is still
+        running from before a reload.
+        """
         scripts = self.config.vrrp_scripts
         exact = (name for name, block in scripts.items() if block.script is script)
-        equal = (name for name, block in scripts.items() if block.script == script)  # from before a reload
+        equal = (name for name, block in scripts.items() if block.script == script)
         return next(exact, None) or next(equal, None)
 
     def process_names(self, name: str) -> set[str]:
@@ -93,7 +101,10 @@ class Programs:
         return [name for block in blocks for name in block.modules]
 
     def command_lines(self) -> list[tuple[str, list[str]]]:
-        """Return as many processes of each kind as their quorum asks for."""
+        """Return the simulated process list, with the name and the command line of each process.
+
+        Each vrrp_track_process gets as many processes as its quorum needs, unless the test has ended them.
+        """
         counts: dict[tuple[str, ...], int] = {}
         for tracker in self.config.vrrp_processes.values():
             if tracker.process not in self.dead_processes:
@@ -113,7 +124,7 @@ def require_name(kind: str, name: str, known: Collection[str]) -> None:
 
 
 class SimulatedRun:
-    """A script that ends after `seconds`, or None: when it is killed."""
+    """A simulated script that ends after `seconds`. With None, it runs until it is killed."""
 
     failure = ""
     was_held_up = False
@@ -139,7 +150,10 @@ class SimulatedRun:
 
 
 class SimulatedCheck:
-    """The check of a vrrp_script. It sends nothing, and has the results that the test gives that script."""
+    """The built-in check of a vrrp_script. It sends nothing; its result follows the status that the test set.
+
+    Status 0 passes, None times out, and any other is refused. `report` returns the delay until the next run.
+    """
 
     def __init__(self, script: TrackScript, programs: Programs, report: Report) -> None:
         self._script = script
@@ -193,5 +207,6 @@ class SimulatedLauncher(Launcher):
         return SimulatedRun(lambda: on_exit(Exit(status=status)))
 
     def _start(self, script: Script) -> Process:
+        """Start an allowed script outside the sandbox, which would refuse to run a program."""
         with inside(None):
             return super()._start(script)

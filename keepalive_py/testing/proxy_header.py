@@ -10,6 +10,8 @@ from keepalive_py.wire.proxy import LOCAL_V2
 
 __all__ = ["read_header"]
 
+# The first six bytes of a header, which tell its version. LOCAL_V2 is a complete v2 header without addresses,
+# and so has the length of the fixed part.
 V1 = b"PROXY "
 V2 = LOCAL_V2[:6]
 MAX_LINE: Final = 107  # bytes
@@ -34,6 +36,7 @@ async def read_header(connection: socket.socket) -> None:
         length = int.from_bytes(fixed_part[-2:])  # of the rest of the header
         await read(length)
         return
+    # Version 1 is one line. Read it byte by byte, so as not to read past its end.
     while not (header.startswith(V1) and header.endswith(b"\r\n")):
         if not header.startswith(V1) or len(header) >= MAX_LINE:
             raise ConnectionAbortedError

@@ -41,7 +41,10 @@ def loaded(
     capture: ConfigSnapshot | None = None,
     checkout: Checkout | None = None,
 ) -> LoadedConfig:
-    """Load the configuration without script security: check scripts run as the user of the test."""
+    """Load the configuration without script security: check scripts run as the user of the test.
+
+    With `capture`, the files come from that snapshot. Otherwise they come from `checkout`, if it is given.
+    """
     begun = time.time_ns()
     source: Source | None = checkout.source(options) if checkout and capture is None else None
     config, capture = read_recorded(options, capture, known or KnownBlocks(), source)
@@ -90,7 +93,10 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
 def vetted(
     ready: LoadedConfig, checkout: Checkout, is_own: Callable[[str], bool], *, runs_checks: bool
 ) -> LoadedConfig:
-    """Add the diagnostics about the test's own files, and about the scripts that really run.
+    """Validate the key files and check scripts that matter in a test, and return the amended `ready`.
+
+    These are the files for which `is_own` is true, and with `runs_checks` all scripts of checks. A script
+    that cannot run is listed in `disabled`.
 
     All other files are assumed to exist on the simulated host.
     """

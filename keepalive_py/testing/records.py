@@ -52,9 +52,10 @@ class History:
 
 
 class Records:
-    """The events, scripts, mails and webhooks of one node. `Daemon` describes the lists.
+    """The events, scripts, mails and webhooks of one node. The properties of `Daemon` describe the lists.
 
-    `node` is the name of the node in a pair. `logged` has the events of the API that are not in the history.
+    `node` is the name of the node in a pair. `logged` has copies of the events in the daemon's event log,
+    which its API serves. Expectations search them too, but they are not in `history`.
     """
 
     def __init__(self, history: History | None = None, node: str = "") -> None:
@@ -89,7 +90,10 @@ class Records:
 
 
 class RecordingEventLog(EventLog):
-    """The daemon's event log, which also copies its events to `Records.logged`."""
+    """The daemon's event log, which also copies its events to `Records.logged`.
+
+    `records` is a function, because `Daemon.kill` replaces the node's `Records`.
+    """
 
     def __init__(self, records: Callable[[], Records]) -> None:
         super().__init__()
@@ -97,7 +101,8 @@ class RecordingEventLog(EventLog):
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
         super().record(kind, text, reason=reason, **details)
-        if "instance" not in details:  # the simulated host records VRRP
+        # Events of VRRP are skipped, because `SimulatedHost` records them already.
+        if "instance" not in details:
             records = self._records()
             service, server, address = (
                 canonical(details.get(name, "")) for name in ("service", "server", "vip")

@@ -44,7 +44,11 @@ TOA_CLIENTS: Final = {4: parse_address("198.18.0.1"), 6: parse_address("2001:db8
 
 
 class Redirection:
-    """Builds a registry of checkers that are redirected. With `is_inline`, long searches use no thread."""
+    """Builds a registry of checkers whose operations go to the backends.
+
+    With `is_inline`, a calculation that the engine would run in a thread, such as a long search in a page,
+    runs at once. The simulated host sets it on a virtual clock.
+    """
 
     def __init__(
         self, backends: Backends, programs: Programs, sandbox: Sandbox, checkout: Checkout, *, is_inline: bool
@@ -56,12 +60,14 @@ class Redirection:
         self._is_inline = is_inline
 
     def registry(self) -> dict[str, Checker]:
+        # The engine creates one `memory` for each check and passes it to every run. Here it is the dictionary
+        # `memories` of `_probe`.
         checkers = {
             kind: replace(checker, probe=partial(self._probe, checker), memory=lambda check: {})
             for kind, checker in REGISTRY.items()
             if checker.probe is not None
         }
-        # Equal scripts of two servers follow different backends, so they cannot share a run.
+        # Equal scripts normally share one run. Mocked ones must not: each follows its own server's backend.
         checkers["MISC_CHECK"] = replace(checkers["MISC_CHECK"], sharing_key=self._sharing_key_of_script)
         return checkers
 
@@ -75,7 +81,8 @@ class Redirection:
         """Run one check, and pass each of its operations through `_perform`.
 
         `memories` caches the checker's arguments: the adapted check, and the checker's memory if it has one.
-        The key says whether the conditions on the content apply, which the test can change between two runs.
+        Its key is `Backend.has_content`. A check's digest and regex apply only once the test has set the
+        pages, which it can do between two runs, so there are two variants.
         """
         assert checker.probe is not None
         backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
@@ -90,13 +97,14 @@ class Redirection:
             else:
                 memories[has_content] = (adapted, checker.memory(adapted))
         arguments = memories[has_content]
+        # Drive the checker's generator by hand, as `yield from` would, but with `_perform` in between.
         probe = checker.probe(*arguments)
         try:
             operation = next(probe)
             while True:
                 try:
                     result = yield from self._perform(operation, arguments[0], backend)
-                except Exception as error:  # the checker decides what it means
+                except Exception as error:  # raise it inside the checker, as the engine would
                     operation = probe.throw(error)
                 else:
                     operation = probe.send(result)
@@ -114,12 +122,14 @@ class Redirection:
             operation = self._handshake(operation, backend)
         if isinstance(operation, op.Run):
             operation = replace(operation, script=self._checkout.script(operation.script))
+            # A script that must not run counts as successful.
             if self._sandbox.is_dead or not self._programs.allow(operation.script):
                 return op.Exit(status=0)
         if isinstance(operation, op.Call):
             return (yield from self._call(operation.check, backend))
         if backend is not None:
-            self._sandbox.allow_check(backend.server.address, backend.server.port)  # also while it refuses
+            # The sandbox allows the test's listeners anyway, but a backend that refuses is not listening.
+            self._sandbox.allow_check(backend.server.address, backend.server.port)
             return (yield from _perform_at(backend, self._backends.blackhole, operation, check))
         if isinstance(check, NetworkCheckConfig):
             self._allow(operation, check)
@@ -138,7 +148,9 @@ class Redirection:
         if is_real:
             return (yield op.Call(replace(check, target=target)))
         yield op.Connect(target, check.connect_timeout)
-        if backend.protocol and isinstance(check, PythonCheck):  # whose protocol is unknown
+        # Only a described server has a `protocol`. It is compared with the check's below, except for a
+        # PYTHON_CHECK, whose protocol the kit cannot know.
+        if backend.protocol and isinstance(check, PythonCheck):
             if backend.server.behaviour == "serve":
                 return PASSED
             return (yield from _ask(backend, check.connect_timeout))
@@ -155,7 +167,7 @@ class Redirection:
         CA.
         """
         if backend is not None and backend.server.tls is None:
-            return replace(request, verify=False)  # it fails anyway, and needs no file for that
+            return replace(request, verify=False)  # no TLS there, so do not ask for a CA file
         authority = backend.authority if backend else None
         return replace(
             request, ca_file=authority or (request.ca_file and self._checkout.path(request.ca_file))
@@ -166,7 +178,7 @@ class Redirection:
         host = str(check.target.address)
         if check.target.address.is_loopback or self._sandbox.is_named(host, None):
             self._sandbox.allow_check(host, check.target.port)
-            self._sandbox.allow_check(host, 0)  # as raw sockets name it
+            self._sandbox.allow_check(host, 0)  # a raw socket sends to port 0
             self._sandbox.allows_raw_sockets |= isinstance(operation, RAW_OPERATIONS)
         if check.bindto is not None:
             for port in (0, check.bind_port):
@@ -221,15 +233,21 @@ def _ask(backend: Backend, timeout: float) -> Steps:
 def _perform_at(
     backend: Backend, blackhole: Server | None, operation: Operation, check: CheckConfig
 ) -> Steps:
+    """Perform one operation against a backend, and return its result.
+
+    Operations with raw sockets are imitated by ordinary connections, which need no privileges.
+    """
     target = _target_of(backend, blackhole)
     if isinstance(operation, op.Connect | op.OpenDatagram):
         return (yield replace(operation, target=target, source=ANYWHERE))
     if isinstance(operation, op.SendSyn):
         return (yield op.Connect(target, operation.timeout))
     if isinstance(operation, op.Ping):
+        # A ping succeeds at once, with a round trip of 0 s. Only at a black hole does it time out.
         if backend.server.behaviour == "blackhole":
             yield op.Connect(target, operation.timeout)
         return 0.0
+    # The kit's default servers do not speak TLS, so the handshake is skipped.
     if isinstance(operation, op.StartTls) and backend.is_ours:
         return None
     if isinstance(operation, op.RequestWithTcpOption):

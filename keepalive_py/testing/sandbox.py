@@ -1,12 +1,12 @@
 """What a daemon under test may touch, and an audit hook (PEP 578) that refuses the rest.
 
-The simulated host gives the daemon no reason to go further. The hook is for the feature that goes past it:
-the call fails with EACCES before it has an effect, and the test fails. It catches mistakes, and is no defence
-against hostile code.
+On the simulated host, the daemon should never touch the real one. The hook is a safety net for code that
+bypasses the simulation: the call fails with EACCES before it has an effect, and the test fails. It catches
+mistakes, and is no defence against hostile code.
 
-Tasks, timers and the calls in the threads of the loop inherit the sandbox, which is a context variable. A
-test of the project lists the modules that start threads of their own, or make calls that Python does not
-audit.
+Tasks, timers and the calls in the threads of the loop inherit the sandbox, which is a context variable. The
+hook does not see other threads, nor calls that Python does not audit. A test of the project lists the modules
+that have either.
 """
 
 from __future__ import annotations
@@ -41,10 +41,12 @@ LOCALHOST: Final = ("127.0.0.1", "::1")
 IP_FAMILIES: Final = (socket.AF_INET, socket.AF_INET6)
 PLAIN_PROTOCOLS: Final = (0, socket.IPPROTO_TCP, socket.IPPROTO_UDP)
 TEMPORARY_EVENTS: Final = ("tempfile.mkdtemp", "tempfile.mkstemp")
-FROM_DESCRIPTOR: Final = -1  # as family of a socket, and as `dir_fd`: none
+# In audit events, -1 means "not given": the family of a socket that is made from a descriptor, or no
+# `dir_fd`.
+FROM_DESCRIPTOR: Final = -1
 
 _current: Final[ContextVar[Sandbox | None]] = ContextVar("sandbox", default=None)
-_created: Final[set[Path]] = set()  # by the tests, with `tempfile`
+_created: Final[set[Path]] = set()  # the paths that tests have created with `tempfile`
 
 
 class Sandbox:
@@ -76,7 +78,7 @@ class Sandbox:
         self._paths.append(Path(os.path.realpath(path)))
 
     def renewed(self) -> Sandbox:
-        """Return one with the same limits and the same list of refusals, for the next run of the daemon."""
+        """Return a live copy for a restart or another node. It shares the limits and `refusals`."""
         sandbox = copy.copy(self)
         sandbox.is_dead = False
         return sandbox
@@ -96,7 +98,7 @@ class Sandbox:
         self._endpoints.update((str(host), parts.port) for host in hosts)
 
     def owns_path(self, path: str | os.PathLike[str]) -> bool:
-        """Tell whether a path is named, or is in a temporary directory such as tests create."""
+        """Tell whether a path is the test's own: below a path of `reach` or `add_path`, or temporary."""
         real = Path(os.path.realpath(path))
         return any(real.is_relative_to(root) for root in self._paths) or _is_temporary(real)
 
@@ -108,7 +110,7 @@ class Sandbox:
         return any(address in network for address in addresses for network in self._networks)
 
     def may_reach(self, host: str, port: int) -> bool:
-        """Tell whether a peer is named, or is a listener of this process."""
+        """Tell whether `reach` names a peer, or a socket of this process listens there."""
         return not self.is_dead and (self.is_named(host, port) or _is_own_listener(host, port))
 
     def allow_check(self, host: str, port: int) -> None:
@@ -125,7 +127,9 @@ def current_sandbox() -> Sandbox | None:
 
 @contextlib.contextmanager
 def inside(sandbox: Sandbox | None) -> Iterator[None]:
-    """Run the body, and all that it starts, in a sandbox. None: in none, as the test itself."""
+    """Run the body, and all tasks that it starts, in a sandbox. None leaves the sandbox, for the test's own
+    work.
+    """
     token = _current.set(sandbox)
     try:
         yield
@@ -147,6 +151,7 @@ def _addresses_of(host: str) -> list[Address]:
 
 
 def _is_temporary(path: Path) -> bool:
+    """Tell whether a test has created this path, or it is in a private temporary directory of this user."""
     if not _created.isdisjoint((path, *path.parents)):
         return True
     try:
@@ -189,7 +194,7 @@ def _bound_address(descriptor: str) -> Any:
 
 
 def _check_path(sandbox: Sandbox, path: Any, directory: int = FROM_DESCRIPTOR) -> str:
-    if isinstance(path, int):  # the rule for `open` has seen it
+    if isinstance(path, int):  # a descriptor, which was checked when it was opened
         return ""
     name = os.fsdecode(path)
     if directory != FROM_DESCRIPTOR:
@@ -205,12 +210,15 @@ def _check_path(sandbox: Sandbox, path: Any, directory: int = FROM_DESCRIPTOR) -
 def _check_open(sandbox: Sandbox, path: Any, mode: str | None, flags: int) -> str:
     if not flags & WRITE_FLAGS or isinstance(path, int):
         return ""
-    if mode is None and not os.path.isabs(path):  # a name in a directory that `atomic_write` has reported
+    # This is `os.open` of a name relative to a directory descriptor, which the event does not include.
+    # `atomic_write` does that, and raises its own audit event with the full path.
+    if mode is None and not os.path.isabs(path):
         return ""
     return _check_path(sandbox, path)
 
 
 def _check_mkdir(sandbox: Sandbox, path: Any, mode: int, directory: int) -> str:
+    # Creating a directory that exists changes nothing.
     if directory == FROM_DESCRIPTOR and os.path.isdir(path):
         return ""
     return _check_path(sandbox, path, directory)
@@ -235,7 +243,8 @@ def _check_peer(sandbox: Sandbox, _: object, address: Any) -> str:
         if sandbox.allows_packets(host, port):
             return ""
         if host in LOCALHOST and sandbox.may_reach("localhost", port):
-            # A client of `localhost` tries both addresses, and the test listens on the other one.
+            # A client of `localhost` tries both 127.0.0.1 and ::1, and the test listens on the other one.
+            # Refuse as the kernel would, so that the client goes on and the test does not fail.
             raise ConnectionRefusedError(errno.ECONNREFUSED, os.strerror(errno.ECONNREFUSED))
         return f"send to {host} port {port}"
     return "" if address is None or _is_own_socket_file(sandbox, address) else f"connect to {address!r}"
@@ -250,6 +259,7 @@ def _check_bind(sandbox: Sandbox, _: object, address: Any) -> str:
 
 def _is_own_socket_file(sandbox: Sandbox, address: Any) -> bool:
     name = os.fsdecode(address)
+    # A NUL marks an abstract socket, which has no path that the test could own.
     return "\0" not in name and sandbox.owns_path(name)
 
 
@@ -309,8 +319,10 @@ def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
     if sandbox is None:
         return
     with inside(None):
+        # The rule runs outside the sandbox, because its own calls raise audit events too.
         action = rule(sandbox, *arguments)
     if action:
+        # A killed node still shuts down in the background. Its attempts are refused, but are no mistake.
         if not sandbox.is_dead:
             sandbox.refusals.append(action)
         raise PermissionError(errno.EACCES, f"the test kit does not let the daemon {action}")

@@ -47,9 +47,14 @@ RUNNING_SERVERS: Final[weakref.WeakSet[Server]] = weakref.WeakSet()
 class Server:
     """A scripted server over TCP. It refuses connections until its behaviour is changed.
 
-    `answers`: the Answer by path, "" for every other; `hits`: the number of connections; `requests`: the
-    received requests. Port 0: a free one. `is_strict`: it reads the line of an HTTP request as a web server
-    does.
+    Port 0 picks a free port. A test can set and read these attributes:
+
+    - `answers`: the Answer for each path; the key "" is for all other paths.
+    - `hits`: the number of connections so far.
+    - `requests`: the requests that it has received.
+    - `is_strict`: act as a real web server, which refuses a request line without "HTTP/1.", and finds a page
+      whatever its query string.
+    - `proxy_protocol`: require a PROXY header.
     """
 
     BEHAVIOURS: tuple[str, ...] = ("serve", "fail", "refuse", "blackhole", "hang", "reset", "slow", "flap")
@@ -67,7 +72,7 @@ class Server:
         self.kind = kind
         self.hits = 0
         self.exit_status = 0  # of a mocked MISC_CHECK, while this server serves
-        self.script_runs = 0
+        self.script_runs = 0  # of mocked scripts, for `flap`
         self.requests: list[bytes] = []
         self.behaviour = "refuse"
         self.delay = 0.0
@@ -76,6 +81,8 @@ class Server:
         self._listener: asyncio.Server | None = None
         self._sockets: list[socket.socket] = []  # the one that listens, and those that fill its backlog
         self._connections: set[asyncio.StreamWriter] = set()
+        # For `withholds_reply`, by address and port: the clients that are kept waiting on purpose, and those
+        # whose SYN was dropped.
         self._waiting_clients: set[Any] = set()
         self._dropped_clients: set[Any] = set()
         self._reserved: socket.socket | None = None
@@ -152,10 +159,16 @@ class Server:
             self._reserved.close()
 
     def withholds_reply(self, client: Any, target: tuple[str, int]) -> bool:
-        """Return whether a client that is connected to `target` gets no reply before time passes."""
+        """Return whether a client of `target` is deliberately kept without a reply.
+
+        The virtual clock asks this for each running check. If so, it advances instead of waiting for the
+        check.
+        """
         if target != (self.address, self.port):
             return False
-        if self.behaviour == "blackhole":  # also after its end: the kernel repeats a SYN in real time
+        # Remember the client. It stays without a reply even after the behaviour has changed, until the kernel
+        # retransmits its SYN, which takes real time.
+        if self.behaviour == "blackhole":
             self._dropped_clients.add(tuple(client[:2]))
         return tuple(client[:2]) in self._dropped_clients or tuple(client[:2]) in self._waiting_clients
 
@@ -167,6 +180,7 @@ class Server:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         if family == socket.AF_INET6:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        # `port` is not set yet when the constructor reserves a free one.
         listener.bind((self.address, getattr(self, "port", 0)))
         return listener
 
@@ -177,15 +191,17 @@ class Server:
 
     def _stop_listening(self) -> None:
         for listener in self._sockets:
-            # A child that is being forked may have a copy, so that close() alone is not enough.
+            # A child that is being forked may have a copy of the socket, which would go on listening after
+            # close(). shutdown() stops all copies.
             with contextlib.suppress(OSError):
                 listener.shutdown(socket.SHUT_RDWR)
         self._stop_serving()
 
     def _stop_serving(self) -> None:
         if self._listener:
-            # An accepted socket gets its transport in the next iteration of the loop. If the listener closes
-            # before that, asyncio leaves the socket open until the next garbage collection.
+            # An accepted socket gets its transport in the next iteration of the loop. If the listener closed
+            # before that, asyncio would leave the socket open until the next garbage collection. So stop
+            # accepting now, and close the listener one iteration later.
             self._listener.get_loop().remove_reader(self._sockets.pop(0))
             asyncio.get_running_loop().call_soon(self._listener.close)
             self._listener = None
@@ -196,8 +212,11 @@ class Server:
             writer.transport.abort()
 
     def _fill_backlog(self) -> None:
-        """Listen without accepting, with a full backlog: the kernel drops further SYNs. It keeps the socket
-        that listens, because clients would be refused between two."""
+        """Make the kernel drop SYNs, by listening with a full backlog and accepting nothing.
+
+        The listening socket is kept by `dup`. If it were closed and bound again, clients would be refused in
+        between.
+        """
         listener = self._sockets[0].dup() if self._sockets else self._bind()
         self._stop_serving()
         listener.listen(0)
@@ -208,7 +227,10 @@ class Server:
         self._sockets = [listener, *fillers]
 
     def _empty_backlog(self) -> socket.socket:
-        """Return the socket that listens. A backlog of 0 holds one connection."""
+        """Undo `_fill_backlog`, and return the listening socket.
+
+        A backlog of 0 holds one connection, so one `accept` empties it.
+        """
         listener, *fillers = self._sockets
         for filler in fillers:
             filler.close()
@@ -233,6 +255,10 @@ class Server:
             writer.close()
 
     async def _take_proxy_header(self, writer: asyncio.StreamWriter) -> None:
+        """Read the PROXY header, and only then start TLS.
+
+        It is read from the socket while the transport is paused, so that no byte of TLS is consumed with it.
+        """
         transport: Any = writer.transport
         transport.pause_reading()
         with transport.get_extra_info("socket").dup() as connection:
@@ -243,7 +269,8 @@ class Server:
             await writer.start_tls(self.tls)
 
     async def _handle(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        has_stopped = self.behaviour in ("refuse", "blackhole")  # since the accept
+        # The behaviour may have changed since this connection was accepted.
+        has_stopped = self.behaviour in ("refuse", "blackhole")
         is_reset = self.behaviour == "reset" or (self.behaviour == "flap" and self.hits % 2 == 0)
         if has_stopped or is_reset or (self.behaviour == "fail" and self.kind in ("tcp", "lines")):
             sock = writer.get_extra_info("socket")
@@ -317,6 +344,7 @@ class DatagramServer(Server):
             return []
         if self.kind == "udp":
             return [answer.body if answer.raw is None else answer.raw]
+        # The default status, 200, is no DNS response code, and stands for NOERROR.
         code = answer.status if answer.status <= MAX_RCODE else 0
         if self.behaviour == "fail":
             code = SERVFAIL

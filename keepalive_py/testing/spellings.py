@@ -25,7 +25,10 @@ MAX_LISTED: Final = 20
 
 
 class UnknownName(LookupError, ValueError, AssertionError):
-    """A name that cannot match. Tests catch it as any of its bases."""
+    """A name in a test that can never match, usually a typo.
+
+    It has three bases so that a test can catch it as any of them.
+    """
 
 
 def advice(name: object, known: Collection[str]) -> str:
@@ -38,7 +41,7 @@ def advice(name: object, known: Collection[str]) -> str:
 def unknown(
     subject: str, name: object, known: Collection[str], title: str = "the configuration has"
 ) -> UnknownName:
-    """Return the error that proposes the nearest of the known names."""
+    """Return the error "no SUBJECT NAME; TITLE: KNOWN NAMES", which suggests the nearest name."""
     names = sorted(known) if isinstance(known, Set) else list(known)
     listed = ", ".join(names[:MAX_LISTED]) + (", …" if len(names) > MAX_LISTED else "")
     return UnknownName(f"no {subject} {name}; {title}: {listed or 'none'}{advice(name, names)}")

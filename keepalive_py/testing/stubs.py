@@ -27,7 +27,8 @@ __all__ = ["ConfinedGateway", "RecordedFifo", "SimulatedBfd", "SimulatedModules"
 class RecordedFifo(Fifo):
     """A notify FIFO that records its lines.
 
-    With `is_moved` the path is not the configured one. No reader knows it, so lines are not written.
+    `is_moved` says that the kit has moved the FIFO away from its configured path. No reader would find it
+    there, so the lines are only recorded, and not written.
     """
 
     def __init__(self, path: str, record: Callable[[str], None], *, is_moved: bool) -> None:
@@ -42,8 +43,10 @@ class RecordedFifo(Fifo):
 
 
 class SimulatedBfd(SpeakerThread):
-    """Sessions that are up at once, unless they are in `failed`. There is no thread, and there are no
-    packets."""
+    """BFD sessions without a thread or packets. Each is up at once, unless its name is in `failed`.
+
+    `failed` is shared with the test, which changes it and then calls `update`.
+    """
 
     def __init__(self, report: Report, home: asyncio.AbstractEventLoop, failed: Collection[str]) -> None:
         super().__init__(report, home)
@@ -84,6 +87,7 @@ class SimulatedModules(ModuleManager):
         return Tristate.NO if name in self._failed else Tristate.YES
 
     def update(self) -> None:
+        """Tell the daemon that the test has changed `failed`."""
         self._on_change()
 
 

@@ -49,7 +49,7 @@ class Switch:
         self._sides: dict[str, int] = {}
 
     def split(self, sides: Iterable[Collection[str]]) -> None:
-        """Let packets pass only within each side, and between the nodes that are on none."""
+        """Let packets pass only within each side. The nodes that no side names form one more side."""
         self._sides = {node: number for number, side in enumerate(sides) for node in side}
 
     def detach(self, machine: Machine) -> None:
@@ -57,6 +57,7 @@ class Switch:
         self._detached.append(machine)
 
     def carry(self, sender: RawSocket, packet: Packet) -> None:
+        """Deliver a packet, after LATENCY, to each socket of another node that would receive it."""
         if sender.fileno() < 0:
             return
         segment = self._segment(sender, packet.source)
@@ -76,7 +77,10 @@ class Switch:
                 asyncio.get_running_loop().call_later(LATENCY, receiver.deliver, packet)
 
     def _segment(self, end: RawSocket, address: Address) -> str | None:
-        """Return the segment of a socket's link, or None if that does not run."""
+        """Return the segment of a socket's link, or None if the link is down or its machine is detached.
+
+        A socket that is bound to no interface uses the link that has `address`.
+        """
         machine = end.machine
         if end.interface:
             link = machine.link(end.interface)
@@ -116,7 +120,8 @@ class RawSocket(socket.socket):
             self._hops = value
         elif (level, option) == (socket.SOL_SOCKET, socket.SO_BINDTODEVICE):
             self.interface = value.rstrip(b"\0").decode()
-        elif (level, option) == (socket.SOL_SOCKET, SO_ATTACH_FILTER):  # that of a sender drops everything
+        # VRRP attaches a filter only to a socket for sending, and that filter drops everything.
+        elif (level, option) == (socket.SOL_SOCKET, SO_ATTACH_FILTER):
             self._is_filtered = True
 
     def bind(self, address: Any) -> None:
@@ -149,6 +154,7 @@ class RawSocket(socket.socket):
         return packet.data, [hops], 0, (str(packet.source), 0, 0, 0)
 
     def _take(self) -> Packet:
+        # Taking the last packet also takes the byte of `_bell`, so the descriptor stops being readable.
         if len(self._packets) <= 1:
             super().recv(1)  # raises BlockingIOError if there is none
         return self._packets.popleft()

@@ -27,6 +27,7 @@ class Threads:
 
     @classmethod
     def of(cls, loop: Any) -> Threads:
+        """Return the loop's instance, and install one at the first call."""
         if not isinstance(loop.run_in_executor, cls):
             loop.run_in_executor = cls(loop)
         threads: Threads = loop.run_in_executor
@@ -38,9 +39,12 @@ class Threads:
         if current_sandbox() is not None:
             if self.is_inline:
                 return self._call_inline(function, *args)
+            # `run_in_executor` does not pass context variables on, so carry the sandbox into the thread.
             args = (function, *args)
             function = contextvars.copy_context().run
-        with inside(None):  # a new thread of the pool serves the test, too
+        # The pool may start a thread now, which later runs the test's calls too. So it must not inherit the
+        # sandbox.
+        with inside(None):
             future = self._run_in_executor(executor, function, *args)
         self.pending.add(future)
         future.add_done_callback(self.pending.discard)

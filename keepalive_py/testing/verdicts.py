@@ -18,6 +18,7 @@ from keepalive_py.testing.spellings import choose
 
 __all__ = ["ScriptedProbes", "Verdicts", "as_verdict"]
 
+# The reasons that are faults of this host. They say nothing about the server, so they give Unknown.
 LOCAL_REASONS: Final = (Reason.NO_DESCRIPTORS, Reason.LOCAL_ADDRESS, Reason.LOCAL_ERROR, Reason.BUG)
 
 # Virtual server, real server and index of the check. It stays the same over a reload.
@@ -48,13 +49,17 @@ def name_of(checker: CheckerState) -> CheckName:
 
 @dataclass
 class Verdicts:
-    """The results by check: those in `queued` first, then the `lasting` one."""
+    """The results that the test has set, by check.
+
+    Each run takes the next result from `queued`. Once that is empty, the last one (`lasting`) repeats. A
+    check without results passes.
+    """
 
     lasting: dict[CheckName, Verdict] = field(default_factory=dict)
     queued: dict[CheckName, deque[Verdict]] = field(default_factory=dict)
 
     def set_results(self, checkers: Iterable[CheckerState], *results: Verdict | Reason | str) -> None:
-        """Set the results of the next runs. The last one lasts."""
+        """Replace the queued results of these checks."""
         verdicts = [as_verdict(result) for result in results]
         if not verdicts:
             raise ValueError("no result")
@@ -71,7 +76,7 @@ class Verdicts:
     def probe(self, checker: CheckerState) -> Callable[..., Probe]:
         def scripted_probe(*_: Any) -> Probe:
             return self.next_verdict(checker)
-            yield  # makes it a generator
+            yield  # never reached; it makes this function a generator, as the engine requires
 
         return scripted_probe
 
@@ -89,5 +94,6 @@ class ScriptedProbes(Probes):
         subscription = super().subscribe(checker, first_in)
         job = subscription.job
         assert job is not None
+        # Replace the real probe. `child=False` says that it starts no process, even for a MISC_CHECK.
         job.checker = dataclasses.replace(job.checker, probe=self.verdicts.probe(checker), child=False)
         return subscription

@@ -52,6 +52,7 @@ class SimulatedVrrpProcess(WorkerProcess):
         return self._task is not None
 
     async def stop(self) -> None:
+        """Wait until the task has ended. The caller must have sent `messages.Stop`."""
         self.is_stopping = True
         task = self._task
         self._task = None
@@ -65,7 +66,8 @@ class SimulatedVrrpProcess(WorkerProcess):
         def send(message: object) -> None:
             loop.call_soon(self._pass_on, message)
 
-        # The test changes the machine from outside of the daemon's sandbox.
+        # The test changes the machine from outside the daemon's sandbox. `context` makes VRRP handle the
+        # notification inside the sandbox all the same.
         kernel = MachineKernel(self._machine, lambda function: loop.call_soon(function, context=context))
         core = self._core = VrrpCore(send, kernel, self._open_socket, lambda: loop.time() - self._booted_at)
         while True:
@@ -75,8 +77,9 @@ class SimulatedVrrpProcess(WorkerProcess):
             with log.guard(self.title):
                 core.handle(message)
         await core.close(keep=message.keep)
-        # Imitate the exit of a process: with `keep` the routers are still running, and no peer may hear of
-        # their stop.
+        # Imitate the exit of a process. With `keep`, `close` has left the routers running. Their timers must
+        # be stopped, but neither the daemon nor a peer may hear of that, so the channel and the sockets go
+        # first.
         core.send = lambda message: None
         core.speaker.adverts.open_sockets(())
         core.speaker.stop()
