@@ -76,10 +76,12 @@ class ExpectCheck(TlsCheckConfig):
             check=partial(_step, name), on_missing=OnMissingValue.ERROR, doc=doc,
         )
         for name, kind, doc in (
-            ("send", EscapedText(), "Send this text. No output shows it."),
+            ("send", EscapedText(), "Send this text. The daemon treats it as a secret, and never prints it."),
             ("expect", EscapedText(), "Wait until the reply contains this text."),
             ("expect_regex", RegexLine(), "Wait until this pattern matches the reply; `^` begins a line."),
-            ("starttls", Flag(), "Continue with TLS from here."),
+            ("starttls", Flag(),
+                "Start TLS at this point of the dialogue, so that the following `send` and `expect` "
+                "lines use it."),
         )
     )  # fmt: skip
 

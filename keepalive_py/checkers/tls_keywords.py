@@ -20,7 +20,8 @@ class TlsCheckConfig(NetworkCheckConfig):
     tls: bool = keyword("tls", Switch(), default=False, doc="Require TLS, and accept any certificate.")
     tls_verify: bool = keyword(
         "tls_verify", Switch(), default=False,
-        doc="Require TLS 1.2 and a valid certificate for sni_name, else for the address.",
+        doc="Require at least TLS 1.2 and a valid certificate. The certificate must match sni_name if that "
+        "is set, otherwise the server's address.",
     )  # fmt: skip
     tls_ca: str | None = keyword(
         "tls_ca", HostFile(), default=None, on_missing=OnMissingValue.ERROR,

@@ -45,11 +45,12 @@ class ToaCheck(NetworkCheckConfig):
 
     layout: str = keyword(
         "layout", Choice({name: name for name in LAYOUT_NAMES}), default="", since="ours",
-        doc="Layout of the option; by default toa4, and toa6 to an IPv6 address.",
+        doc="Format of the TCP option that carries the client's address. The default is toa4 for an IPv4 "
+        "server, and toa6 for an IPv6 server.",
     )  # fmt: skip
     option_kind: int = keyword(
         "option_kind", Integer(1, 255), default=0, since="ours",
-        doc="Number of the TCP option, if not that of the layout.",
+        doc="Kind number of the TCP option, if it differs from the usual number of `layout`.",
     )  # fmt: skip
     page: str = keyword(
         "page", Word(), default="/peer", since="ours",
@@ -61,7 +62,8 @@ class ToaCheck(NetworkCheckConfig):
     )  # fmt: skip
     client: Address | None = keyword(
         "client", IpAddress(), default=None, since="ours",
-        doc="Client address in the option; by default a new one of 198.18.0.0/15 or 2001:db8::/32.",
+        doc="Test address that the check sends as the client's address in the TCP option, and expects to "
+        "find on `page`. By default each run takes a new address from 198.18.0.0/15 or 2001:db8::/32.",
     )  # fmt: skip
     report_only: bool = keyword(
         "report_only", Flag(), default=False, since="ours",

@@ -103,7 +103,8 @@ class Config:
         factory=dict,
         on_duplicate=OnDuplicate.REFUSED,
         since="ours",
-        doc="Source addresses of FNAT, added to the interface if the line names one.",
+        doc="Source addresses for the connections of FNAT (FULLNAT) to real servers. If a line names an "
+        "interface, the daemon adds the line's addresses to it.",
     )
     allow_lists: Mapping[str, AccessList] = keyword(
         ALLOW,
@@ -111,7 +112,8 @@ class Config:
         factory=dict,
         on_duplicate=OnDuplicate.REFUSED,
         since="ours",
-        doc="The only clients of the virtual servers that name it in waddr_group_name.",
+        doc="A list of client addresses. A virtual server that names the list in waddr_group_name serves "
+        "only these clients.",
     )
     deny_lists: Mapping[str, AccessList] = keyword(
         DENY,

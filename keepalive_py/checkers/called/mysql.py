@@ -21,7 +21,8 @@ class MysqlCheck(DatabaseCheck):
 
     role: str | None = keyword(
         "role", Choice({name: name for name in ("primary", "replica", "galera")}), default=None,
-        doc="The server must be writable, read-only, or a Galera node in sync.",
+        doc="Role that the server must have: `primary` is writable, `replica` is read-only, and `galera` is "
+        "a Galera node in sync.",
     )  # fmt: skip
 
 

@@ -21,7 +21,7 @@ class PgsqlCheck(DatabaseCheck):
 
     role: str | None = keyword(
         "role", Choice({name: name for name in ("primary", "replica")}), default=None,
-        doc="The server must be writable, or in recovery.",
+        doc="Role that the server must have: `primary` is writable, and `replica` is in recovery.",
     )  # fmt: skip
 
 

@@ -77,7 +77,9 @@ class PythonCheck(CalledCheck):
     )  # fmt: skip
     options: tuple[Option, ...] = _options_keyword("option", OptionLine(), "An option for the function.")
     secret_options: tuple[Option, ...] = _options_keyword(
-        "secret_option", OptionLine(is_secret=True), "An option that no output shows."
+        "secret_option",
+        OptionLine(is_secret=True),
+        "An option for the function, which the daemon treats as a secret and never prints.",
     )
     files: tuple[Option, ...] = _options_keyword(
         "option_file", OptionLine("name path"), "A secret option from a file, which only root may access."

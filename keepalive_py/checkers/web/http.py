@@ -136,7 +136,7 @@ class Url:
         since="ours",
         secret=True,
         on_missing=OnMissingValue.ERROR,
-        doc="Body of the request. No output shows it.",
+        doc="Body of the request. The daemon treats it as a secret, and never prints it.",
     )
     regex: str | None = keyword(
         "regex",
@@ -283,10 +283,15 @@ class HttpCheckConfig(NetworkCheckConfig):
         "sni_name", Text(), default=None, since="2.4.4", doc="Host name to send in the TLS handshake (SNI)."
     )
     fast_recovery: bool = keyword(
-        "fast_recovery", Switch(), default=False, doc="While down, request the next url without delay."
+        "fast_recovery",
+        Switch(),
+        default=False,
+        doc="While the check is down, request each url right after the previous one has passed, instead of "
+        "waiting for delay_loop. The server then recovers sooner.",
     )
     headers: tuple[Secret, ...] = header_keyword(
-        "A header of the requests; it can replace User-Agent and Connection. No output shows it."
+        "A header of the requests; it can replace User-Agent and Connection. The daemon treats it as a "
+        "secret, and never prints it."
     )
     proxy_protocol: int | None = proxy_keyword()
     urls: tuple[Url, ...] = ()

@@ -59,7 +59,8 @@ class SslGet(HttpCheckConfig):
         Switch(),
         default=False,
         since="ours",
-        doc="Require TLS 1.2 and a valid certificate for sni_name, else the virtualhost, else the address.",
+        doc="Require at least TLS 1.2 and a valid certificate. The certificate must match sni_name if that "
+        "is set, otherwise the virtualhost, otherwise the server's address.",
     )
     tls_ca: str | None = keyword(
         "tls_ca",

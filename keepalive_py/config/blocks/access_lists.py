@@ -118,7 +118,8 @@ class AccessKeywords:
         default=None,
         aliases=("whtlst_group_name",),
         since="ours",
-        doc="allow_address_groups with the only clients that are served. Further lines add more.",
+        doc="Names of allow_address_group blocks. Only their clients are served. Further lines add more "
+        "names.",
     )
     deny_list: tuple[str, ...] | None = keyword(
         "daddr_group_name",
@@ -127,14 +128,17 @@ class AccessKeywords:
         default=None,
         aliases=("blklst_group_name",),
         since="ours",
-        doc="deny_address_groups with clients that are not served, even if allowed. Further lines add more.",
+        doc="Names of deny_address_group blocks. Their clients are not served, even if an allow list "
+        "contains them. Further lines add more names.",
     )
     bypass_input_filter: bool = keyword(
         "bypass_input_filter",
         Flag(),
         default=False,
         since="ours",
-        doc="Accept that the nftables dataplane serves clients that the host's `input` filters deny.",
+        doc="Do not report the problem `filter_bypassed` for this service. With the nftables dataplane, "
+        "packets bypass the host's firewall rules in `input`, so clients that these rules deny are "
+        "served, with or without this flag.",
     )
 
 

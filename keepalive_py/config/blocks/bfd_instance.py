@@ -160,10 +160,21 @@ class BfdInstance:
             WeightLine(253),
             into="weight_line",
             default_text="0",
-            doc="Change of VRRP priorities; with 0 the loss of the session is a fault.",
+            doc="Amount by which the session's state changes the priority of the VRRP instances that track "
+            "it. With 0, the loss of the session puts them into the state FAULT.",
         ),
-        extra_keyword("vrrp", Flag(), doc="Use the session for VRRP. Not required."),
-        extra_keyword("checker", Flag(), doc="Use the session for BFD_CHECK. Not required."),
+        extra_keyword(
+            "vrrp",
+            Flag(),
+            doc="Accepted for compatibility with keepalived, and changes nothing: `track_bfd` can use every "
+            "session.",
+        ),
+        extra_keyword(
+            "checker",
+            Flag(),
+            doc="Accepted for compatibility with keepalived, and changes nothing: BFD_CHECK can use every "
+            "session.",
+        ),
     )
 
     name: str
@@ -205,7 +216,8 @@ class BfdInstance:
         MethodWords(),
         default=None,
         since="ours",
-        doc="Accept only packets that prove a password (RFC 5880 section 6.7).",
+        doc="Authenticate the session by this method (RFC 5880 section 6.7). Only packets from a sender "
+        "that knows a `password` are accepted.",
     )
     keys: tuple[BfdKey, ...] = keyword(
         "password",

@@ -200,14 +200,15 @@ class AnnouncedVip:
         RuleKind(),
         default=None,
         default_text="that of bgp_announcer",
-        doc="Number of services of the address that need quorum.",
+        doc="How many services of this address must have their quorum for the address to be announced. The "
+        "values are those of `rule` in bgp_announcer.",
     )
     services: tuple[ServiceName, ...] = keyword(
         "service",
         ServiceNameKind(),
         repeated=True,
         default=(),
-        doc="Service that counts; by default all services of the address.",
+        doc="A service that `rule` counts for this address; by default all services of the address.",
     )
     communities: tuple[tuple[int, ...], ...] = keyword(
         "community", CommunityKind(), repeated=True, default=(), doc="BGP community of the address."
@@ -320,14 +321,16 @@ class BgpAnnouncer:
         "rule",
         RuleKind(),
         default=QuorumRule(None),
-        doc="Number of services of an address that need quorum. With `auto`, the services of one `name` are "
-        "enough, and an address that works only in part is announced as the last resort.",
+        doc="How many services of an address must have their quorum for the address to be announced: `all`, "
+        "`any` or `at_least N`. With `auto`, the address is announced while all services that share one "
+        "`name` have their quorum. Failing this, `auto` announces it as the last resort (with a low "
+        "preference) while any service works.",
     )
     sorry_counts: bool = keyword(
         "sorry_server_counts",
         Flag(),
         default=False,
-        doc="Count a service on its sorry server as one with quorum.",
+        doc="For `rule`, count a service as working even while only its sorry server serves.",
     )
     announce_after: float = keyword(
         "announce_after",
@@ -355,9 +358,10 @@ class BgpAnnouncer:
         Seconds(0, 86400),
         default=60.0,
         unit="s",
-        doc="Flap damping: after three withdrawals in a short time an address is the last resort until their "
-        "count, which halves in this time, is below 1.5. Failures of real servers do not count. "
-        "0 disables it.",
+        doc="Each withdrawal of an address adds 1 to a penalty, which halves in this time; 0 turns this "
+        "flap damping off. After three withdrawals in a short time, the address is announced only as "
+        "the last resort (with a low preference) until the penalty is below 1.5. Failures of real "
+        "servers do not count.",
     )
     initial_check_timeout: float = keyword(
         "initial_check_timeout",
@@ -378,20 +382,24 @@ class BgpAnnouncer:
         Seconds(0, 3600),
         default=1.0,
         unit="s",
-        doc="An address is drained after this time without a new connection in IPVS.",
+        doc="The drain of an address is complete when IPVS has seen no new connection to the address for "
+        "this time.",
     )
     on_stop: OnStop = keyword(
         "on_stop",
         Choice({choice.value: choice for choice in OnStop}),
         default=OnStop.AS_TABLE,
-        doc="Announcements after shutdown: withdraw, keep, or as_table (kept if the IPVS table is, see -I).",
+        doc="Whether the addresses stay announced after the daemon stops. `withdraw` withdraws them, `keep` "
+        "keeps them, and `as_table` keeps them only if the IPVS table is kept too (`-I`, "
+        "`--dont-release-ipvs`).",
     )
     modules: tuple[str, ...] = keyword(
         "require_module",
         Word(),
         repeated=True,
         default=(),
-        doc="Kernel module that must be loaded. If the `toa` block has it, it must also be verified.",
+        doc="Announce addresses only while this kernel module is loaded. A module that the `toa` block "
+        "lists must also pass its test handshake.",
     )
     state_directory: str = keyword(
         "state_directory",
@@ -410,7 +418,8 @@ class BgpAnnouncer:
         Seconds(0.1, 600),
         default=5.0,
         unit="s",
-        doc="Time until an address that the routing daemon does not export is reported.",
+        doc="Time that the routing daemon gets to export an announced address. After this time the daemon "
+        "reports a problem.",
     )
     poll: float = keyword(
         "poll", Seconds(0.1, 600), default=5.0, unit="s", doc="Interval of queries to the routing daemon."
@@ -433,13 +442,23 @@ class BgpAnnouncer:
         doc="Settings of one address, which is announced even outside of every prefix.",
     )
     local_as: int = keyword(
-        "local_as", Integer(1), default=0, doc="Local AS number in rendered configurations."
+        "local_as",
+        Integer(1),
+        default=0,
+        doc="Local AS number in the configuration that `keepalive-ctl` renders for the routing daemon.",
     )
     router_id: Address | None = keyword(
-        "router_id", IpAddress(), default=None, doc="BGP router ID in rendered configurations."
+        "router_id",
+        IpAddress(),
+        default=None,
+        doc="BGP router ID in the configuration that `keepalive-ctl` renders for the routing daemon.",
     )
     hold_time: int = keyword(
-        "hold_time", Integer(3, 65535), default=9, unit="s", doc="BGP hold time in rendered configurations."
+        "hold_time",
+        Integer(3, 65535),
+        default=9,
+        unit="s",
+        doc="BGP hold time in the configuration that `keepalive-ctl` renders for the routing daemon.",
     )
     prepend: int = keyword(
         "drain_prepend",
@@ -452,17 +471,21 @@ class BgpAnnouncer:
         "learn_default_route",
         Flag(),
         default=False,
-        doc="In rendered configurations, the switches send their default route, and the node uses it.",
+        doc="In the configurations that `keepalive-ctl` renders, the switches send their default route, and "
+        "the node uses it.",
     )
     bfd_interval: float = keyword(
         "bfd_interval",
         Milliseconds(10),
         default=0.3,
         unit="ms",
-        doc="BFD interval in rendered configurations.",
+        doc="BFD interval in the configuration that `keepalive-ctl` renders for the routing daemon.",
     )
     bfd_multiplier: int = keyword(
-        "bfd_multiplier", Integer(2, 255), default=3, doc="BFD multiplier in rendered configurations."
+        "bfd_multiplier",
+        Integer(2, 255),
+        default=3,
+        doc="BFD multiplier in the configuration that `keepalive-ctl` renders for the routing daemon.",
     )
     communities: tuple[tuple[int, ...], ...] = keyword(
         "community", CommunityKind(), repeated=True, default=(), doc="BGP community of all addresses."

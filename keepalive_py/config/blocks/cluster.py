@@ -114,8 +114,8 @@ class Cluster:
         Seconds(0, 3600),
         default=10.0,
         unit="s",
-        doc="Time for which a node watches its clients after a change of `config_file`. Then the next node "
-        "follows.",
+        doc="Time for which a node tests a new version of `config_file` by watching whether its clients are "
+        "still served. Then the next node applies the version.",
     )
     max_lease_removals: int = keyword(
         "max_lease_removals",
@@ -129,7 +129,7 @@ class Cluster:
         Seconds(0, 86400),
         default=600.0,
         unit="s",
-        doc="Time for which a removal counts for `max_lease_removals`.",
+        doc="Length of the period within which `max_lease_removals` counts the removed servers.",
     )
     start_timeout: float = keyword(
         "start_timeout",

@@ -108,7 +108,8 @@ class ControlApi:
         "tokens",
         HostFile(),
         default="",
-        doc="File with the clients, in lines NAME ROLE TOKEN. Only its owner may be able to read it.",
+        doc="File with one line NAME ROLE TOKEN for each client of the API. The file must be readable only "
+        "by its owner.",
     )
     connections: int = keyword(
         "connections", Integer(1, 4096), default=128, doc="Maximum number of connections."

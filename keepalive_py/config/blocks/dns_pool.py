@@ -178,7 +178,7 @@ class DnsPool(RealServer):
         default=(),
         repeated=True,
         default_text="those of /etc/resolv.conf",
-        doc="Name server to ask by TCP. A later one is asked if it fails.",
+        doc="Name server to ask by TCP. If it fails, the daemon asks the one on the next `nameserver` line.",
     )
     min_ttl: float = keyword(
         "min_ttl",
@@ -204,8 +204,8 @@ class DnsPool(RealServer):
         "max_removals",
         Percent(0, 100),
         default=100,
-        doc="Percentage by which answers may shrink the pool within ten minutes. Further servers stay while "
-        "their checks pass.",
+        doc="Percentage of the pool that DNS answers may remove within ten minutes. Further servers that "
+        "disappear from DNS stay in the pool while their checks pass.",
     )
     hold_time: float = keyword(
         "hold_time",
@@ -293,5 +293,6 @@ DNS_POOL: Final = extra_keyword(
     into="dns_pools",
     repeated=True,
     since="ours",
-    doc="Real servers from A or AAAA records, without a port from SRV. It has the keywords of real_server.",
+    doc="Take real servers from the A or AAAA records of this name, or from its SRV records if no port is "
+    "given. The block has the keywords of real_server.",
 )

@@ -135,7 +135,8 @@ class DpvsAgent:
         "agent",
         AgentAddress(),
         default=DEFAULT_AGENT,
-        doc="Address of dpvs-agent. Set it: the agent has no fixed port.",
+        doc="Address of dpvs-agent. The agent has no standard port, so the default works only if you start "
+        "the agent with `--port 6601`.",
     )
     device: str = keyword(
         "device", Interface(), default="", doc="DPVS device for local addresses without an interface."
@@ -145,10 +146,14 @@ class DpvsAgent:
         "vip_device",
         Interface(),
         default="",
-        doc="DPVS device for virtual addresses; else `device` or dpdk0.",
+        doc="DPVS device for virtual addresses. The default is `device` if that is set, otherwise dpdk0.",
     )
     manual_vips: bool = keyword(
-        "manual_vips", Flag(), default=False, doc="Add no virtual addresses to DPVS. Always so with VRRP."
+        "manual_vips",
+        Flag(),
+        default=False,
+        doc="Do not add the virtual addresses to DPVS, so that you can add them with `dpip addr`. The "
+        "daemon also adds none if the configuration has a vrrp_instance.",
     )
     addresses: tuple[DpvsAddress, ...] = keyword(
         "address",
@@ -168,7 +173,7 @@ class DpvsAgent:
         "control_socket",
         Word(),
         default=CONTROL_SOCKET,
-        doc="Socket of a DPVS on this host (its `--ipc-file`). "
-        "It shows without the agent that DPVS has stopped.",
+        doc="Path of the control socket of DPVS on this host (its `--ipc-file`). While dpvs-agent does not "
+        "answer, the daemon connects to this socket to find out whether DPVS itself has stopped.",
     )
     where: Span | None = field(default=None, compare=False)

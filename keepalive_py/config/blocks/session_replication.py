@@ -50,8 +50,8 @@ class SessionReplication:
         "member_network",
         PrefixKind(),
         default=None,
-        doc="Network in which each node has an address. It replaces `member` if there is a `cluster` block, "
-        "by which the nodes find each other.",
+        doc="Network in which each node has an address. With a `cluster` block, the nodes find each other "
+        "through etcd, so this keyword replaces the `member` lines.",
     )
     port: int = keyword("port", Integer(1, 65535), default=PORT, doc="TCP port on which each node listens.")
     local_ranges: tuple[Network, ...] = keyword(

@@ -301,7 +301,8 @@ class ToaInsert:
         "option_kind_ipv6",
         OptionKind,
         default=0,
-        doc="Kind of the option for IPv6 clients, if it differs: 253 for modules of Alibaba's kernel.",
+        doc="Number of the TCP option for IPv6 clients, if it differs from option_kind. The modules of "
+        "Alibaba's kernel need 253.",
     )
     mtu: int = keyword(
         "mtu",

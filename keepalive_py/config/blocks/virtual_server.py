@@ -393,7 +393,8 @@ class VirtualServer(
         Flag(),
         default=False,
         since="ours",
-        doc="Keep the virtual server if it has no real server; it has no quorum then.",
+        doc="Keep the virtual server in the table even if it has no real server. An empty service has no "
+        "quorum.",
     )
     drain_timeout: float | None = keyword(
         "drain_timeout",
@@ -401,8 +402,9 @@ class VirtualServer(
         default=None,
         unit="s",
         since="ours",
-        doc="Time for which a server from DNS or etcd keeps its connections after it has left or failed. "
-        "Without it 300 s, and 2 s for UDP.",
+        doc="When a server from DNS or etcd is no longer listed or has failed, it gets no new connections, "
+        "and its open ones may continue for this time. Then the daemon ends them. The default is 300 s, "
+        "or 2 s for UDP.",
     )
     sorry_server: SorryServer | None = None
     real_servers: tuple[RealServer, ...] = keyword(

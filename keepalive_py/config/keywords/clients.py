@@ -37,22 +37,24 @@ class ClientKeywords:
         Switch(),
         default=False,
         since="ours",
-        doc="Eject a real server if the TCP handshakes of clients fail there. global_defs has the default.",
+        doc="Watch the TCP handshakes of clients, and stop sending new clients to a real server at which "
+        "they fail. In global_defs, the keyword sets the default for all virtual servers.",
     )
     redispatch: bool = keyword(
         "redispatch",
         Switch(),
         default=False,
         since="ours",
-        doc="Observe clients, and send the next SYN of a client whose handshake failed to another server. "
-        "global_defs has the default.",
+        doc="Act as observe_clients does, and also send the next SYN of a client whose handshake failed to "
+        "another server. In global_defs, the keyword sets the default for all virtual servers.",
     )
     check_via_service: bool = keyword(
         "check_via_service",
         Switch(),
         default=False,
         since="ours",
-        doc="Send TCP checks along the same path as the packets of clients. global_defs has the default.",
+        doc="Send TCP checks along the same path as the packets of clients, instead of directly to the "
+        "server. In global_defs, the keyword sets the default for all virtual servers.",
     )
 
 

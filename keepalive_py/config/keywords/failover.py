@@ -18,7 +18,8 @@ BACKUP_SERVER: Final = extra_keyword(
     into="backup_servers",
     repeated=True,
     since="ours",
-    doc="A checked server that serves while the real servers cannot. It has the keywords of real_server.",
+    doc="A standby server with health checks, which gets clients when the real servers are out of service; "
+    "see failover_threshold. The block has the keywords of real_server.",
 )
 
 

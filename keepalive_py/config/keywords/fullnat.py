@@ -79,7 +79,7 @@ class FullnatKeywords:
         Word(),
         default=None,
         since="ours",
-        doc="local_address_group with the source addresses of FNAT.",
+        doc="Name of the local_address_group that has the source addresses for FNAT.",
     )
     check_from_local_address: bool = keyword(
         "check_from_local_address",
@@ -93,7 +93,7 @@ class FullnatKeywords:
         Interface(),
         default=None,
         since="ours",
-        doc="Interface that has the virtual addresses while the service has its quorum.",
+        doc="Interface to which the daemon adds the virtual addresses while the service has its quorum.",
     )
     syn_proxy: bool = keyword(
         "syn_proxy",

@@ -118,6 +118,7 @@ class GuardKeywords:
         default=0.0,
         unit="s",
         since="ours",
-        doc="Flap damping: a server that failed three times in a short time stays out until its failure "
-        "count, which halves in this time, is below 1.5.",
+        doc="Keep a flapping server out of service. Each failure adds 1 to a penalty, which halves in this "
+        "time. A server that recovers with a penalty of 3 or more stays out until the penalty is below "
+        "1.5.",
     )

@@ -44,7 +44,8 @@ class TeamKeywords:
         ServiceName(),
         default=None,
         since="ours",
-        doc="Name in lists, events and metrics, and for commands and tokens. Several services may share it.",
+        doc="Name of the service in lists, events and metrics. Commands and API tokens can select the "
+        "service by this name. Several services may share a name.",
     )
     max_connections: int = keyword(
         "max_connections",

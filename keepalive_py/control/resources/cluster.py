@@ -31,7 +31,8 @@ FORCE: Final = Field(
     name="force",
     type="boolean",
     default=False,
-    doc="Publish a file that is not based on the newest version, or an accepted version without a trial.",
+    doc="Publish the file even if it is not based on the newest version, which can overwrite the change of "
+    "another operator. With `version`, skip the trial if this version was accepted before.",
 )
 NODE: Final = Field(name="node", required=True, doc="Name of the node.", example="lvs3")
 

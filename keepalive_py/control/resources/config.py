@@ -17,40 +17,57 @@ from keepalive_py.shapes import Json
 MAX_DIGITS: Final = 15  # of a generation's number
 
 NUMBER: Final = Field(
-    name="generation", doc="Number in the history.", type="integer", required=True, least=1, example=3
+    name="generation",
+    doc="Number of the saved configuration, as /v1/config/history lists it.",
+    type="integer",
+    required=True,
+    least=1,
+    example=3,
 )
 CONFIRM: Final = Field(
     name="confirm",
-    doc="Accept the reasons of the last refusal; without one, any configuration that a start would run.",
+    doc="Reload in spite of the reasons for which the last reload was refused; any new reason still refuses "
+    "it. If no reload was refused, accept any configuration that the daemon could start with.",
     type="boolean",
     default=False,
 )
 TRIAL: Final = Field(
     name="trial_seconds",
-    doc="Watch the node for so long after the reload, and go back if its clients are worse off.",
+    doc="Make the reload a trial: watch the node for this many seconds, and return to the previous "
+    "configuration if clients are served worse than before.",
     type="number",
     least=0,
     most=3600,
 )
 ACCEPT: Final = Field(
     name="accept",
-    doc="In this trial, accept the effects for which the same edit has failed before.",
+    doc="If the same edit has failed a trial before, tolerate the effects that caused the failure. Any "
+    "other harmful effect still fails this trial.",
     type="boolean",
     default=False,
 )
 KEEP_ROLLBACK: Final = Field(
     name="keep_rollback",
-    doc="Fail while a rollback holds the files. Otherwise a reload of the unchanged files returns to them.",
+    doc="Refuse the reload if it would apply files that an operator has rolled back. Without this field, a "
+    "reload ends the rollback and applies the files again, provided that none has changed since.",
     type="boolean",
     default=False,
 )
 KEEP_HOLDS: Final = Field(
     name="keep_holds",
-    doc="Fail after a rollback or an undone change, even if its files were edited since. Not with a trial.",
+    doc="Refuse the reload after an edit was rolled back or undone, even if its files have changed since, "
+    "unless they equal the running configuration again. This keeps a program that edits the files from "
+    "applying the faulty edit along with its own. Not allowed with `trial_seconds`.",
     type="boolean",
     default=False,
 )
-CANDIDATE: Final = Field(name="candidate", doc="Token of a file that `config validate` offers.", default="")
+CANDIDATE: Final = Field(
+    name="candidate",
+    doc="Preview the reload as if a new file were already installed. `keepalive-ctl config validate` writes "
+    "a private copy of this file on the node, and passes the token that identifies the copy. Leave the "
+    "field empty to preview the installed files.",
+    default="",
+)
 
 
 async def status(call: Call) -> Response:

@@ -24,7 +24,10 @@ FOLLOW: Final = Field(
     name="follow", type="boolean", default=True, doc="false: return the latest events as JSON, no stream."
 )
 OLDEST: Final = Field(
-    name="oldest", type="boolean", default=False, doc="Start with the oldest event instead of the next one."
+    name="oldest",
+    type="boolean",
+    default=False,
+    doc="Start with the oldest event that the daemon still has, instead of the next new one.",
 )
 LIMIT: Final = Field(
     name="limit",
@@ -32,7 +35,7 @@ LIMIT: Final = Field(
     default=100,
     least=1,
     most=MAX_ENTRIES,
-    doc="Maximum number of events without `follow`.",
+    doc="Maximum number of events to return if `follow` is false.",
 )
 
 

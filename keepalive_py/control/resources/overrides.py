@@ -23,7 +23,13 @@ ACTION: Final = Field(
     choices=("drain", "disable", "weight"),
     doc="drain: no new connections; disable: remove from the pool, ending connections; weight: set `weight`.",
 )
-WEIGHT: Final = Field(name="weight", type="integer", least=0, most=MAX_WEIGHT, doc="For the action weight.")
+WEIGHT: Final = Field(
+    name="weight",
+    type="integer",
+    least=0,
+    most=MAX_WEIGHT,
+    doc="The server's new weight. Required with the action `weight`, and not allowed with other actions.",
+)
 SECONDS: Final = Field(
     name="seconds",
     type="number",
@@ -35,14 +41,16 @@ SECONDS: Final = Field(
 REASON: Final = Field(
     name="reason",
     default="",
-    doc="Shown with the override. It leaves overrides with other reasons in force.",
+    doc="Text that is shown with the override. The new override replaces an existing one for the same "
+    "target only if their reasons are equal, or if either has no reason.",
     example="disk is replaced",
 )
 KEEP_OTHERS: Final = Field(
     name="keep_others",
     type="boolean",
     default=False,
-    doc="Replace only an override with the same reason, even if this one or another has none.",
+    doc="Replace an existing override only if its reason is the same. Without this field, an override is "
+    "also replaced if the new or the existing one has no reason.",
 )
 ONLY_REASON: Final = Field(
     name="reason", default="", doc="Remove only the override with this reason.", example="disk is replaced"
@@ -57,8 +65,8 @@ FORCE: Final = Field(
     name="force",
     type="boolean",
     default=False,
-    doc="Accept that no server is left for new connections, that another node is out of service, or that "
-    "DPVS treats open connections in another way.",
+    doc="Set the override even if no server would be left for new connections, if another node is out of "
+    "service, or if DPVS would treat open connections differently than the action promises.",
 )
 LOCAL: Final = Field(
     name="local",
@@ -67,7 +75,9 @@ LOCAL: Final = Field(
     doc="Change a server only on this node, not in the whole cluster.",
 )
 BEHALF: Final = Field(
-    name="on_behalf_of", default="", doc="The person who uses the caller's account; shown beside its name."
+    name="on_behalf_of",
+    default="",
+    doc="Name of the person for whom the caller makes the request. It is shown beside the caller's name.",
 )
 
 

@@ -92,7 +92,11 @@ STATUS: Final = (
         scope=Scope.NODE,
         body=(
             Field(
-                name="token", doc="Token of a file that the doctor has made.", required=True, example="0" * 32
+                name="token",
+                doc="Token that identifies the private file which `keepalive-ctl doctor` has created on the "
+                "node to receive the configuration.",
+                required=True,
+                example="0" * 32,
             ),
         ),
         handler=copy_config,

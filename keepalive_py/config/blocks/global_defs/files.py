@@ -44,8 +44,8 @@ class FileSettings:
             "include_check",
             Custom("words", words_in, " ".join),
             check=set_include_level,
-            doc="Problems with includes that are errors: read, match, wildcard_match, brace_match. Without a "
-            "value, all of them are errors.",
+            doc="The failures of an `include` that count as errors: read, match, wildcard_match, "
+            "brace_match. Without a value, all of them are errors.",
         ),
     )
 
@@ -64,7 +64,10 @@ class FileSettings:
         no_effect_reason="the processes share no copy",
     )
     data_use_instance: bool = keyword(
-        "data_use_instance", Switch(), default=False, doc="Add the instance to the names of dump files."
+        "data_use_instance",
+        Switch(),
+        default=False,
+        doc="Add the daemon's `instance` name to the names of dump files.",
     )
     state_dump_file: str | None = keyword(
         "state_dump_file",

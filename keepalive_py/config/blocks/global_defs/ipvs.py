@@ -61,8 +61,8 @@ class IpvsSettings:
         Switch(),
         default=False,
         since="ours",
-        doc="Move the clients of failed and removed servers to other servers. This applies to flows, "
-        "persistence and hashing.",
+        doc="Move the clients of failed and removed servers to other servers. This applies to open flows, "
+        "and to clients that persistence or a hashing scheduler would send to such a server again.",
     )
     lvs_flush: bool = keyword("lvs_flush", Flag(), default=False, doc="Clear the IPVS table at start.")
     lvs_flush_on_stop: LvsFlushOnStop = keyword(
@@ -84,7 +84,10 @@ class IpvsSettings:
         OptionalWord("keepalived_ipvs", TABLE_NAME_LIMIT),
         default=None,
         check=forget_options,
-        doc="Serve groups by a firewall mark that nftables sets; the value is the name of the table.",
+        doc="Give each virtual_server_group one IPVS service for each protocol and address family, instead "
+        "of one for each address. nftables sets a firewall mark on the group's packets, and IPVS "
+        "selects the service by this mark. The value names the nftables table; without a value it is "
+        "keepalived_ipvs.",
     )
     nftables_ipvs_priority: int = keyword(
         "nftables_ipvs_priority",

@@ -61,8 +61,8 @@ class MonitoringSettings:
         default=None,
         unit="s",
         since="after 2.2.7",
-        doc="Maximum age of the counters of real servers in SNMP. The shorter of the two intervals applies "
-        "to all counters.",
+        doc="Maximum age of the counters of real servers in SNMP. The shorter of this interval and "
+        "snmp_vs_stats_update_interval applies to all counters.",
     )
     enable_dbus: bool = keyword(
         "enable_dbus", Flag(), default=False, doc="Put the VRRP instances on the system bus."

@@ -200,8 +200,9 @@ class NotificationSettings:
         repeated=True,
         since="ours",
         on_missing=OnMissingValue.ERROR,
-        doc="Show problems of this kind as notes. With locations, such as instances, only the "
-        "problems there.",
+        doc="Report the problems of this kind only as notes, because your set-up has them by design. "
+        "Further words restrict the line to these locations: the name of a VRRP instance, or a location "
+        "as `keepalive-ctl status` prints it.",
     )
     mail: Mail = Mail()
     smtp_alert: bool | None = keyword(
@@ -220,7 +221,7 @@ class NotificationSettings:
         "no_checker_emails",
         Switch(),
         default=False,
-        doc="Send mails for real servers, not for single checks.",
+        doc="Send a mail only when a real server changes its state, not for each of its checks.",
     )
     notify_fifo: NotifyFifo | None = None
     lvs_notify_fifo: NotifyFifo | None = None

@@ -21,7 +21,8 @@ class SessionSettings:
         Integer(0, 100_000_000),
         default=0,
         since="ours",
-        doc="Peak number of sessions on the node. Connection tracking is enlarged for them. 0: no change.",
+        doc="Peak number of sessions that you expect on the node. The daemon enlarges the conntrack table "
+        "to hold them. 0: no change.",
     )
     conntrack_memory: int = keyword(
         "conntrack_memory",
@@ -29,7 +30,8 @@ class SessionSettings:
         default=10,
         unit="%",
         since="ours",
-        doc="Share of the host's memory up to which connection tracking grows with its use. 0: never.",
+        doc="The daemon enlarges the conntrack table as it fills, up to this share of the host's memory. 0: "
+        "never enlarge it.",
     )
     keep_idle_connections: bool = keyword(
         "keep_idle_connections",
@@ -43,8 +45,10 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Do not create the owned tables that preserve connections and access lists across "
-        "`nft flush ruleset`.",
+        doc="Do not create owned nftables tables, which belong to the daemon's process and survive `nft "
+        "flush ruleset`. A flush can then reset connections, and lift the access lists until the daemon "
+        "restores them. Set this flag if a program needs `nft -j list ruleset` of version 1.0.6, which "
+        "misprints owned tables.",
     )
     mark_bit: int = keyword(
         "mark_bit",
@@ -58,14 +62,16 @@ class SessionSettings:
         Flag(),
         default=False,
         since="ours",
-        doc="Give up the addresses of NAT and FULLNAT while the node has no default route to the clients.",
+        doc="Give up the virtual addresses of NAT and FULLNAT services while the node has no default route, "
+        "because replies could not reach the clients.",
     )
     bypass_input_filter: bool = keyword(
         "bypass_input_filter",
         Flag(),
         default=False,
         since="ours",
-        doc="Accept for all services that the nftables dataplane serves clients that `input` filters deny.",
+        doc="Set bypass_input_filter for all virtual servers: do not report the problem `filter_bypassed` "
+        "when their packets bypass the host's firewall rules in `input`.",
     )
     syn_proxy_rate: int = keyword(
         "syn_proxy_rate",

@@ -86,19 +86,22 @@ class HmacAuthentication:
         "key", HmacKeyLine(), default=(), repeated=True, secret=True,
         doc="A key of 32 to 64 bytes; the file has a text or `hex:DIGITS`.",
     )  # fmt: skip
-    active_key: int = keyword("active_key", Integer(1, 255), default=0, doc="ID of the key for own adverts.")
+    active_key: int = keyword(
+        "active_key", Integer(1, 255), default=0, doc="ID of the key that signs the adverts of this node."
+    )
     time_window: int | None = keyword(
         "time_window", Integer(1, 300), default=None, unit="s",
         doc="Maximum difference of clocks; by default three advert intervals, at least 5 s.",
     )  # fmt: skip
     compares_time: bool = keyword(
         "anti_replay", Choice({"time": True, "monotonic": False}), default=True,
-        doc="Refuse repeated adverts by time and number, or by their number only.",
+        doc="How replayed adverts are recognized and refused: `time` uses their timestamp and sequence "
+        "number, `monotonic` only their sequence number.",
     )  # fmt: skip
     mode: str = keyword(
         "mode", Choice({name: name for name in ("enforce", "permissive", "receive-only")}), default="enforce",
-        doc="`permissive` also accepts adverts without an HMAC. "
-        "`receive-only` also sends adverts without one.",
+        doc="`enforce` sends and requires an HMAC. `permissive` sends one, but also accepts adverts without "
+        "it. `receive-only` accepts the same adverts as `permissive`, but sends no HMAC.",
     )  # fmt: skip
 
     @property

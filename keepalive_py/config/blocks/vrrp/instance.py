@@ -271,7 +271,9 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
             "mcast_src_ip", IpAddress(), into="source", doc="Source address of adverts, as `unicast_src_ip`."
         ),
         extra_keyword(
-            "no_virtual_ipaddress", Flag(), since=NEWER, doc="Confirm that there are no virtual addresses."
+            "no_virtual_ipaddress", Flag(), since=NEWER,
+            doc="Declare that the instance is meant to have no virtual address, so that the daemon does not "
+            "report this as a problem."
         ),
         extra_keyword(
             "debug", Integer(0, 4), doc="Debug level.", no_effect_reason="keepalived does not use it either"
@@ -357,7 +359,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         doc="Source address of adverts; by default that of the interface.",
     )  # fmt: skip
     track_source: bool = keyword(
-        "track_src_ip", Flag(), default=False, doc="The absence of the source address is a fault."
+        "track_src_ip",
+        Flag(),
+        default=False,
+        doc="Enter the state FAULT while the host does not have the source address of the adverts.",
     )
     unicast_ttl: int | None = keyword(
         "unicast_ttl", Integer(0, 255), default=None, default_text="255", doc="TTL of unicast adverts."
@@ -370,7 +375,10 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         doc="Refuse adverts of addresses that are not peers.",
     )
     unicast_fault_no_peer: bool = keyword(
-        "unicast_fault_no_peer", Flag(), default=False, doc="Unicast without peers is a fault."
+        "unicast_fault_no_peer",
+        Flag(),
+        default=False,
+        doc="Enter the state FAULT if the instance is set up for unicast but has no `unicast_peer`.",
     )
     old_unicast_checksum: bool | None = keyword(
         "old_unicast_checksum",
@@ -418,7 +426,8 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
         Switch(),
         default=None,
         default_text="that of vrrp_higher_prio_send_advert",
-        doc="Answer adverts with a higher priority.",
+        doc="When a master receives an advert with a higher priority, it sends one last advert before it "
+        "becomes a backup.",
     )
     owner_ignore_adverts: bool | None = keyword(
         "owner_ignore_adverts",
@@ -485,7 +494,9 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
     )  # fmt: skip
     timer_expired_backup: int | None = keyword(
         "timer_expired_backup", OtherPriority(), default=None, aliases=("thread_timer_expired",), since=NEWER,
-        doc="With nopreempt: become a backup after a stall during which a node of this priority takes over.",
+        doc="With nopreempt, a master that has stalled for so long that another node must have taken over "
+        "becomes a backup. Without this keyword it stays master. The value is the highest priority of "
+        "the other nodes (254 if omitted), which determines how soon they take over.",
     )  # fmt: skip
     sync_daemon_interface: str | None = keyword(
         "lvs_sync_daemon_interface", Interface(), on_duplicate=OnDuplicate.REFUSED, default=None,

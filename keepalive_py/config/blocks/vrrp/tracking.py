@@ -133,7 +133,8 @@ class ProcessTracker:
             WeightLine(),
             into="weight_line",
             default_text="0",
-            doc="Change of the VRRP priority; with 0 a missing process is a fault.",
+            doc="Amount by which the presence of the process changes the priority of the VRRP instances "
+            "that track it. With 0, a missing process puts them into the state FAULT.",
         ),
         extra_keyword(
             "delay", Seconds(0.000001, 3600), unit="s", doc="Default of fork_delay and terminate_delay."
@@ -174,7 +175,7 @@ class ProcessTracker:
         Seconds(0.000001, 3600),
         default=0.0,
         unit="s",
-        doc="Time until a process that has appeared counts.",
+        doc="Time until a process that has appeared counts as running.",
     )
     full_command: bool = keyword(
         "full_command", Flag(), default=False, doc="Compare the command line, not the name of the process."
