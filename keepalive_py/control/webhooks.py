@@ -71,6 +71,7 @@ class Hook:
         self.block = block
         self.event_log = event_log
         self.position = event_log.number  # the last entry that was taken; older events are not sent
+        self.finished = self.position  # the last entry that was delivered, lost or not selected
         self.deliveries = Deliveries()
         self.condition = Condition()
         self.task = start_loop(self.run, f"webhook {block.name}")
@@ -87,6 +88,7 @@ class Hook:
             while True:
                 await self.event_log.wait_after(self.position)
                 await self.deliver(session, self.next_entries())
+                self.finished = self.position
 
     def next_entries(self) -> list[Entry]:
         """Return the events of the next request and move the position behind them."""
@@ -237,7 +239,7 @@ class Webhooks:
         self.hooks = {}
         deadline = asyncio.get_running_loop().time() + timeout
         # A webhook that is already failing is not waited for.
-        while any(hook.position < hook.event_log.number and not hook.condition.problems for hook in hooks):
+        while any(hook.finished < hook.event_log.number and not hook.condition.problems for hook in hooks):
             if asyncio.get_running_loop().time() > deadline:
                 break
             await asyncio.sleep(POLL_INTERVAL)

@@ -95,6 +95,17 @@ async def test_an_event_arrives(rig: Rig, receiver: Any) -> None:
     await until(lambda: rig.state["sent"] == 1)
 
 
+async def test_a_stop_waits_for_the_last_request(rig, receiver):
+    await rig.follow(url=receiver.url)
+    hook = rig.hooks.hooks["chat"]
+    receiver.free.clear()
+    rig.journal.record("kind", "last")
+    await until(lambda: rig.state["waiting"] == 0)
+    asyncio.get_running_loop().call_soon(receiver.free.set)
+    await rig.hooks.close(20)
+    assert hook.deliveries.sent == 1
+
+
 async def test_only_those_that_are_wanted(rig: Rig, receiver: Any) -> None:
     await rig.follow(url=receiver.url, events=("b",))
     for kind in "abab":
