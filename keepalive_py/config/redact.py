@@ -35,35 +35,72 @@ _USUAL_ENDINGS: Final = ("authorization", "passwd", "password", "requirepass", "
 # A keyword of at least this length is unmistakable. A word that begins with it is that keyword with its value
 # glued on, unless a `_` follows, as in `password_file`.
 _DISTINCT_LENGTH: Final = 8
-# A value ends with its line. It continues on the next line after a final backslash (keepalived.conf(5)), or
-# if it has an open quote that the next line closes.
-_VALUE: Final = r'((?:[^\n]*\\\r?\n|[^\n"]*"[^\n"]*\n(?=[^\n"]*"[^\n"]*$))*[^\n]*)'
-# What is not a secret after such a keyword: the brace of a block, and `password ID file PATH`.
-_NO_SECRET: Final = r"[{}](?:\s|$)|\{[a-z_]+[ \t]|\{\}|\d+[ \t]+file[ \t]+\S"
-# A word that could be a keyword: it begins the text, or follows a blank or a separator.
-_WORD: Final = re.compile(r"""(?<![^\s{};=#!"'])[A-Za-z][A-Za-z_-]*+""")
-# What follows a keyword: an optional `:` or `=` as in other formats, and a value. If the keyword is the first
-# word of its line, the value may be on the next line.
-_AFTER_FIRST_WORD: Final = re.compile(rf"""["']?[\s:=]*+(?!{_NO_SECRET}|\Z){_VALUE}""", re.MULTILINE)
-_AFTER_WORD: Final = re.compile(rf"""["']?(?:[^\S\r\n]|[:=])++(?!{_NO_SECRET}|\r?$){_VALUE}""", re.MULTILINE)
-# The text of the line before its first word: perhaps a condition, or anything up to a brace.
-_BEFORE_FIRST_WORD: Final = re.compile(r"""(?:.*[{}])?[ \t]*(?:@\S+[ \t]+)?["']?""")
-# Matches the text before a word if that word may be a setting, and is not prose. That text is one of these:
-# - Comment marks and blanks, optionally followed by text that ends with a brace.
-# - Text that begins with a definition, a condition or a sequence ($, @, ~). A keyword may be anywhere in it.
-# - Text in which no comment has begun and no quote is open.
-_BEFORE_SETTING: Final = re.compile(r"""[ \t#!]*(?:[$@~].*|.*[{}][ \t]*)?["']?|(?:[^#!"]|"[^"]*")*+""")
-_REFERENCE: Final = re.compile(r"\$\{?(\w+)")
+
+# A value, as group 1. It ends with its line, except in two cases (the first is from keepalived.conf(5)).
+_VALUE: Final = (
+    r"((?:"
+    r"[^\n]*\\\r?\n"  # a line that ends with a backslash: `abc\`
+    r'|[^\n"]*"[^\n"]*\n(?=[^\n"]*"[^\n"]*$)'  # a line with a quote that the next closes: `"abc`, then `def"`
+    r")*"
+    r"[^\n]*)"  # the last or only line
+)
+# What can follow a secret keyword without being a secret.
+_NO_SECRET: Final = (
+    r"[{}](?:\s|$)"  # the brace of a block: `url {`
+    r"|\{[a-z_]+[ \t]"  # a brace that is glued to the block's first keyword: `url {path /}`
+    r"|\{\}"  # an empty block: `url {}`
+    r"|\d+[ \t]+file[ \t]+\S"  # the name of a file with the secret: `password 1 file /etc/secret`
+)
+# A word that could be a keyword.
+_WORD: Final = re.compile(
+    r"""(?<![^\s{};=#!"'])"""  # it begins the text, or follows a blank or one of these: not `/etc/key`
+    r"[A-Za-z][A-Za-z_-]*+"
+)
+# What follows a keyword that is the first word of its line. The value may be on a later line.
+_AFTER_FIRST_WORD: Final = re.compile(
+    r"""["']?"""  # the closing quote of a keyword as in JSON: `"password": abc`
+    r"[\s:=]*+"  # blanks, line breaks, and the `:` or `=` of other formats
+    rf"(?!{_NO_SECRET}|\Z){_VALUE}",
+    re.MULTILINE,
+)
+# What follows any other keyword. The value must begin on the same line.
+_AFTER_WORD: Final = re.compile(
+    r"""["']?"""
+    r"(?:[^\S\r\n]|[:=])++"  # at least one blank, `:` or `=`, but no line break
+    rf"(?!{_NO_SECRET}|\r?$){_VALUE}",
+    re.MULTILINE,
+)
+# The next two patterns match the text of a line before a word; in the examples that word is `key`.
+# The word counts as the first of its line if only these optional parts precede it.
+_BEFORE_FIRST_WORD: Final = re.compile(
+    r"(?:.*[{}])?[ \t]*"  # anything up to a brace, and blanks: `auth_hmac { key`
+    r"(?:@\S+[ \t]+)?"  # a condition: `@node1 key`
+    r"""["']?"""  # an opening quote: `"key`
+)
+# The word may be a setting, and is not prose, in two cases.
+_BEFORE_SETTING: Final = re.compile(
+    # 1. The word follows blanks and comment marks (`# key`). Between them and the word there may be:
+    r"[ \t#!]*"
+    r"(?:[$@~].*"  # a definition, a condition or a sequence, with any text: `# $AUTH=key`
+    r"|.*[{}][ \t]*)?"  # or anything up to a brace: `# auth_hmac { key`
+    r"""["']?"""  # and then an opening quote
+    # 2. No comment has begun, and all quotes are closed: `name "a # b" key`.
+    r"""|(?:[^#!"]|"[^"]*")*+"""
+)
+_REFERENCE: Final = re.compile(r"\$\{?(\w+)")  # the use of a definition: `$NAME` or `${NAME}`
 
 Span = tuple[int, int]
 
 
 class _Likeness(enum.Enum):
-    """How much a word looks like a secret keyword. The value says where such a word counts as one."""
+    """How much a word looks like a secret keyword. The stronger the likeness, the more positions count."""
 
-    FAINT = "a typo of a short keyword, or the start of a sentence: as the first word of a line"
-    ORDINARY = "also a word of prose: not amid a comment or a quoted text"
-    DISTINCT = "anywhere"
+    # A typo of a short keyword, or a capitalized word such as `Key`. Counts only as the first word of a line.
+    FAINT = enum.auto()
+    # A keyword that is also a word of prose, such as `key`. Counts except amid a comment or a quoted text.
+    ORDINARY = enum.auto()
+    # A long keyword or a typo of it, or a word with one of _USUAL_ENDINGS. Counts anywhere.
+    DISTINCT = enum.auto()
 
 
 @lru_cache(maxsize=4096)
