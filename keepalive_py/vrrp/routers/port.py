@@ -25,6 +25,9 @@ from keepalive_py.vrrp.protocol.states import RouterState
 __all__ = ["Port"]
 
 RETRY_INTERVAL: Final = 1.0  # s after an exception
+# What `Port.master_timeout` adds to the advert intervals that a backup waits for its master.
+EXTRA_INTERVALS: Final = 2  # one covers the backup's skew time, and one is a margin
+EXTRA_SECONDS: Final = 1  # a further margin, which does not shrink with the interval
 
 
 class Port:
@@ -33,8 +36,7 @@ class Port:
     `read_adverts` is called before a timer is handled, with the state and the seconds by which the timer is
     late. `reset_timers` calls `reset_timer` of all ports.
 
-    Most attributes are written by others: those about adverts by `AdvertExchange`, those about the last
-    change of state by `RouterHost`, and those about trackers by `Speaker`.
+    Most attributes are written by other classes. The comments in `__init__` say by which, and when.
     """
 
     def __init__(
@@ -47,27 +49,40 @@ class Port:
     ) -> None:
         self.router = VirtualRouter(settings, host)
         self.instance = instance
-        # Receiving and sending. The writer and the sockets are None while the interface or source is missing.
-        self.reader = AdvertReader(settings)
+        self.reader = AdvertReader(settings)  # `configure` replaces it when the settings change
+
+        # `AdvertExchange` sets these when it opens the sockets. The first three are None while the interface
+        # or the source address is missing.
         self.writer: AdvertWriter | None = None
-        self.sequence = 0  # of the last sent advert
         self.endpoint: Endpoint | None = None
         self.sender: Sender | None = None
-        # For the status: the last change of state, and what is wrong.
+        self.socket_problem = ""  # why the sockets cannot be opened
+
+        # `AdvertExchange` sets these when it sends an advert.
+        self.sequence = 0  # of the last sent advert
+        self.send_errors: list[str] = []  # of the last sent advert
+
+        # `AdvertExchange` sets these when it receives an advert.
+        self.last_advert: object = None  # the last accepted one, to recognise its repetitions by identity
+        self.heard_until = -math.inf  # in FAULT or INIT: until when the last advert proves a master
+        self.foreign_advert: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
+        self.refused: dict[str, Any] = {}  # the last advert that was refused
+        self.refused_monotonic = 0.0  # when that advert came
+        self.last_error = ""  # the kind of that refusal
+
+        # `RouterHost` sets these at each change of state. After a restart, `saved` restores them and
+        # `sequence`.
         self.changed_at = time.time()
         self.changed_monotonic = time.monotonic()
-        self.refused_monotonic = 0.0  # when the advert in `refused` came
-        self.reason = ""  # of the last change of state
-        self.refused: dict[str, Any] = {}  # the last advert that was refused
-        self.last_error = ""  # the kind of that refusal
-        self.foreign_advert: dict[str, Any] = {}  # the last advert with our VRID but none of our addresses
-        self.send_errors: list[str] = []  # of the last own advert
-        self.socket_problem = ""  # why the sockets cannot be opened
+        self.reason = ""
+
+        # `Speaker` sets these whenever it evaluates the router's trackers and faults.
         self.failed_trackers: Mapping[str, str] = {}
-        # For telling whether another node is master.
-        self.listens_since = math.inf  # since when it could receive adverts in its present state
-        self.heard_until = -math.inf  # in FAULT or INIT: until when the last advert proves a master
-        self.last_advert: object = None  # the last accepted one, to recognise its repetitions by identity
+        # Since when the router has been able to receive adverts in its present state. Only silence after this
+        # time shows that no other node is master. `Speaker` sets infinity while the router cannot receive,
+        # and replaces that with the current time once it can. See also `restart_listening`.
+        self.listens_since = math.inf
+
         self._attempts: dict[str, log.attempt] = {}  # by step; see `attempt`
         self._read_adverts = read_adverts
         self._reset_timers = reset_timers
@@ -92,9 +107,13 @@ class Port:
     def master_timeout(self, interval: float = 0.0) -> float:
         """Return a generous time within which another node, if there is one, would advertise or take over.
 
-        `interval` is the advert interval of that node, if it is known.
+        `interval` is the advert interval of that node, if it is known. With the defaults, 3 missed adverts at
+        intervals of 1 s, the result is (3 + 2) * 1 s + 1 s.
         """
-        return (self.router.settings.down_timer_adverts + 2) * max(interval, self.router.offer_step) + 1
+        intervals = self.router.settings.down_timer_adverts + EXTRA_INTERVALS
+        # `offer_step` is at least this router's own advert interval, and at least any skew time.
+        longest_interval = max(interval, self.router.offer_step)
+        return intervals * longest_interval + EXTRA_SECONDS
 
     def depends_on(self, interface: str) -> bool:
         """Tell whether a change of this interface can matter to the router.
@@ -129,6 +148,8 @@ class Port:
         if wake_at == math.inf:
             self._timer = None
         elif self.router.state is RouterState.BACKUP and isinstance(self._loop, VrrpLoop):
+            # Only a backup's deadline moves with every advert, so only a backup gains from a timer that is
+            # cheap to move. Such a timer is kept by the selector of `VrrpLoop`, which other loops lack.
             self._timer = MovableTimer(self._loop, wake_at, self._on_timer)
         else:
             self._timer = self._loop.call_at(wake_at, self._on_timer)
@@ -162,7 +183,8 @@ class Port:
         self._timer = self._timer or self._loop.call_later(RETRY_INTERVAL, self._on_timer)
 
     def restart_listening(self) -> None:
-        """Restart `listens_since` after a change of state. It stays infinite if the router cannot receive."""
+        """Set `listens_since` to now after a change of state, unless the router cannot receive."""
+        # `max` keeps infinity, which means "cannot receive". Only `Speaker` replaces that value.
         self.listens_since = max(self.listens_since, self._loop.time())
 
     def attempt(self, step: str) -> log.attempt:
