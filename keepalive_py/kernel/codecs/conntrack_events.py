@@ -26,9 +26,29 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 from keepalive_py.kernel.codecs.netlink import ATTRIBUTE, HEADER, NETFILTER
 from keepalive_py.net import Protocol
 
-ADDRESS_SIZES: Final = {52: 4, 76: 16}  # by the length of a tuple with ports
+# A *tuple* is the attribute with the addresses, protocol and ports of one direction of a connection. Each
+# nest and each attribute begins with a header (H) of 4 bytes, and each value is padded to 4 bytes. For IPv4:
+#
+#   offset  0  4  8  12      16 20           24 28 32        36 40           44 48                52
+#           H  H  H  source  H  destination  H  H  protocol  H  source port  H  destination port
+#           |  nest of the addresses         nest of the protocol
+#           nest of the tuple
+#
+# With IPv6, each of the two addresses is 12 bytes longer.
+IPV4_TUPLE_LENGTH: Final = 52
+IPV6_TUPLE_LENGTH: Final = 76
+ADDRESS_SIZES: Final = {IPV4_TUPLE_LENGTH: 4, IPV6_TUPLE_LENGTH: 16}  # any other tuple has no ports
+SOURCE_ADDRESS_OFFSET: Final = 12  # from the start of the tuple
+SOURCE_PORT_OFFSET: Final = 8  # from the protocol
+DESTINATION_PORT_OFFSET: Final = 16  # from the protocol
+PORT_SIZE: Final = 2
+
+# A Record begins with the protocol, and ends with the TCP state; see `locate_record`.
+PROTOCOL_INDEX: Final = 0
+STATE_INDEX: Final = -1
+
 TYPE_OFFSET: Final = 4  # in the netlink header
-PORT_OFFSET: Final = 12  # of the sender, in the netlink header
+PORT_OFFSET: Final = 12  # of the sender's netlink port, in the netlink header
 # A byte that is always 0 (the version of nfnetlink). A layout points here for a field that the message lacks.
 ZERO_OFFSET: Final = HEADER.size + 1
 STATE_OFFSET: Final = 12  # in PROTOINFO: the first attribute in the nest of the protocol
@@ -70,8 +90,11 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
         _, kind, _, _, sender = HEADER.unpack_from(event)
         is_end = kind == (SUBSYSTEM << 8 | DELETE)
         # All records of a group have the same protocol and state.
-        protocol = records[0][0]
-        state = records[0][-1]
+        protocol = records[0][PROTOCOL_INDEX]
+        state = records[0][STATE_INDEX]
+        # An update has the TCP state only if the state has changed, and the labels only if they have changed.
+        # A missing state reads as 0 (ZERO_OFFSET). So labels without a state are taken as a change of labels
+        # alone.
         if not is_end and not state and LABELS in locate_attributes(event):
             continue
         is_open = protocol == Protocol.UDP or TCP_STATES[state] == "ESTABLISHED"
@@ -81,14 +104,17 @@ def decode_events(events: Iterable[bytes]) -> Iterator[tuple[bool, int, list[Rec
 
 
 def _find_layout(event: bytes) -> Layout | None:
+    """Return the layout of an event, or None for a connection without ports."""
     attributes = locate_attributes(event)
     record = locate_record(attributes)
     if not record:
         return None
     original, _ = attributes[TUPLE_ORIG]
     details, _ = attributes.get(PROTOINFO, (0, 0))
+    # The events of a group agree in these bytes: the type and the sender of the message, the length of the
+    # tuple, the header of PROTOINFO, the protocol and the state. So one event can stand for its group.
     headers = expand((TYPE_OFFSET, 2), (PORT_OFFSET, 4), (original, 2), (details, ATTRIBUTE.size))
-    return Layout([*headers, record[0], record[-1]], record)
+    return Layout([*headers, record[PROTOCOL_INDEX], record[STATE_INDEX]], record)
 
 
 def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
@@ -104,12 +130,11 @@ def locate_record(attributes: dict[int, tuple[int, int]]) -> list[int]:
     return [protocol, *client, *virtual, *local, *server, state]
 
 
-def _locate_ends(start: int, size: int) -> tuple[int, list[int], list[int]]:
-    """Return the offsets of protocol, source and destination of a tuple (see conntrack.TUPLE4)."""
-    # Each nest and each attribute has a header of 4 bytes, and a value is padded to 4 bytes.
-    source_address = start + 12  # behind three headers
-    destination_address = source_address + size + 4
-    protocol = destination_address + size + 8  # behind the headers of its nest and of itself
-    source = expand((source_address, size), (protocol + 8, 2))
-    destination = expand((destination_address, size), (protocol + 16, 2))
+def _locate_ends(start: int, address_size: int) -> tuple[int, list[int], list[int]]:
+    """Return the offsets of protocol, source and destination of the tuple at `start` (see the diagram)."""
+    source_address = start + SOURCE_ADDRESS_OFFSET
+    destination_address = source_address + address_size + ATTRIBUTE.size
+    protocol = destination_address + address_size + 2 * ATTRIBUTE.size  # behind its nest's header and its own
+    source = expand((source_address, address_size), (protocol + SOURCE_PORT_OFFSET, PORT_SIZE))
+    destination = expand((destination_address, address_size), (protocol + DESTINATION_PORT_OFFSET, PORT_SIZE))
     return protocol, source, destination
