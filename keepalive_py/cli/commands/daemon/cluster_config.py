@@ -2,6 +2,15 @@
 
 `put` publishes a numbered version of the file in etcd. The daemons then roll it out, by default one node at a
 time, and these commands only poll the progress. A rollback is a new version with an earlier text.
+
+A version arrives as the JSON of `turns.Version`. These fields matter here:
+
+- `digest`: the hash of its text. Two versions with the same text have the same digest.
+- `is_complete`: all nodes have taken (applied) it.
+- `failure`: on which node it has failed and why, or "". No further node takes a failed version, so the newest
+  version need not be the one that the nodes run.
+- `good`: the number of the last complete version before it, or 0. A rollback has its own number here.
+- `previous`: the number of the version whose text a daemon publishes again after a failure, or 0.
 """
 
 from __future__ import annotations
@@ -29,7 +38,7 @@ from keepalive_py.text import decode_text
 Json = dict[str, Any]
 
 POLL_INTERVAL: Final = 0.5  # seconds
-# Seconds for which `wait_taken` tolerates that etcd is unreachable, or that nodes lack a complete version.
+# Seconds for which `wait_taken` goes on polling while no rollout is in normal progress.
 MAX_UNKNOWN_TIME: Final = 60.0
 
 
@@ -98,13 +107,15 @@ def undo_arguments(parser: argparse.ArgumentParser) -> None:
 
 def undo(client: Client, args: argparse.Namespace) -> int:
     """Return 1 unless all nodes that are present are back."""
-    last = client.get("/v1/cluster").get("newest_version")
+    undone = client.get("/v1/cluster").get("newest_version")
     version = client.post("/v1/cluster/undo", reason=args.reason, on_behalf_of=os.environ.get("SUDO_USER"))
     if args.json:
         print_json(version)
     else:
         print(f"version {version['number']} is published: {version['reason']}")
-        if last is not None and (last["failure"] or last["digest"] == version["digest"]):
+        # The undo brings no other text in two cases: the undone version had failed, so that the cluster was
+        # keeping the last good text anyway, or it had that same text, as after an earlier undo.
+        if undone is not None and (undone["failure"] or undone["digest"] == version["digest"]):
             print("the cluster had that text already; `put --version N --force` goes further back")
     return follow(client, version, args)
 
@@ -127,16 +138,19 @@ def follow(client: Client, version: Json, args: argparse.Namespace) -> int:
 def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
     """Print the nodes as they apply the version. Return 0 when all nodes that are present run it, else 1.
 
-    There is no time limit while the rollout makes its normal progress. In any other state, for example
-    without etcd, the wait ends after MAX_UNKNOWN_TIME.
+    Each poll ends the wait in the first of these cases that applies:
 
-    Each poll can end the wait in these ways:
-    - A newer version has replaced this one, as the automatic rollback after a failure does: 1.
-    - The version has failed, and no automatic rollback is to come: 1.
-    - The version is complete, and all nodes run it: 0.
+    1. A newer version has replaced this one, as the automatic rollback after a failure does.
+    2. The version has failed, and no automatic rollback is to come.
+    3. The version is complete, and all nodes run it. This is the only success.
+    4. The rollout has been stalled for MAX_UNKNOWN_TIME.
+
+    A rollout is in *normal progress* while etcd is reachable and the version is neither complete nor failed.
+    That may take any time. In every other state it is *stalled*, and one time limit covers them all: etcd is
+    unreachable, a node lacks the complete version, or the automatic rollback has not appeared yet.
     """
     printed: set[str] = set()
-    deadline = time.monotonic() + MAX_UNKNOWN_TIME
+    give_up_at = time.monotonic() + MAX_UNKNOWN_TIME  # each poll that sees normal progress postpones it
     while True:
         status = client.get("/v1/cluster")
         newest = status.get("newest_version") or version
@@ -144,8 +158,11 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
             # Another operator has asked for the same undo. Follow that version instead of reporting a
             # conflict.
             version = newest
+
+        # 1. Replaced. Below this test, `newest` is the present state of `version`.
         if identity_of(newest) != identity_of(version):
             return explain_successor(client, version, newest, quiet=quiet)
+
         # Only the nodes that use the shared file.
         nodes = {
             name: node
@@ -159,36 +176,46 @@ def wait_taken(client: Client, version: Json, *, quiet: bool) -> int:
                 for note in nodes[name].get("version_remarks", ()):
                     print(f"  {note}", flush=True)
         printed |= taken
-        # If the version has failed after some nodes took it, a daemon publishes the previous text as a new
-        # version. Keep polling until that appears, so that `explain_successor` can follow it.
-        awaits_rollback = is_going_back(newest) and time.monotonic() <= deadline
+
+        # 2. Failed. If some nodes have taken the version, a daemon publishes the previous text as a new
+        # version. Keep polling until that appears, so that case 1 can follow it.
+        awaits_rollback = is_going_back(newest) and time.monotonic() <= give_up_at
         if newest["failure"] and is_rollback(newest):
-            print_failure("a node cannot go back, and the others do", newest["failure"])
-            print(
-                "  hint: fix the cause on that node and repeat, or use `config rollback` there",
-                file=sys.stderr,
-            )
-            return 1
+            return explain_failed_rollback(newest["failure"])
         if newest["failure"] and not awaits_rollback:
-            print_failure("stopped, the other nodes stay as they are", newest["failure"])
-            if has_text(status.get("config_file", ""), version):
-                print(
-                    f"  hint: {status['config_file']} has your edit: correct it, and repeat", file=sys.stderr
-                )
-            return 1
+            return explain_stopped_rollout(newest["failure"], version, status.get("config_file", ""))
+
+        # 3. Done.
         if newest["is_complete"] and taken and taken == nodes.keys():
             return 0
-        # `error` is "" while etcd is reachable. The whole reply is empty if the node has no cluster any more.
+
+        # 4. Stalled. `error` is "" while etcd is reachable. The whole reply is empty if the node has no
+        # cluster any more.
         error = status.get("error", "this node has left the cluster")
-        if not error and not newest["is_complete"] and not newest["failure"]:
-            deadline = time.monotonic() + MAX_UNKNOWN_TIME
-        elif time.monotonic() > deadline and error:
-            return fail(f"it is unknown which nodes run version {version['number']}: {error}")
-        elif time.monotonic() > deadline:
-            return fail(
-                f"version {version['number']} does not run on {', '.join(sorted(nodes.keys() - taken))}"
-            )
+        is_in_progress = not error and not newest["is_complete"] and not newest["failure"]
+        if is_in_progress:
+            give_up_at = time.monotonic() + MAX_UNKNOWN_TIME
+        elif time.monotonic() > give_up_at:
+            if error:
+                return fail(f"it is unknown which nodes run version {version['number']}: {error}")
+            lagging = ", ".join(sorted(nodes.keys() - taken))
+            return fail(f"version {version['number']} does not run on {lagging}")
         time.sleep(POLL_INTERVAL)
+
+
+def explain_failed_rollback(failure: str) -> int:
+    """Report that a node has failed to apply a rollback, and return 1."""
+    print_failure("a node cannot go back, and the others do", failure)
+    print("  hint: fix the cause on that node and repeat, or use `config rollback` there", file=sys.stderr)
+    return 1
+
+
+def explain_stopped_rollout(failure: str, version: Json, config_file: str) -> int:
+    """Report that a version has failed without an automatic rollback, and return 1."""
+    print_failure("stopped, the other nodes stay as they are", failure)
+    if has_text(config_file, version):
+        print(f"  hint: {config_file} has your edit: correct it, and repeat", file=sys.stderr)
+    return 1
 
 
 def has_text(path: str, version: Json) -> bool:
@@ -270,7 +297,9 @@ def diff(client: Client, args: argparse.Namespace) -> int:
     number = args.version
     newest = status.get("newest_version")
     if number is None and newest is not None and newest["failure"]:
-        number = newest.get("good") or newest["previous"] or None  # the one that the nodes run
+        # Compare with the version that the nodes run instead: the last complete one. A version from an
+        # earlier release has no `good`, only `previous`. If both are 0, None selects the newest after all.
+        number = newest.get("good") or newest["previous"] or None
     text = text_of(client, number)
     path = status["config_file"]
     content = content_of(path)
