@@ -242,15 +242,22 @@ class Expectations:
         )
 
     def _down_from_the_start(self, criteria: Criteria) -> Iterator[str]:
-        """Describe each failing check that has caused no such event because its server was never up."""
+        """Describe each failing check that has caused no such event because its server was never up.
+
+        Such a server can explain the absence of two groups of events:
+
+        - SERVER_FAILURES, such as `server_down`: always.
+        - SERVICE_FAILURES, such as `quorum_lost`: only if no other server of the service is alive either.
+        """
         were_up = {(event.full_service, event.server) for event in self.events if event.kind == "server_up"}
         for server in self._servers(criteria.service, criteria.server):
             service = server.service
             if service is None or (service_name(service.vs), str(server.rs.endpoint)) in were_up:
                 continue
             has_live_server = any(member.alive for member in service.servers)
-            is_empty = criteria.kind in kit_warnings.SERVICE_FAILURES and not has_live_server
-            if criteria.kind in kit_warnings.SERVER_FAILURES or is_empty:
+            hides_server_failure = criteria.kind in kit_warnings.SERVER_FAILURES
+            hides_service_failure = criteria.kind in kit_warnings.SERVICE_FAILURES and not has_live_server
+            if hides_server_failure or hides_service_failure:
                 yield from kit_warnings.failing_checks(server, criteria.check, criteria.reason)
 
     def _no_event_warnings(self, criteria: Criteria) -> Iterator[str]:
@@ -293,7 +300,7 @@ class Expectations:
             advice = "" if instance in known else f"; {unknown('vrrp_instance', instance, known)}"
             self._fail(
                 f"expected {instance} to be {state}, but {listed or 'no instance runs'}{advice}",
-                lambda event: not event.service,
+                _is_node_event,
             )
 
     async def _matching_events(
@@ -305,11 +312,17 @@ class Expectations:
         ]
 
     def _events_since(self, since: Mark | RecordedEvent | None) -> list[RecordedEvent]:
-        """Return this node's events after `since`, from `events`, `history` and the event log."""
+        """Return this node's events after `since`. They come from the three lists of `Records`.
+
+        The result is ordered by list, and by time only within each list.
+        """
         if not isinstance(since, Mark | RecordedEvent | None):
             raise TypeError(f"`since` is the result of mark() or expect_event(), not {since!r}")
-        others = (event for event in self.history if event.node == self.name and not event.service)
-        events = (*self.events, *others, *self.environment.records.logged)
+        # The history repeats the events of services that `self.events` has, and in a pair it covers all
+        # nodes. So take from it only this node's other events.
+        node_events = (event for event in self.history if event.node == self.name and _is_node_event(event))
+        logged_events = self.environment.records.logged  # the daemon's event log, which the history omits
+        events = (*self.events, *node_events, *logged_events)
         return [event for event in events if since is None or event.number > since.number]
 
     async def _require_known(self, criteria: Criteria) -> None:
@@ -333,11 +346,11 @@ class Expectations:
         raise AssertionError(f"{prefix}{text}\n{events}")
 
     def _of_services(self, services: Collection[str]) -> Relevance:
-        """Select the events of these services of the table."""
+        """Select the events of these services. A bare address selects every service with that address."""
         is_service = self.environment.names.is_service
 
         def is_relevant(event: RecordedEvent) -> bool:
-            if not event.service:
+            if _is_node_event(event):
                 return False
             return any(is_service(name, event.full_service or event.service) for name in services)
 
@@ -348,7 +361,7 @@ class Expectations:
         if criteria.address is not None:
             return self._of_addresses({criteria.address})
         if "instance" in FIELDS[criteria.kind]:
-            return lambda event: not event.service
+            return _is_node_event
         if criteria.service is None and criteria.server is None:
             return lambda event: True
         names = self.environment.names
@@ -367,14 +380,19 @@ class Expectations:
 
     def _of_addresses(self, addresses: Collection[str]) -> Relevance:
         """Select the events of these addresses and of their services, and those of the whole node."""
-        of_services = self._of_services(addresses)
+        of_services = self._of_services(addresses)  # an address is also a short name of its services
 
         def is_relevant(event: RecordedEvent) -> bool:
-            if event.service:
-                return of_services(event)
-            return not event.address or event.address in addresses
+            if _is_node_event(event):
+                return not event.address or event.address in addresses
+            return of_services(event)
 
         return is_relevant
+
+
+def _is_node_event(event: RecordedEvent) -> bool:
+    """Tell whether an event belongs to no service: it is about VRRP, an address, or the node as a whole."""
+    return not event.service
 
 
 def _line_of(address: str, states: Mapping[str, str], expected: Collection[str]) -> str:

@@ -54,8 +54,15 @@ class History:
 class Records:
     """The events, scripts, mails and webhooks of one node. The properties of `Daemon` describe the lists.
 
-    `node` is the name of the node in a pair. `logged` has copies of the events in the daemon's event log,
-    which its API serves. Expectations search them too, but they are not in `history`.
+    `node` is the name of the node in a pair. Events are kept in three lists, which have different readers:
+
+    - `events`: only the events of this node's real servers and services. Tests read it as `Daemon.events`.
+    - `history.events`: those same events, and those of VRRP, addresses, scripts, mails and the test's own
+      actions. The nodes of a pair share this list. A failed expectation prints its timeline from it.
+    - `logged`: copies of the events in the daemon's event log, which its API serves. They let a test expect
+      the events that only this log has. They are not in `history`.
+
+    `Expectations` searches all three.
     """
 
     def __init__(self, history: History | None = None, node: str = "") -> None:
@@ -70,9 +77,11 @@ class Records:
         self.fifo_lines: dict[str, list[str]] = {}
 
     def add(self, kind: str, text: str, **fields: str) -> None:
+        """Record an event that belongs only in the history."""
         self.history.add(kind, text, node=self.node, **fields)
 
     def add_events(self, events: Iterable[Event]) -> None:
+        """Record events of real servers and services, in both `events` and the history."""
         recorded = [recorded_event(event, self.history.start_time, self.node) for event in events]
         self.events += recorded
         self.history.events += recorded
@@ -101,14 +110,19 @@ class RecordingEventLog(EventLog):
 
     def record(self, kind: str, text: str, *, reason: str = "", **details: object) -> None:
         super().record(kind, text, reason=reason, **details)
-        # Events of VRRP are skipped, because `SimulatedHost` records them already.
-        if "instance" not in details:
-            records = self._records()
-            service, server, address = (
-                canonical(details.get(name, "")) for name in ("service", "server", "vip")
-            )
-            event = records.history.create(
-                word(kind, EVENT_KINDS), text, reason=reason, node=records.node,
-                service=service, server=server.rpartition(" ")[2], address=address,
-            )  # fmt: skip
-            records.logged.append(event)
+        if "instance" in details:
+            return  # an event of VRRP, which `SimulatedHost` records already
+        records = self._records()
+        service = canonical(details.get("service", ""))
+        server = canonical(details.get("server", ""))
+        address = canonical(details.get("vip", ""))
+        # A recorded event names its server without the protocol: "TCP 10.0.0.1:80" becomes "10.0.0.1:80".
+        endpoint = server.rpartition(" ")[2]
+        # Some kinds were renamed. For those, `word` returns a string that equals both the present and the
+        # former name, so that tests which compare with the former name still pass.
+        compatible_kind = word(kind, EVENT_KINDS)
+        event = records.history.create(
+            compatible_kind, text, reason=reason, node=records.node,
+            service=service, server=endpoint, address=address,
+        )  # fmt: skip
+        records.logged.append(event)

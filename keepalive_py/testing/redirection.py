@@ -6,6 +6,12 @@ still sees the address of the configuration, and sends it in its Host header.
 
 If the kit does not speak a check's protocol, the checker does not run. The result is then derived from the
 backend's behaviour (`_follow`).
+
+Besides servers that the test passes in, there are two kinds of backend:
+
+- A *default* server (`Backend.is_ours`), which the kit creates for a target that the test has not named.
+- A *described* server, which the kit builds from the test's `DescribedServer`. Only this kind declares the
+  protocol that it stands for, such as "redis". `Backend.protocol` is "" for all other backends.
 """
 
 from __future__ import annotations
@@ -36,6 +42,8 @@ from keepalive_py.testing.servers import Server
 __all__ = ["Redirection"]
 
 Steps = Generator[Operation, Any, Any]
+# The arguments of a checker's `probe`: (check,), or (check, memory) if the checker keeps state between runs.
+Arguments = tuple[Any, ...]
 RAW_OPERATIONS: Final = (op.SendSyn, op.Ping, op.RequestWithTcpOption)
 ECHO: Final = (Step("send", Secret("ping")), Step("expect", "ping"))
 MAX_REPLY_BYTES: Final = 4096
@@ -61,7 +69,7 @@ class Redirection:
 
     def registry(self) -> dict[str, Checker]:
         # The engine creates one `memory` for each check and passes it to every run. Here it is the dictionary
-        # `memories` of `_probe`.
+        # `cache` of `_probe`.
         checkers = {
             kind: replace(checker, probe=partial(self._probe, checker), memory=lambda check: {})
             for kind, checker in REGISTRY.items()
@@ -77,12 +85,13 @@ class Redirection:
             return None
         return misc.sharing_key(check)
 
-    def _probe(self, checker: Checker, check: CheckConfig, memories: dict[bool, tuple[Any, ...]]) -> Probe:
+    def _probe(self, checker: Checker, check: CheckConfig, cache: dict[bool, Arguments]) -> Probe:
         """Run one check, and pass each of its operations through `_perform`.
 
-        `memories` caches the checker's arguments: the adapted check, and the checker's memory if it has one.
-        Its key is `Backend.has_content`. A check's digest and regex apply only once the test has set the
-        pages, which it can do between two runs, so there are two variants.
+        `cache` keeps the checker's arguments between runs, by the value of `Backend.has_content`:
+
+        - False: the pages are those that the kit derived, so the check runs without its digest and regex.
+        - True: the test has set the pages, which it can do between two runs, so digest and regex apply.
         """
         assert checker.probe is not None
         backend = self._backends.of_check(check) if isinstance(check, NetworkCheckConfig) else None
@@ -90,20 +99,21 @@ class Redirection:
             self._sandbox.allow_check(backend.server.address, backend.server.port)
             return (yield from _follow(backend, self._backends.blackhole, check))
         has_content = backend is None or backend.has_content
-        if has_content not in memories:
+        if has_content not in cache:
             adapted = check if backend is None else _adapt(check, backend)
             if checker.memory is None:
-                memories[has_content] = (adapted,)
+                cache[has_content] = (adapted,)
             else:
-                memories[has_content] = (adapted, checker.memory(adapted))
-        arguments = memories[has_content]
+                cache[has_content] = (adapted, checker.memory(adapted))
+        arguments = cache[has_content]
+        running_check = arguments[0]
         # Drive the checker's generator by hand, as `yield from` would, but with `_perform` in between.
         probe = checker.probe(*arguments)
         try:
             operation = next(probe)
             while True:
                 try:
-                    result = yield from self._perform(operation, arguments[0], backend)
+                    result = yield from self._perform(operation, running_check, backend)
                 except Exception as error:  # raise it inside the checker, as the engine would
                     operation = probe.throw(error)
                 else:
@@ -148,17 +158,21 @@ class Redirection:
         if is_real:
             return (yield op.Call(replace(check, target=target)))
         yield op.Connect(target, check.connect_timeout)
-        # Only a described server has a `protocol`. It is compared with the check's below, except for a
-        # PYTHON_CHECK, whose protocol the kit cannot know.
-        if backend.protocol and isinstance(check, PythonCheck):
+        is_described = bool(backend.protocol)
+        if not is_described:
+            return (yield from _ask(backend, check.connect_timeout))
+        if isinstance(check, PythonCheck):
+            # The kit cannot know which protocol the function speaks, so only the behaviour counts.
             if backend.server.behaviour == "serve":
                 return PASSED
             return (yield from _ask(backend, check.connect_timeout))
-        if backend.protocol and check.requires_tls:
+        # The check must agree with the described server in protocol and TLS.
+        if check.requires_tls:
             yield self._handshake(replace(check.handshake(), clean_close=False), backend)
-        if backend.protocol not in ("", check.EXTRA):
+        check_protocol = check.EXTRA  # the package extra with the client library is named after the protocol
+        if backend.protocol != check_protocol:
             return Failed(Reason.BAD_ANSWER, f"the server speaks {backend.protocol}")
-        if backend.protocol and backend.server.tls and not check.requires_tls:
+        if backend.server.tls and not check.requires_tls:
             return Failed(Reason.TLS, "the server needs TLS")
         return (yield from _ask(backend, check.connect_timeout))
 
@@ -194,6 +208,8 @@ def _adapt(check: Any, backend: Backend) -> Any:
     if isinstance(check, ExpectCheck) and backend.is_ours:
         return replace(check, dialogue=ECHO if backend.server.kind == "tcp" else ())
     if isinstance(check, ToaCheck) and check.client is None:
+        # Fix the client, which is otherwise random, so that `_perform_at` can put it into the reply. The
+        # empty `layout` selects the default TCP option for the target's IP version, which fits this client.
         return replace(check, client=TOA_CLIENTS[check.target.address.version], layout="")
     return check
 
@@ -204,11 +220,15 @@ def _target_of(backend: Backend, blackhole: Server | None) -> Endpoint:
 
 
 def _lacks_dialogue(check: NetworkCheckConfig, backend: Backend) -> bool:
-    """Tell whether a backend replaces the server of a check without speaking its protocol."""
+    """Tell whether the checker cannot run, because the backend only stands for a server of its protocol."""
     protocol = check.server_protocol()
     if is_spoken(protocol) or isinstance(check, CalledCheck):
-        return False
-    return backend.is_ours or backend.protocol == protocol
+        return False  # the kit has a dialogue for the protocol, or `_call` handles the check
+    # The kit cannot speak the protocol. A default server cannot either, nor can a described server, which
+    # only declares the protocol. Against any other backend the checker runs: the test's own server may really
+    # speak the protocol, and a server that is described with another protocol should fail the check.
+    is_described_as_such = backend.protocol == protocol
+    return backend.is_ours or is_described_as_such
 
 
 def _follow(backend: Backend, blackhole: Server | None, check: NetworkCheckConfig) -> Probe:
