@@ -44,7 +44,10 @@ TICK_TOLERANCE: Final = TICK / 2
 # With an interval of 10 s, a failure may be 1 s early and a success 5 s.
 EARLY_FRACTION: Final = 0.1
 EARLY_SUCCESS_FRACTION: Final = 0.5
-MAX_CHILDREN_FACTOR: Final = 4  # all services together have at most so many times `Limits.children`
+# The limits on the child processes of all services together, as multiples of `Limits.children`. `StartQueue`
+# explains them.
+SOFT_CHILDREN_FACTOR: Final = 2
+HARD_CHILDREN_FACTOR: Final = 4
 MIN_OVERDUE: Final = 1.0  # s; the least delay that `Subscription.is_overdue` reports
 
 # (verdict, started, ended) -> seconds until the next run.
@@ -65,9 +68,13 @@ def has_same_source(one: CheckConfig, other: CheckConfig) -> bool:
 class Subscription:
     """One check of one real server.
 
-    `due` is the time of its next verdict, `delay` its present interval, and `failures` counts failures in a
-    row. If the next verdict is a failure, the verdict after it is due no later than `due_after_failure`; see
-    `Engine.repeat`.
+    - `due`: the time of its next verdict.
+    - `delay`: its present interval.
+    - `failures`: the number of failures in a row.
+    - `due_after_failure`: normally NO_DEADLINE. `Engine.repeat` sets it when it asks for an extra run. If the
+      next verdict is a failure, the run after it is due no later than this time, instead of a whole delay
+      later. So an extra run that fails does not postpone the regular run, and a request that arrives during
+      a run is not lost.
     """
 
     __slots__ = ("check", "delay", "due", "due_after_failure", "failures", "job", "report", "suspended")
@@ -93,13 +100,17 @@ class Subscription:
     def is_overdue(self, now: float) -> bool:
         """Return whether a run is stuck, so that the last verdict is three intervals plus the timeout old.
 
-        `due` is one interval after the last verdict, which leaves two intervals to add. Only a run without a
-        deadline can be stuck, which means that it waits for this node. Socket operations and scripts end at
-        their timeout.
+        `due` is one interval after the last verdict, which leaves two intervals to add.
+
+        Socket operations and scripts end at their timeout, so they cannot be stuck. A run has no deadline
+        only while it waits for something on this node: a calculation in a thread, the worker of Python
+        checks, or its turn to send a rate-limited datagram.
         """
         job = self.job
         if job is None or not job.running or job.checker.child or self.suspended:
             return False
+        # The fast paths, ConnectRun and ExchangeRun, always have a timeout. But an ExchangeRun can hand the
+        # rest of its run over to a general ProbeRun, its `successor`, which is None until then.
         run = job.probe_run.successor if isinstance(job.probe_run, ExchangeRun) else job.probe_run
         if not isinstance(run, ProbeRun) or run.deadline != NO_DEADLINE:
             return False
@@ -118,6 +129,10 @@ class Job:
       verdicts of such a check pass through `Engine.review`.
     - `queued`: the job is due and waits in the `StartQueue`.
     - `slot`: the job's position in `_wheel`, the timer wheel that it was last put into.
+
+    The reactor has two timer wheels. A retry goes into `reactor.wheel`, together with the timeouts. Any other
+    run goes into `reactor.routine`, whose entries wait while the process is overloaded. So overload delays
+    routine checks, and not the confirmation of a failure.
     """
 
     __slots__ = (
@@ -230,7 +245,7 @@ class Limits:
 
     - `probes`: open sockets.
     - `descriptors_kept_free`: the part of RLIMIT_NOFILE that is left for the rest of the process.
-    - `children`: child processes of one service.
+    - `children`: child processes of one service. `StartQueue` derives the limits for all services from it.
     """
 
     probes: int = 50_000
@@ -252,11 +267,15 @@ class StartQueue:
     `has_jobs` is a cheap test. It can still be True for a while after the last job has left.
 
     Each service has its own queue for child processes, and these queues are served in rotation. A service
-    whose scripts hang must leave room for the others. So all services share twice `Limits.children`, and a
-    service may start a child only while it has fewer children than there are free places.
+    whose scripts hang must leave room for the others, so there are two limits on all children together:
 
-    For example, with a limit of 64 there are 128 places. One service can take 64. While it keeps them, a
-    second service can take 32, and a third 16.
+    - The soft limit, twice `Limits.children`, applies to a service that has a child already. The service may
+      start another only while it has fewer children than there are free places below this limit.
+    - The hard limit, four times `Limits.children`, applies to the first child of a service. So a service can
+      still run one script at a time when the others have used up the soft limit.
+
+    For example, with `Limits.children` of 64 the soft limit is 128. One service can take 64 places. While it
+    keeps them, a second service can take 32, and a third 16. No child starts while 256 are running.
     """
 
     def __init__(self, limits: Limits, statistics: Statistics) -> None:
@@ -281,10 +300,10 @@ class StartQueue:
             return self._statistics.in_flight - children >= self._max_sockets
         own_children = self._children[job.owner]
         if own_children:
-            free = 2 * self._max_children - children
+            free = SOFT_CHILDREN_FACTOR * self._max_children - children
             return own_children >= free
-        # The first child of a service may exceed the shared limit.
-        return children >= MAX_CHILDREN_FACTOR * self._max_children
+        # The first child of a service may exceed the soft limit.
+        return children >= HARD_CHILDREN_FACTOR * self._max_children
 
     def put(self, job: Job) -> None:
         job.queued = self.has_jobs = True
