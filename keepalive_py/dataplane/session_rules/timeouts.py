@@ -9,11 +9,27 @@ Each service jumps to the chain `usual`, or to a chain with shorter timeouts whi
 it got with its first packet. Each chain has a second version for the services whose unanswered SYNs expire
 early (see `syn_timeouts`).
 
-DR and TUN (*direct*) services need timeouts too. Once FULLNAT is in use, IPVS leaves the connections of all
-services in conntrack. Conntrack sees no replies of DR and TUN, so it would find the packets after the SYN
-invalid, and a firewall would drop them. So the entry of the SYN expires at once. The later packets then count
-as new, as they do without FULLNAT. `notrack` would not do, because a firewall that accepts only new and
-established connections drops untracked packets.
+DR and TUN (*direct*) services need timeouts too, for another reason:
+
+1. Once FULLNAT is in use, IPVS leaves the connections of all services in conntrack.
+2. The replies of DR and TUN bypass this node, so conntrack sees a SYN but never its SYN-ACK.
+3. Conntrack would therefore find the client's next packets invalid, and a firewall would drop them.
+4. So the entry of the SYN gets a timeout of 0, and expires at once.
+5. The next packet then finds no entry and counts as new, as it does without FULLNAT.
+
+`notrack` would not do, because a firewall that accepts only new and established connections drops untracked
+packets.
+
+A sketch of the rules for one translated and one direct TCP service, in simplified nft syntax:
+
+    chain translated    SERVICE vmap { 192.0.2.1 . tcp . 80 : usual }    # or within_60s, within_30s, ...
+    chain usual         tcp  ct timeout set "tcp_120_60_..."  accept
+    chain direct        ct status confirmed  accept
+                        SERVICE in { 192.0.2.1 . tcp . 80 }  accept
+                        SERVICE in { 192.0.2.2 . tcp . 80 }  tcp flags syn  ct timeout set "tcp_0"  accept
+                        SERVICE in { 192.0.2.2 . tcp . 80 }  ct timeout set "tcp_10_10_..."  accept
+
+`accept` only ends the evaluation of this table's chain. The host's firewall still sees the packet.
 """
 
 from __future__ import annotations
@@ -57,8 +73,11 @@ def for_udp(seconds: int) -> Timeouts:
 def for_tcp(ipvs: LvsTimeouts | None, settings: dict[int, int]) -> Timeouts:
     """Return the kernel's TCP `settings`, raised to the timeouts of IPVS.
 
-    An entry that awaits an acknowledgement gets the same timeout as any established entry. If it got just the
-    timeout of IPVS, session replication would mistake it for a copy from another node.
+    An entry that awaits an acknowledgement (RETRANSMITTED, UNACKNOWLEDGED) gets the same long timeout as any
+    established entry, although the timeout of IPVS would be enough. The reason is session replication. It
+    creates *copies* of other nodes' connections with a short timeout, and a short remaining time is one of
+    the signs by which it recognises them (`sessions.kernel.is_copy`). With just the timeout of IPVS, it could
+    mistake this node's own entry for a copy.
     """
     time_wait = settings.get(TIME_WAIT, TCP_DEFAULTS[TIME_WAIT])
     seconds = settings | {TIME_WAIT: closed_time(time_wait)}
@@ -97,7 +116,11 @@ def table(
 
 
 def apply(built: Objects, policy: Timeouts) -> bytes:
-    """Add an object with these timeouts, and return the end of a rule that gives it to a connection."""
+    """Return the end of a rule that gives these timeouts to a connection: `ct timeout set NAME accept`.
+
+    A rule can only refer to timeouts by the name of an object, so this also adds that object to `built`. The
+    name consists of the protocol and the seconds, such as `udp_30_30`, so repeated calls share one object.
+    """
     name = "_".join((Protocol(policy.protocol).name.lower(), *(str(value) for _, value in policy.seconds)))
     built.timeouts[name] = policy
     return rule.set_timeouts(name) + rule.ACCEPT
@@ -158,15 +181,19 @@ def _add_direct(built: Objects, translated: Iterable[ServiceKey], direct: Iterab
     if not direct_sets:
         return
     translated_sets = dict(add_service_sets(built, "translated", translated))
+    # `at_once` is for the SYN, and `brief` for the entry that a later packet creates.
     at_once = Timeouts(Protocol.TCP, ((SYN_SENT, 0),))
     states = (SYN_SENT, RETRANSMITTED, UNACKNOWLEDGED, ESTABLISHED, FIN_WAIT, CLOSE_WAIT)
     brief = Timeouts(Protocol.TCP, tuple((state, DIRECT_TIMEOUT) for state in states))
+    # Skip a packet whose entry exists already (is confirmed): only a new entry can be given timeouts.
     rules = [rule.has_bits(rule.STATUS, rule.STATUS_CONFIRMED) + rule.ACCEPT]
     for kind in KINDS.values():  # in the order in which IPVS looks for a service
         if Protocol.TCP not in kind.protocols:
             continue
         key = rule.only(kind.family, Protocol.TCP) + rule.load(*kind.in_packet)
         if kind in translated_sets:
+            # Skip a packet that IPVS gives to a translated service. A later rule for a direct service could
+            # match it too, for example by its firewall mark, and would give it the short timeouts.
             rules.append(key + rule.is_in(translated_sets[kind]) + rule.ACCEPT)
         if kind in direct_sets:
             is_direct = key + rule.is_in(direct_sets[kind])
