@@ -1,9 +1,10 @@
 """The doctor calls a step ok only if it has seen it work, and takes no scanner for a failing client."""
 
 import asyncio
+import gc
 import socket
 import time
-from contextlib import closing
+from contextlib import closing, contextmanager
 from functools import partial
 from itertools import cycle
 from random import Random
@@ -100,6 +101,17 @@ def upload(client):
     return client.recv(10) == b"done"
 
 
+@contextmanager
+def without_garbage_collection():
+    """The clients share this process with the doctor. A full collection between a client's data and its FIN
+    can last longer than AT_ONCE on a busy machine, and the client would look like one that has given up."""
+    gc.disable()
+    try:
+        yield
+    finally:
+        gc.enable()
+
+
 def examine_collectors(tmp_path, talk, hung=()):
     """Return whether each client was served, and the doctor's result."""
 
@@ -112,7 +124,7 @@ def examine_collectors(tmp_path, talk, hung=()):
         farm.size = len(b"done")
         farm.warm_up()
         farm.hung = set(hung)
-        with visiting(visit) as served:
+        with without_garbage_collection(), visiting(visit) as served:
             result = farm.doctor("--wait", "30", "--timeout", "5")
     return served, result
 
