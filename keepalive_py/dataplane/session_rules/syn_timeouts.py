@@ -72,22 +72,20 @@ def add_shared_objects(table: Objects) -> None:
     for name in (TRIED_ONCE, TRIED_TWICE):
         table.sets[name] = Set(CONNECTION, flags=SET_DYNAMIC | SET_TIMEOUT)
     is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
+    is_answer = rule.tcp_flags(rule.SYN | rule.ACK, rule.SYN | rule.ACK)
     notes = []
     for family in Family:
         server = (rule.SOURCE[family], rule.SOURCE_PORT)
         name = _slow_servers(family)
         table.sets[name] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT, size=MAX_SLOW_SERVERS)
         note = rule.load(*server) + rule.keep_in(name, SLOW_MEMORY)
-        notes.append(is_invalid + rule.only(family, Protocol.TCP) + note)
+        notes.append(is_invalid + rule.only(family, Protocol.TCP) + is_answer + note)
 
         table.sets[_just_sent(family)] = Set(server, flags=SET_DYNAMIC | SET_TIMEOUT)
         is_prompt = _load_client(family) + rule.is_in(_just_sent(family))
         forget = rule.load(*server) + rule.delete_from(name)
-        notes.append(rule.only(family, Protocol.TCP) + is_prompt + forget)
-    table.chains["answers"] = Chain(tuple(notes))
-    # Every packet of the host passes this hook, so it has only one rule.
-    is_answer = rule.of_protocol(Protocol.TCP) + rule.tcp_flags(rule.SYN | rule.ACK, rule.SYN | rule.ACK)
-    table.chains["late_answers"] = Chain((is_answer + rule.jump("answers"),), Hooks.LATE_ANSWERS)
+        notes.append(rule.only(family, Protocol.TCP) + is_answer + is_prompt + forget)
+    table.chains["late_answers"] = Chain(tuple(notes), Hooks.LATE_ANSWERS)
 
 
 def rules(usual_timeouts: bytes, first_timeouts: bytes, second_timeouts: bytes) -> list[bytes]:
