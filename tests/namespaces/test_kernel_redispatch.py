@@ -105,8 +105,9 @@ def test_a_prompt_answer_ends_the_exemption_of_a_server(make_pool, method):
 
     pool = make_pool(method)
     pool.run(pool.text("redispatch", NO_CHECKS))
-    with stopped(pool.daemon), slow_servers(pool):
-        pool.ask()
+    with stopped(pool.daemon):
+        with slow_servers(pool):
+            pool.ask()
         assert "10.2.0.1" in slow_set()
         for host in pool.hosts:
             pool.recover(host)
@@ -149,9 +150,14 @@ def test_status_and_the_doctor_find_one_server_without_a_return_route(make_pool)
     pool.run(pool.text("redispatch", NO_CHECKS))
     cut_return_route(pool.hosts[1])
     control = ("--control", str(pool.daemon.control))
-    for number in range(130, 145):
-        assert pool.ask(source=f"10.1.0.{number}") != "rs2"
-    eventually(lambda: "10.2.0.12" in pool.problems().get("half_open", ""), within=50, what=pool.daemon.tail)
+    sources = (f"10.1.0.{number}" for number in range(130, 255))
+
+    def is_reported_after_more_clients():
+        """A busy daemon takes fewer samples, so the number of clients that it needs varies."""
+        assert "rs2" not in [pool.ask(source=next(sources)) for _ in range(2)]
+        return "10.2.0.12" in pool.problems().get("half_open", "")
+
+    eventually(is_reported_after_more_clients, within=55, every=1, what=pool.daemon.tail)
     assert syn_timeouts(pool) == []
     cause = doctor(pool.node, *control)["cause"]
     assert (cause["kind"], cause["where"].split(":")[0]) == ("no_return_route", "10.2.0.12")
