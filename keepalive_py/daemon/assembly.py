@@ -74,7 +74,7 @@ from keepalive_py.dataplane.limits.thresholds import ServerThresholds
 from keepalive_py.dataplane.nftables.component import NftablesOptions
 from keepalive_py.dataplane.session_rules.component import SessionRules
 from keepalive_py.dataplane.table_claim import TableClaim
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.dataplane.table_sizes import TableSizes
 from keepalive_py.diagnosis.component import Diagnosis, DiagnosisSource
 from keepalive_py.kernel.bpf import programs
@@ -208,7 +208,7 @@ class Assembly:
         self._address_holders = (announcer, vrrp, bound_addresses)
 
         # The clients' traffic: access lists, limits, and the observation of connections.
-        tables = TableKeeper(dataplane, writer.wait_written)
+        tables = TableReconciler(dataplane, writer.wait_written)
         access = AccessLists(writer, service_source.fwmarks, capabilities, tables)
         self._access = access
         limits = ServiceLimits(dataplane, capabilities, tables)

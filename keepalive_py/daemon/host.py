@@ -33,7 +33,7 @@ from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.dataplane.capabilities import HANDSHAKE_RULES, Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.ipvs import IpvsDataplane
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.errors import FeatureMissing
 from keepalive_py.kernel.links import Rtnetlink
 from keepalive_py.net import AUTO, IPVS, MEMORY, Address, Endpoint
@@ -89,7 +89,7 @@ class Host(BasicHost):
         self,
         capabilities: Capabilities,
         relay: Relay,
-        tables: TableKeeper,
+        tables: TableReconciler,
         reschedule: Callable[[float], None],
     ) -> Source:
         """Return the source from which `observe_clients` learns how the clients' handshakes end.

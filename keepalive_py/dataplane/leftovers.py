@@ -1,7 +1,7 @@
 """Removes from our nf_tables tables what the configuration does not have.
 
 Such rules and tables were left by an earlier process, or came back when a saved ruleset was loaded, at a boot
-or while we run. Tables that are in use are not handled here: the `TableKeeper` repairs them.
+or while we run. Tables that are in use are not handled here: the `TableReconciler` repairs them.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from keepalive_py.dataplane.claims import EVERYTHING
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.layer import Layer
 from keepalive_py.dataplane.session_rules.component import needs_rules
-from keepalive_py.dataplane.table_keeper import TableKeeper
 from keepalive_py.dataplane.table_managers import OURS, find_conflicts
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.nft_inventory import OwnTable
@@ -76,11 +76,11 @@ class Leftovers(Component):
 
     name = "leftovers"
 
-    def __init__(self, writer: TableWriter, keeper: TableKeeper, *, balances: bool) -> None:
+    def __init__(self, writer: TableWriter, reconciler: TableReconciler, *, balances: bool) -> None:
         self._writer = writer
         self._condition = Condition()
         self._is_active = balances and snat_layer(writer.dataplane) is not None
-        keeper.on_foreign_change.append(self._condition.wake)
+        reconciler.on_foreign_change.append(self._condition.wake)
         self._config = Config()
         self._unneeded: set[str] = set()
         self._generation = NO_GENERATION  # of the kernel's tables at the last search

@@ -17,7 +17,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.config.model import Config, Forwarding, VirtualServer
-from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_frame import KINDS
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -60,11 +60,11 @@ class KernelSource(Sockets):
     """
 
     def __init__(
-        self, dataplane: str, relay: Relay, keeper: TableKeeper, reschedule: Callable[[float], None]
+        self, dataplane: str, relay: Relay, reconciler: TableReconciler, reschedule: Callable[[float], None]
     ) -> None:
         super().__init__(relay)
         self._dataplane = dataplane
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._reschedule = reschedule
         # The inputs of the table, and the table itself: `_base` has no server released, and `_wanted` is
         # `_base` with the `_released` servers. None in `_released` means that `_wanted` has to be built
@@ -75,7 +75,7 @@ class KernelSource(Sockets):
         self._released: Collection[tuple[Way, bytes]] | None = None
         self._shape: Shape | None = None  # of `_base`
         self._observed: list[ServiceKey] = []
-        self._table = KeptTable(keeper, CLIENTS_TABLE, adopts=False, every=1)
+        self._table = ManagedTable(reconciler, CLIENTS_TABLE, adopts=False, every=1)
         self._wanted = Objects()
         # A second socket for the same table. The polls use it directly in the event loop, because each
         # request takes only microseconds.
@@ -121,7 +121,7 @@ class KernelSource(Sockets):
             self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
             # Skip the test of the heartbeat. It can repair this table, which would delay the repair of the
             # services after another program's change.
-            if self._keeper.is_restoring_services:
+            if self._reconciler.is_restoring_services:
                 return
             is_heard = await self._table.use(partial(_hears, self._heartbeat))
             # A full conntrack table also drops the heartbeat, and is reported elsewhere.

@@ -33,7 +33,7 @@ from keepalive_py.config.keywords.clients import DIRECT, path_to, relayed_checks
 from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.config.pool_change import PoolChange
 from keepalive_py.dataplane.capabilities import RELAYED_CHECKS, RELAYED_PROBES, Capabilities
-from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.health.verdict import Passed, Reason, Unknown, Verdict
@@ -84,7 +84,7 @@ class Relay(Component):
     name = "relay"
 
     def __init__(
-        self, dataplane: str, capabilities: Capabilities, keeper: TableKeeper, engine: Engine
+        self, dataplane: str, capabilities: Capabilities, reconciler: TableReconciler, engine: Engine
     ) -> None:
         self._clock = engine.clock
         # The engine passes the result of each network check through `_review` from now on.
@@ -101,7 +101,7 @@ class Relay(Component):
         self._flows = Flows()
         self._opened = contextlib.ExitStack()
         self._queue: PacketQueue | None = None
-        self._table = KeptTable(keeper, RELAY_TABLE, self._condition)
+        self._table = ManagedTable(reconciler, RELAY_TABLE, self._condition)
         self._senders: dict[int, socket.socket] = {}
         self._servers: set[Address] = set()
         self._mark = 0

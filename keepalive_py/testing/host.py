@@ -35,7 +35,7 @@ from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.interface import Dataplane
 from keepalive_py.dataplane.memory import MemoryDataplane
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.health.verdict import Reason
 from keepalive_py.kernel.codecs.rtnetlink import AddressEntry
 from keepalive_py.net import Address, Endpoint
@@ -278,7 +278,7 @@ class SimulatedHost(Host):
         self,
         capabilities: Capabilities,
         relay: Relay,
-        tables: TableKeeper,
+        tables: TableReconciler,
         reschedule: Callable[[float], None],
     ) -> SimulatedClients:
         return self.clients

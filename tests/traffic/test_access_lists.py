@@ -12,7 +12,7 @@ from keepalive_py.config.language.source import Documents
 from keepalive_py.config.preprocess.line_reader import ReadOptions
 from keepalive_py.dataplane.access.component import AccessLists
 from keepalive_py.dataplane.capabilities import Capabilities
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 
 
@@ -23,7 +23,7 @@ def test_a_service_that_leaves_is_closed_until_the_table_has_followed(chain):
     chain.daemon.kill()
     expect(chain, [16], VIP[4])
     writer = SimpleNamespace(dataplane=SimpleNamespace(name="nftables"), mirror=SimpleNamespace(present={}))
-    lists = AccessLists(writer, FwmarkAllocation, Capabilities("nftables"), TableKeeper(writer.dataplane))
+    lists = AccessLists(writer, FwmarkAllocation, Capabilities("nftables"), TableReconciler(writer.dataplane))
     files = Documents({"/lb.conf": service(4, 81, method="NAT")})
     chain.node.run(lists.prepare(load("/lb.conf", files, ReadOptions(), REGISTRY).config))
     try:

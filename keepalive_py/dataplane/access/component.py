@@ -5,7 +5,7 @@ A service with a list is called *guarded*. If its list cannot be installed, the 
 
 `prepare` writes the lists before the services of a new configuration exist, and `configure` writes them again
 once the old services are gone. A guarded service that is no longer configured, but still in the kernel, is
-*lingering*: its rules deny every client. Between reloads the `TableKeeper` repairs the tables, and `_check`
+*lingering*: its rules deny every client. Between reloads the `TableReconciler` repairs the tables, and `_check`
 retries failed writes and decides whether the rules must still look up every packet.
 """
 
@@ -27,7 +27,7 @@ from keepalive_py.dataplane.capabilities import ACCESS_LISTS, Capabilities
 from keepalive_py.dataplane.fullnat.sysctl import read_sysctl
 from keepalive_py.dataplane.fwmark import snat_layer
 from keepalive_py.dataplane.nftables.dataplane import NftablesDataplane
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.dataplane.writer import TableWriter
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -63,10 +63,10 @@ class AccessLists(Component):
         writer: TableWriter,
         marks: Callable[[], FwmarkAllocation],
         capabilities: Capabilities,
-        keeper: TableKeeper,
+        reconciler: TableReconciler,
     ) -> None:
         self._capabilities = capabilities
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._writer = writer
         self._marks = marks
         self._dataplane = writer.dataplane.name
@@ -112,14 +112,14 @@ class AccessLists(Component):
         self._condition.set(self._find_problems())
         if (self._policies.guarded or self._lingering) and self._is_possible:
             await self._condition.keep(self._check, UNKNOWN, every=self._next_check, waits=False)
-            self._keeper.add(ACCESS_TABLE, self._keep_tables)
+            self._reconciler.add(ACCESS_TABLE, self._keep_tables)
 
     async def _pause_checks(self) -> None:
-        self._keeper.drop(ACCESS_TABLE)
+        self._reconciler.drop(ACCESS_TABLE)
         await self._condition.pause()
 
     async def _keep_tables(self) -> None:
-        """Repair the tables; the keeper calls this.
+        """Repair the tables; the reconciler calls this.
 
         After a failure, wake `_check`, which writes the lists again or withholds their services.
         """
@@ -131,7 +131,7 @@ class AccessLists(Component):
             self._condition.wake()
 
     async def close(self, *, keep_table: bool) -> None:
-        self._keeper.drop(ACCESS_TABLE)
+        self._reconciler.drop(ACCESS_TABLE)
         await self._condition.end()
         tables = self._tables
         if tables is not None:
@@ -288,7 +288,7 @@ class AccessLists(Component):
         if self._tables is None:
             if not source.guarded and not has_table(ACCESS_TABLE, self._namespace):
                 return
-            self._tables = AccessTables(self._namespace, self._keeper.watch)
+            self._tables = AccessTables(self._namespace, self._reconciler.watch)
         policies = source.by_service(in_ipvs=self._dataplane == IPVS)
         self._configured = policies
         self._lingering = self._leaving() if is_changing else self._existing(self._leaving())

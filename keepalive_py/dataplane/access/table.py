@@ -27,7 +27,7 @@ class AccessTables:
     """The two tables of the access lists: the main one, and its owned copy.
 
     `is_owned` is true if the copy exists, so that a firewall reload leaves the lists in force. `watch` is
-    `TableKeeper.watch`, which registers a table with the monitor of foreign changes.
+    `TableReconciler.watch`, which registers a table with the monitor of foreign changes.
     """
 
     def __init__(self, namespace: str | None, watch: Callable[[NamedTable, str | None], None]) -> None:

@@ -83,7 +83,7 @@ class SnatDataplane(Layer):
         self._fullnat_services: set[ServiceKey] = set()
         self._combined: dict[ServiceKey, Combined] = {}  # of the last reading
         # Two callbacks for a change of our rules by another program. `_on_change` tells the table writer.
-        # `on_foreign_change` tells the `TableKeeper`, because the change may have hit its tables too.
+        # `on_foreign_change` tells the `TableReconciler`, because the change may have hit its tables too.
         self._on_change: Callable[[], None] | None = None
         self.on_foreign_change: Callable[[], None] = lambda: None
         # Further tables for the monitor to watch. They must be added before the first reading.

@@ -19,7 +19,7 @@ from keepalive_py.dataplane.limits.crowding import Crowding
 from keepalive_py.dataplane.limits.services import LimitedService
 from keepalive_py.dataplane.limits.table import LimitTable
 from keepalive_py.dataplane.limits.unplaced import Unplaced
-from keepalive_py.dataplane.table_keeper import KeptTable
+from keepalive_py.dataplane.table_reconciler import ManagedTable
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.kernel_resources import LIMITS_TABLE
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
@@ -56,7 +56,7 @@ class Auditor:
     periodically.
     """
 
-    def __init__(self, table: KeptTable, crowding: Crowding) -> None:
+    def __init__(self, table: ManagedTable, crowding: Crowding) -> None:
         self._table = table
         self._crowding = crowding
         self._suspects: set[int] = set()  # the numbers of the services in which a client found no place

@@ -27,7 +27,7 @@ from keepalive_py.dataplane.limits.crowding import CrowdCounter, Crowding
 from keepalive_py.dataplane.limits.services import LimitedService, find_limited, shadowing
 from keepalive_py.dataplane.limits.table import LimitObjects, LimitTable
 from keepalive_py.dataplane.session_rules.wanted import udp_timeout
-from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.nft_deletions import frees_deleted_elements
 from keepalive_py.kernel.nft_table import NamedTable
@@ -89,12 +89,12 @@ class ServiceLimits(Component):
 
     name = "limits"
 
-    def __init__(self, dataplane: Dataplane, capabilities: Capabilities, keeper: TableKeeper) -> None:
+    def __init__(self, dataplane: Dataplane, capabilities: Capabilities, reconciler: TableReconciler) -> None:
         self._dataplane = dataplane
         self._capabilities = capabilities
         self._in_ipvs = dataplane.name == IPVS
         self._condition = Condition()
-        self._table = KeptTable(keeper, LIMITS_TABLE, self._condition, adopts=False, kind=LimitTable)
+        self._table = ManagedTable(reconciler, LIMITS_TABLE, self._condition, adopts=False, kind=LimitTable)
         crowding = Crowding()
         self._counter = CrowdCounter(self._table, crowding)
         self._auditor = Auditor(self._table, crowding)

@@ -20,7 +20,7 @@ from keepalive_py.dataplane.limits import rules
 from keepalive_py.dataplane.limits.connections import OpenConnections
 from keepalive_py.dataplane.limits.table import LimitTable
 from keepalive_py.dataplane.limits.unplaced import Unplaced
-from keepalive_py.dataplane.table_keeper import KeptTable
+from keepalive_py.dataplane.table_reconciler import ManagedTable
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.net import Protocol
 from keepalive_py.system.pacing import FOLLOW_UP, Pace
@@ -64,7 +64,7 @@ class CrowdCounter:
     for the sweep, and its cost does not grow with the connections of other services.
     """
 
-    def __init__(self, table: KeptTable, crowding: Crowding) -> None:
+    def __init__(self, table: ManagedTable, crowding: Crowding) -> None:
         self._table = table
         self._crowding = crowding
         self._crowded: set[int] = set()

@@ -26,7 +26,7 @@ from keepalive_py.dataplane.nftables.support import (
     substitutions,
 )
 from keepalive_py.dataplane.service_ownership import keys_of
-from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.kernel.codecs.nft_objects import Objects
 from keepalive_py.kernel.namespaces import run_in
 from keepalive_py.kernel_resources import FLOW_TABLE
@@ -44,7 +44,7 @@ class NftablesOptions(Component):
 
     name = "nftables dataplane"
 
-    def __init__(self, capabilities: Capabilities, keeper: TableKeeper) -> None:
+    def __init__(self, capabilities: Capabilities, reconciler: TableReconciler) -> None:
         self._capabilities = capabilities
         self._is_active = capabilities.forwarder == NFTABLES
         # Whether this daemon has had services on this dataplane. Until then it leaves the flowtable alone,
@@ -53,7 +53,7 @@ class NftablesOptions(Component):
         self._namespace: str | None = None
         self._settings = Condition()  # the problems of the configuration
         self._flowtable = Condition()  # the problems of `_update`, which it also repeats
-        self._table = KeptTable(keeper, FLOW_TABLE, self._flowtable)
+        self._table = ManagedTable(reconciler, FLOW_TABLE, self._flowtable)
         self._wanted = Objects()
 
     async def configure(self, config: Config) -> None:
@@ -90,7 +90,7 @@ class NftablesOptions(Component):
             requested = present - {"lo"}
         usable = requested & present
         wanted = replace(rules, flowtables={flowtable.NAME: usable}) if usable else Objects()
-        # Keep the old object if the content is equal, because `KeptTable.write` skips a write only for the
+        # Keep the old object if the content is equal, because `ManagedTable.write` skips a write only for the
         # same object.
         if wanted != self._wanted:
             self._wanted = wanted

@@ -17,7 +17,7 @@ from keepalive_py.dataplane.session_rules.check_timeouts import Targets, targets
 from keepalive_py.dataplane.session_rules.shared_servers import count_uses, follow_uses
 from keepalive_py.dataplane.session_rules.wanted import server_inputs
 from keepalive_py.dataplane.session_rules.writer import CHECK_INTERVAL, RuleWriter
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.net import IPVS
 from keepalive_py.plan.fwmarks import FwmarkAllocation
 from keepalive_py.plan.table import ServiceKey
@@ -36,18 +36,18 @@ def needs_rules(config: Config, *, in_ipvs: bool) -> bool:
 class SessionRules(Component):
     """The daemon's component that passes each configuration to a `RuleWriter`, and reports its problems.
 
-    `marks` returns the firewall marks of groups. `keeper` is the loop that repairs our nf_tables tables."""
+    `marks` returns the firewall marks of groups. `reconciler` is the loop that repairs our nf_tables tables."""
 
     name = "session rules"
 
     def __init__(
-        self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation], keeper: TableKeeper
+        self, dataplane: Dataplane, marks: Callable[[], FwmarkAllocation], reconciler: TableReconciler
     ) -> None:
         layer = snat_layer(dataplane)
         # Only the dataplanes of a standard kernel need these rules. A patched kernel has FULLNAT in IPVS.
         self._is_active = layer is not None and not layer.in_kernel
         self._condition = Condition()
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._dataplane = dataplane
         self._marks = marks
         self._writer: RuleWriter | None = None
@@ -77,7 +77,7 @@ class SessionRules(Component):
                 return
             namespace = config.global_defs.net_namespace_ipvs
             in_ipvs = self._dataplane.name == IPVS
-            self._writer = RuleWriter(self._keeper, self._condition, namespace, in_ipvs=in_ipvs)
+            self._writer = RuleWriter(self._reconciler, self._condition, namespace, in_ipvs=in_ipvs)
         change = PoolChange.between(self._config, config)
         if change is None:
             self._checked = await asyncio.to_thread(targets_of, config)

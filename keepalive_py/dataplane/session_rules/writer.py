@@ -1,6 +1,6 @@
 """Writes the tables that `wanted` builds into the kernel, and reports what keeps them from working.
 
-`component.SessionRules` calls it. Between the calls, the `TableKeeper` repairs what other programs change.
+`component.SessionRules` calls it. Between the calls, the `TableReconciler` repairs what other programs change.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from keepalive_py.dataplane.session_rules.check_timeouts import Targets, with_ch
 from keepalive_py.dataplane.session_rules.timeout_table import TimeoutTable
 from keepalive_py.dataplane.session_rules.timeouts import TCP_DEFAULTS, TCP_SETTINGS
 from keepalive_py.dataplane.session_rules.wanted import Needs
-from keepalive_py.dataplane.table_keeper import KeptTable, TableKeeper
+from keepalive_py.dataplane.table_reconciler import ManagedTable, TableReconciler
 from keepalive_py.errors import KeepaliveError, KernelError
 from keepalive_py.kernel import nft_inventory
 from keepalive_py.kernel.codecs.nft_objects import Objects
@@ -66,10 +66,10 @@ PURPOSES: Final = {
 class RuleWriter:
     """The writer of this package's tables. It builds them again only when their inputs have changed.
 
-    Its methods raise KeepaliveError and OSError. `keeper` wakes `owner` if a repair fails."""
+    Its methods raise KeepaliveError and OSError. `reconciler` wakes `owner` if a repair fails."""
 
     def __init__(
-        self, keeper: TableKeeper, owner: Condition, namespace: str | None, *, in_ipvs: bool
+        self, reconciler: TableReconciler, owner: Condition, namespace: str | None, *, in_ipvs: bool
     ) -> None:
         self.syn_proxy_status: dict[str, Any] = {}
         self._namespace = namespace
@@ -88,8 +88,8 @@ class RuleWriter:
         self._problems: list[Problem] = []
         names = (name for name, use in TABLES.items() if use is Use.SESSIONS)
         self._tables = {
-            name: KeptTable(
-                keeper,
+            name: ManagedTable(
+                reconciler,
                 name,
                 owner,
                 every=CHECK_INTERVAL,

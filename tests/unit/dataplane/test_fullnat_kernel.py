@@ -27,7 +27,7 @@ from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat import patched_kernel, snat
 from keepalive_py.dataplane.fullnat.snat import FullnatSnatDataplane
 from keepalive_py.dataplane.fullnat.sysctl import FullnatSysctls
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.diagnosis import doctor, report
 from keepalive_py.errors import KernelError
 from keepalive_py.kernel.codecs import ipvs as wire
@@ -474,7 +474,7 @@ async def test_a_list_closes_its_service_also_before_the_kernel_was_asked(plane)
     )
     writer = SimpleNamespace(dataplane=plane, mark_all_dirty=lambda: None)
     lists = AccessLists(
-        writer, FwmarkAllocation, Capabilities(patched_kernel.NAME), TableKeeper(writer.dataplane)
+        writer, FwmarkAllocation, Capabilities(patched_kernel.NAME), TableReconciler(writer.dataplane)
     )
     await lists.prepare(loaded(text).config)
     assert list(map(str, lists.withheld())) == ["TCP 192.0.2.1:53"]

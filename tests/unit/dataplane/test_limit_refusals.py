@@ -15,7 +15,7 @@ from keepalive_py.dataplane.capabilities import Capabilities
 from keepalive_py.dataplane.fullnat.patched_kernel import NAME as PATCHED
 from keepalive_py.dataplane.limits import component
 from keepalive_py.dataplane.limits.component import ServiceLimits
-from keepalive_py.dataplane.table_keeper import TableKeeper
+from keepalive_py.dataplane.table_reconciler import TableReconciler
 from keepalive_py.net import DPVS, IPVS
 
 SYNC_DAEMON = "global_defs {\nlvs_sync_daemon eth0 id 1\n}\n"
@@ -31,7 +31,7 @@ def loaded(line, protocol="TCP", before=""):
 
 def create_limits(capabilities):
     return ServiceLimits(
-        SimpleNamespace(name=capabilities.forwarder), capabilities, TableKeeper(MemoryDataplane())
+        SimpleNamespace(name=capabilities.forwarder), capabilities, TableReconciler(MemoryDataplane())
     )
 
 

@@ -13,7 +13,7 @@ from nft_model import ACK, FIN, LOOPBACK, RST, SYN, Packet, Table, datagram_on_l
 from strategies import loaded
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.dataplane.table_keeper import KeptTable
+from keepalive_py.dataplane.table_reconciler import ManagedTable
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.lifecycle import start
 from keepalive_py.kernel.codecs.nft_expressions import STATUS_SNAT
@@ -144,7 +144,7 @@ class Node:
 async def node(monkeypatch):
     node = Node()
     replacements = {
-        "KeptTable": partial(KeptTable, kind=lambda *_: node.table),
+        "ManagedTable": partial(ManagedTable, kind=lambda *_: node.table),
         "NamedTable": lambda *_: node.table,
         "Heartbeat": partial(Heartbeat, node),
         "is_conntrack_full": lambda: False,
@@ -444,13 +444,13 @@ async def test_a_heartbeat_that_is_not_heard_is_an_error_unless_something_else_e
 
 async def test_the_heartbeat_goes_on_while_new_rules_are_written(node, monkeypatch):
     await node.start(service("redispatch"))
-    write, open_meanwhile = KeptTable.write, []
+    write, open_meanwhile = ManagedTable.write, []
 
     async def write_and_look(*arguments):
         open_meanwhile.append(len(node.heartbeats))
         await write(*arguments)
 
-    monkeypatch.setattr(KeptTable, "write", write_and_look)
+    monkeypatch.setattr(ManagedTable, "write", write_and_look)
     await node.reload(service("redispatch", server="10.0.0.2 8080"))
     assert open_meanwhile == [1]
 

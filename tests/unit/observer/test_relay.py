@@ -13,7 +13,7 @@ import pytest
 from nft_model import ACK, LOOPBACK, RST, SYN, Packet, Table, datagram_on_loopback, segment
 from strategies import loaded
 
-from keepalive_py.dataplane.table_keeper import KeptTable
+from keepalive_py.dataplane.table_reconciler import ManagedTable
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.verdict import PASSED, Failed, Reason, Unknown
 from keepalive_py.kernel.packet_queue import Queued
@@ -127,7 +127,7 @@ async def node(monkeypatch):
     node = Node()
     loop = SimpleNamespace(add_reader=node.add_reader, remove_reader=lambda _: None)
     replacements = {
-        "KeptTable": partial(KeptTable, kind=lambda *_: node.table),
+        "ManagedTable": partial(ManagedTable, kind=lambda *_: node.table),
         "PacketQueue": lambda: MagicMock(number=7),
         "asyncio": SimpleNamespace(**vars(asyncio) | {"get_running_loop": lambda: loop}),
         "socket": SimpleNamespace(**vars(socket) | {"socket": partial(RawSocket, node)}),

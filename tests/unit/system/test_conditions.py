@@ -1,4 +1,4 @@
-"""The keeper of conditions, on a virtual clock."""
+"""The registry of conditions, on a virtual clock."""
 
 import asyncio
 import errno

@@ -34,7 +34,7 @@ AFTER_SERVICES: Final = (LIMITS_TABLE, CLIENTS_TABLE)
 FAILURE: Final = Problem("internal_error", "the nftables tables are not repaired", remedy="see the log")
 
 
-class TableKeeper:
+class TableReconciler:
     """The reconciler of our tables: a loop that calls the repair function of each, while there is any.
 
     The owner of a table reports the failures of its repair.
@@ -52,7 +52,7 @@ class TableKeeper:
         self._due: dict[str, float] = {}
         self._loop: Condition | None = None
         self._layer = snat_layer(dataplane)
-        # This registers the keeper with the dataplane, which calls it when another program has changed its
+        # This registers the reconciler with the dataplane, which calls it when another program has changed its
         # tables.
         if self._layer is not None:
             self._layer.on_foreign_change = self._on_foreign_change
@@ -116,8 +116,8 @@ class TableKeeper:
                 await repair()
 
 
-class KeptTable:
-    """A table that the `keeper` repairs after changes by other programs.
+class ManagedTable:
+    """A table that the `reconciler` repairs after changes by other programs.
 
     Call `write` with each new content, and `close` at the end. If a repair fails, the `owner` is woken, and
     its next `write` tries again and reports the error.
@@ -128,7 +128,7 @@ class KeptTable:
 
     def __init__(
         self,
-        keeper: TableKeeper,
+        reconciler: TableReconciler,
         name: str,
         owner: Condition | None = None,
         *,
@@ -136,7 +136,7 @@ class KeptTable:
         every: float = INTERVAL,
         kind: type[NamedTable] = NamedTable,
     ) -> None:
-        self._keeper = keeper
+        self._reconciler = reconciler
         self._name = name
         self._owner = owner
         self._adopts = adopts
@@ -154,15 +154,15 @@ class KeptTable:
         if wanted is not self._written:
             if self.kernel is None:
                 self.kernel = self._kind(self._name, namespace)
-                self._keeper.watch(self.kernel, namespace)
+                self._reconciler.watch(self.kernel, namespace)
             self._written = None
             self._wanted = wanted
             await self.use(self._write)
             self._written = wanted
             if wanted.chains:
-                self._keeper.add(self._name, self._repair, self._every)
+                self._reconciler.add(self._name, self._repair, self._every)
             else:
-                self._keeper.drop(self._name)
+                self._reconciler.drop(self._name)
 
     def _write(self, table: NamedTable) -> None:
         # Read the attribute here, so that the latest content is written even if an older thread runs last.
@@ -184,7 +184,7 @@ class KeptTable:
 
     async def close(self, *, keep_table: bool) -> None:
         """Close the table, and remove it unless `keep_table`. A table that our socket owns never stays."""
-        self._keeper.drop(self._name)
+        self._reconciler.drop(self._name)
         table = self.kernel
         self.kernel = None
         self._written = None
