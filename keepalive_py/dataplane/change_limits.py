@@ -1,6 +1,6 @@
 """Finds the changes that DPVS cannot carry out as the manual promises.
 
-`capabilities` judges whether a configuration can run at all. This module is about the transition: DPVS can
+`capabilities` evaluates whether a configuration can run at all. This module is about the transition: DPVS can
 run the result, but on the way it resets connections or leaves an old setting in place. Reloads and overrides
 ask here before anything changes. `keepalive-ctl lab accept` tests the answers with real connections. A
 `forwarder` is the name of the dataplane.

@@ -115,7 +115,7 @@ class Diagnosis(Component):
         # The state of the looks "forwarding" and "DPVS".
         self._families: set[Family] = set()  # that need forwarding
         self._conditions: Conditions | None = None
-        self._judged: Config | None = None  # the configuration that was evaluated under `_conditions`
+        self._evaluated: Config | None = None  # the configuration that was evaluated under `_conditions`
         self._dpvs: DpvsWatch | None = None
         # The state of the look "network".
         self._inspected: dict[int, list[Problem]] = {}  # by the index of the first virtual server of a batch
@@ -161,7 +161,7 @@ class Diagnosis(Component):
             self._node.set_fitness(Fitness())
             return
         self._families = blockers.translated_families(config) if is_kernel else set()
-        self._judged = None
+        self._evaluated = None
         await self._repeat("forwarding", self._watch_forwarding, INTERVAL, waits=True)
         if self._dataplane.name == DPVS:
             is_first = self._dpvs is None  # its process must be known before an address depends on it
@@ -271,7 +271,7 @@ class Diagnosis(Component):
             conditions = replace(conditions, programs=programs)
         before = self._conditions
         config = self._config
-        if conditions == before and config is self._judged:
+        if conditions == before and config is self._evaluated:
             return 0.0
         problems = list[Problem]()
         fitness = Fitness()
@@ -290,7 +290,7 @@ class Diagnosis(Component):
         if before is not None and before.forwarding_off - off and conditions.refusals:
             self._writer.schedule_read()  # forwarding is on again, so retry the refused local addresses
         self._conditions = conditions
-        self._judged = config
+        self._evaluated = config
         self._set_problems("forwarding", problems)
         self._node.set_fitness(fitness)
         return 0.0

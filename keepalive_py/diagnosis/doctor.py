@@ -393,7 +393,7 @@ class Doctor:
                 keys = [service.key for service in services]
                 tracer = Tracer(keys, self._client, devices, with_conntrack=is_tracked)
                 for connection in self._follow(tracer, services):
-                    sighting = TraceChecks(checks, connection, drops).judge()
+                    sighting = TraceChecks(checks, connection, drops).evaluate()
                     seen.setdefault(connection.service.key, []).append((connection, sighting))
         except (KeepaliveError, OSError) as error:
             note = f"cannot watch packets: {error}; use tcpdump, and the counters of the firewall"
@@ -403,7 +403,7 @@ class Doctor:
             report.findings += closing_servers(seen.get(service.key, ()))
             if not may_answer_late(service, self._config.global_defs.expected_problems):
                 report.findings += silent_servers(seen.get(service.key, ()), self._timeout)
-        return {key: [sighting for _, sighting in judged] for key, judged in seen.items()}
+        return {key: [sighting for _, sighting in evaluated] for key, evaluated in seen.items()}
 
     def _follow(self, tracer: Tracer, services: Sequence[Service]) -> list[Connection]:
         """Watch until a client has tried each server, or the time is up. Record the rest in `_unseen`."""

@@ -66,10 +66,10 @@ class Sighting(NamedTuple):
         return self.failure.problem.kind if self.failure and self.failure.problem else ""
 
 
-def closing_servers(judged: Sequence[tuple[Connection, Sighting]]) -> Iterator[Finding]:
+def closing_servers(evaluated: Sequence[tuple[Connection, Sighting]]) -> Iterator[Finding]:
     """Yield the servers that have closed a connection without an answer, and answered no other."""
-    skipped = {sighting.server for connection, sighting in judged if transfer.has_data(connection.answers)}
-    for connection, sighting in judged:
+    skipped = {sighting.server for connection, sighting in evaluated if transfer.has_data(connection.answers)}
+    for connection, sighting in evaluated:
         server = sighting.server
         if server is None or server in skipped or not sighting.is_complete:
             continue
@@ -84,16 +84,16 @@ def closing_servers(judged: Sequence[tuple[Connection, Sighting]]) -> Iterator[F
             )
 
 
-def silent_servers(judged: Sequence[tuple[Connection, Sighting]], timeout: float) -> Iterator[Finding]:
+def silent_servers(evaluated: Sequence[tuple[Connection, Sighting]], timeout: float) -> Iterator[Finding]:
     """Yield a finding for each server that has answered no request, while others of the service have.
 
     If no server answers, nothing is reported, because the protocol may have no answers. With DR the packets
     do not show the server, so the finding names the service.
     """
-    answering = {sighting.server for _, sighting in judged if sighting.has_answer}
+    answering = {sighting.server for _, sighting in evaluated if sighting.has_answer}
     if not answering:
         return
-    for connection, sighting in judged:
+    for connection, sighting in evaluated:
         server = sighting.server
         service = connection.service
         if not (sighting.is_complete and sighting.is_waiting and connection.is_overdue):
@@ -124,7 +124,7 @@ def may_answer_late(service: Service, expected: Sequence[Sequence[str]]) -> bool
 
 
 class TraceChecks:
-    """Evaluates one connection; call `judge` once.
+    """Evaluates one connection; call `evaluate` once.
 
     `rp_filter_before` is the value of `rp_filter_drops()` before the connection began.
     """
@@ -152,7 +152,7 @@ class TraceChecks:
         self._is_located = True
         self._may_be_forged = False
 
-    def judge(self) -> Sighting:
+    def evaluate(self) -> Sighting:
         if is_held_back(self._connection.requests[0]):
             note = "a SYN waits until session replication has deleted a stale entry of its ports"
             self._findings.append(passed(Step.CLIENT, note))

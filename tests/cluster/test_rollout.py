@@ -421,7 +421,7 @@ async def test_a_trial_needs_the_answer_of_each_new_endpoint(nodes, etcd, capsys
     with socket.socket() as closed, monkeypatch.context() as patch:
         closed.bind(("127.0.0.1", 0))
         wrong = f"http://127.0.0.1:{closed.getsockname()[1]}"
-        patch.setattr("keepalive_py.daemon.trial.judge.ANSWER_TIME", 0.0)
+        patch.setattr("keepalive_py.daemon.trial.evaluation.ANSWER_TIME", 0.0)
         assert await try_endpoint(wrong) == 1
     assert f"endpoint {wrong}: etcd is not reachable" in capsys.readouterr().err
     assert node.membership.block.endpoints == tuple(etcd.urls)

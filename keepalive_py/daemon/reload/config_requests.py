@@ -143,7 +143,7 @@ class ConfigRequests:
         )
 
     async def _preview(self, read: Callable[[], LoadedConfig]) -> Json:
-        running, loaded, verdict = await self._judge(read)
+        running, loaded, verdict = await self._validate(read)
         with loading_config():
             preview = await asyncio.to_thread(describe, running, loaded, verdict)
         # An edit on trial has a hold in case of a crash, which must not be shown as a failed trial.
@@ -152,7 +152,7 @@ class ConfigRequests:
         removed = [] if loaded.config is None else await self._find_removed(loaded.config)
         return {**preview, "failed_trials": failures, "removed_services": removed[:MAX_SHOWN]}
 
-    async def _judge(
+    async def _validate(
         self, read: Callable[[], LoadedConfig]
     ) -> tuple[LoadedConfig | None, LoadedConfig, Verdict]:
         """Return the running configuration, the one that `read` loads, and the verdict on a reload to it.
@@ -235,7 +235,7 @@ class ConfigRequests:
 
     async def refusal_of_files(self) -> str:
         """Return why a reload of the files would be refused, or "". The life cycle records a refusal."""
-        running, loaded, verdict = await self._judge(lambda: self._load(""))
+        running, loaded, verdict = await self._validate(lambda: self._load(""))
         if verdict.refusal and running is not None:
             await self._life_cycle.note_refusal(loaded, verdict)
         return verdict.refusal

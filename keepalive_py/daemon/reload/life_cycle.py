@@ -295,7 +295,7 @@ class LifeCycle:
     async def _reload(self, reload: QueuedReload) -> TrialResult:
         request = reload.request
         async with self._reloader.changing():
-            loaded, verdict = await self._read_and_judge(reload)
+            loaded, verdict = await self._read_and_validate(reload)
             if verdict.refusal:
                 log.log_diagnostics(() if verdict.pending else loaded.errors)
                 await self._reloader.reread_files()
@@ -310,7 +310,7 @@ class LifeCycle:
 
     # ------------------------------------------------------------ verdicts
 
-    async def _read_and_judge(self, reload: QueuedReload) -> tuple[LoadedConfig, Verdict]:
+    async def _read_and_validate(self, reload: QueuedReload) -> tuple[LoadedConfig, Verdict]:
         request = reload.request
         try:
             loaded = await self._reloader.read(request)

@@ -1,4 +1,4 @@
-"""Describes the running services as the `views` that `judge` compares before and after a change.
+"""Describes the running services as the `views` that `evaluation` compares before and after a change.
 
 A *block* is the index of a virtual server in the configuration.
 """

@@ -1,7 +1,7 @@
 """One trial on this node. A trial is a reload that is watched, and rolled back if clients suffer.
 
 `begin` records the node before the reload. `watch` describes the node again and again afterwards (a *look*),
-and lets `judge` compare the two. `undo` rolls the change back.
+and lets `evaluation` compare the two. `undo` rolls the change back.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from keepalive_py.daemon.balancer.load_balancer import LoadBalancer
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.trial.counts import DescribeLimits, ServiceCounts
 from keepalive_py.daemon.trial.elections import Elections
-from keepalive_py.daemon.trial.judge import Judgement, judge_change
+from keepalive_py.daemon.trial.evaluation import Evaluation, evaluate_change
 from keepalive_py.daemon.trial.node_reader import Changes, ServiceReader, compare
 from keepalive_py.daemon.trial.pending_checks import PendingChecks
 from keepalive_py.daemon.trial.services import ConfiguredServices, find_unaffected
@@ -74,7 +74,7 @@ class TrialParts:
 
 
 class NodeTrial:
-    """Implements `control.reloads.ChangeTrial`. `daemon.trial.judge` has the rules."""
+    """Implements `control.reloads.ChangeTrial`. `daemon.trial.evaluation` has the rules."""
 
     def __init__(self, parts: TrialParts) -> None:
         self._parts = parts
@@ -172,7 +172,7 @@ class NodeTrial:
             while True:
                 look_began = loop.time()
                 probing = [task for task in probing if not task.done()]
-                # These conditions are sampled before the look, so that a complete trial has judged all the
+                # These conditions are sampled before the look, so that a complete trial has evaluated all the
                 # evidence.
                 lacks_readings = traffic.is_visible and traffic.readings < MIN_READINGS
                 # The readers start after the first look, so `not readers` is true only for that look.
@@ -182,9 +182,9 @@ class NodeTrial:
                 self._after = after
                 if not readers:
                     readers = self._start_readers(traffic)
-                judgement = await asyncio.to_thread(judge_change, self._before, after)
-                if judgement.failures:
-                    return _result_of(judgement)
+                evaluation = await asyncio.to_thread(evaluate_change, self._before, after)
+                if evaluation.failures:
+                    return _result_of(evaluation)
 
                 probed -= self._find_newly_routed(after, probed)
                 due = self._servers_to_probe(after, probed)
@@ -193,9 +193,9 @@ class NodeTrial:
                     probing.append(start_task(traffic.probe(self._services, due), "the probes of a trial"))
 
                 is_reading = bool(probing) or lacks_readings
-                is_complete = after.age >= seconds and not is_reading and not judgement.needs_time
+                is_complete = after.age >= seconds and not is_reading and not evaluation.needs_time
                 if after.is_overdue or is_complete:
-                    return _result_of(judgement, *self._limits(after, is_reading=is_reading))
+                    return _result_of(evaluation, *self._limits(after, is_reading=is_reading))
                 await asyncio.sleep(pace.after(loop.time() - look_began))
         finally:
             await cancel_and_wait([*probing, *readers])
@@ -338,17 +338,17 @@ def _best_of_each(addresses: Collection[HeldAddress]) -> dict[Address, HeldAddre
     return {held.address: held for held in worst_first}
 
 
-def _result_of(judgement: Judgement, *limits: str) -> TrialResult:
-    if judgement.failures:
-        causes = [f"{problem}: {problem.remedy}" for problem in judgement.failures]
-        lines = dict.fromkeys(map(_expecting_line, judgement.failures[:MAX_REPORTED]))
+def _result_of(evaluation: Evaluation, *limits: str) -> TrialResult:
+    if evaluation.failures:
+        causes = [f"{problem}: {problem.remedy}" for problem in evaluation.failures]
+        lines = dict.fromkeys(map(_expecting_line, evaluation.failures[:MAX_REPORTED]))
         consent = f"If this is meant, repeat with `--accept`, or add {' and '.join(lines)} to global_defs"
-        shown = judgement.failures[:MAX_REPORTED]
+        shown = evaluation.failures[:MAX_REPORTED]
         effects = tuple(
             (problem.kind, location) for problem in shown for location in sorted(problem.all_places)
         )
         return TrialResult(failure=". ".join((*_first_lines(causes), consent)), effects=effects)
-    return TrialResult(unverified=(*_first_lines(list(map(str, judgement.unverified))), *limits))
+    return TrialResult(unverified=(*_first_lines(list(map(str, evaluation.unverified))), *limits))
 
 
 def _expecting_line(problem: Problem) -> str:

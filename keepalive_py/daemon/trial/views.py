@@ -1,7 +1,7 @@
 """What a trial knows about the node at one moment. Pure.
 
 A trial is a reload that is watched, and rolled back if it does harm. `node_reader` builds these views before
-and after the change, and `judge` compares them.
+and after the change, and `evaluation` compares them.
 """
 
 from __future__ import annotations

@@ -40,7 +40,7 @@ CURE_RATIO: Final = 0.1  # a remedy must free this share of the resource
 # With so many replaceable entries, the kernel finds one for 99 % of new connections.
 FLOOD_RATIO: Final = 0.25
 HEAVY_SHARE: Final = 0.5  # of the largest user's entries, from which a service is a heavy user
-# Ports are judged only from a sample that has at least one entry in so many. Such a sample has some 500
+# Ports are evaluated only from a sample that has at least one entry in so many. Such a sample has some 500
 # entries of a range that is under pressure, so its error is about 4 %.
 MAX_SCALE_FOR_PORTS: Final = 110
 MIN_ESTABLISHED_IDLE_TIME: Final = 900  # s; IPVS ends a connection after this time by default

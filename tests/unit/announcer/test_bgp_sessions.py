@@ -1,4 +1,4 @@
-"""Sessions of a routing daemon that no `peer` block describes, and the judgement of lowered routes."""
+"""Sessions of a routing daemon that no `peer` block describes, and the evaluation of lowered routes."""
 
 from ipaddress import ip_address, ip_network
 

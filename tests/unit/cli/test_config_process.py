@@ -301,7 +301,7 @@ def test_the_daemon_reads_only_a_private_candidate(tmp_path):
         Candidate.fetch(str(socket), "/../control")
 
 
-def test_values_are_judged_and_their_old_mistakes_outlast_a_rollback(daemon, tmp_path):
+def test_values_are_evaluated_and_their_old_mistakes_outlast_a_rollback(daemon, tmp_path):
     text = (
         "method: NAT\nservices: [{name: a, vip: 10.0.0.1, port: 53, protocol: UDP, check: {kind: none},\n"
         "  servers: [{address: 192.0.2.1, rack: a}]}]\n"

@@ -1,4 +1,4 @@
-"""No part judges the old configuration against the new table, however long a reload takes in between."""
+"""No part evaluates the old configuration against the new table, however long a reload takes in between."""
 
 import asyncio
 

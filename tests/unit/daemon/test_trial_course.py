@@ -115,7 +115,7 @@ def test_the_services_that_an_edit_cannot_affect(edited, ports):
         (service(each="uthreshold 90"), service(each="uthreshold 9"), ["uthreshold"]),
     ],
 )
-def test_only_a_lower_limit_is_judged(before, after, lowered):
+def test_only_a_lower_limit_is_evaluated(before, after, lowered):
     assert list(compare(services_of(before), services_of(after), {}).lowered_limits.values()) == [lowered]
 
 

@@ -8,7 +8,7 @@ import pytest
 from strategies import loaded
 from until import until
 
-from keepalive_py.daemon.trial.judge import ANSWER_TIME, judge_change
+from keepalive_py.daemon.trial.evaluation import ANSWER_TIME, evaluate_change
 from keepalive_py.daemon.trial.sources import ChangedSources
 from keepalive_py.daemon.trial.views import NodeView
 from keepalive_py.pools.dns.answers import Answer, Cause, LookupFailed
@@ -68,5 +68,5 @@ async def test_each_changed_name_server_has_to_answer(before, after, failing):
     ],
 )
 def test_a_trial_does_not_pass_without_the_answer(view, needs_time, kinds):
-    judgement = judge_change(NodeView(), view)
-    assert (judgement.needs_time, [failure.kind for failure in judgement.failures]) == (needs_time, kinds)
+    evaluation = evaluate_change(NodeView(), view)
+    assert (evaluation.needs_time, [failure.kind for failure in evaluation.failures]) == (needs_time, kinds)

@@ -177,7 +177,7 @@ def test_scripts_of_other_users_need_no_safe_path(make, directory: Path) -> None
 
 
 @needs_root
-def test_a_set_user_id_script_of_root_is_judged_for_any_user(directory: Path) -> None:
+def test_a_set_user_id_script_of_root_is_evaluated_for_any_user(directory: Path) -> None:
     inner = directory / "d"
     inner.mkdir()
     path = made(inner / "x.sh", 0o4755)
@@ -214,7 +214,7 @@ def command(form: tuple[str, ...], path: Path) -> Script:
 @needs_root
 @pytest.mark.parametrize("form", COMMANDS)
 @pytest.mark.parametrize("make", UNSAFE)
-def test_a_file_among_the_arguments_is_judged_like_the_script(  # type: ignore[no-untyped-def]
+def test_a_file_among_the_arguments_is_evaluated_like_the_script(  # type: ignore[no-untyped-def]
     make, form: tuple[str, ...], directory: Path
 ) -> None:
     path = make(directory)

@@ -3,7 +3,7 @@
 A failure undoes the change on this node, and ends a rollout. Otherwise the same file would reach every node,
 and all of them would fail at the same moment.
 
-`trial.NodeTrial` calls `judge_change` with two views of the node. Each function `_of_...` yields the findings
+`trial.NodeTrial` calls `evaluate_change` with two views of the node. Each function `_of_...` yields the findings
 about one subject. A critical finding is a failure, and any other is reported as not verified. The *places* of
 a problem are its locations, such as services. A *retained* server stays in service although its pool no
 longer lists it.
@@ -36,7 +36,7 @@ from keepalive_py.node.addresses import AddressState, HeldAddress
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.problem import Problem, Severity, merged, service_in
 
-__all__ = ["Judgement", "judge_change"]
+__all__ = ["Evaluation", "evaluate_change"]
 
 MIN_STUCK: Final = 2  # handshakes at one server; a single one may be a stray packet
 VRRP_START_TIME: Final = 2.0  # s for which a changed instance may wait for its interface and its trackers
@@ -44,14 +44,14 @@ LISTING_TIME: Final = 10.0  # s for which a changed pool may wait for its first 
 ANSWER_TIME: Final = 10.0  # s for which a changed name server or member of etcd may fail to answer
 RIVAL_TIME: Final = 25.0  # s in which VRRP itself notices a second master by its gratuitous ARP
 MIN_DROPPED: Final = 5  # attempts to connect; fewer may be those of one client
-LIMIT_TIME: Final = 2.0  # s over which a limit is judged at least, so that one burst does not decide
+LIMIT_TIME: Final = 2.0  # s over which a limit is evaluated at least, so that one burst does not decide
 MAX_NAMED: Final = 10  # places in one line
-# Kinds of the node's problems that `_of_problems` ignores. The rules for services judge the same faults more
+# Kinds of the node's problems that `_of_problems` ignores. The rules for services evaluate the same faults more
 # exactly, because they know what the edit has changed.
-JUDGED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
+EVALUATED_BY_SERVICE: Final = frozenset({"no_server", "server_refuses", "clients_fail"})
 
 
-class Judgement(NamedTuple):
+class Evaluation(NamedTuple):
     """The verdict on a change at one moment.
 
     `failures` undo the change, the likeliest cause first. `unverified` says what the trial could not show.
@@ -70,7 +70,7 @@ class Evidence(enum.Enum):
     UNKNOWN = enum.auto()
 
 
-def judge_change(before: NodeView, after: NodeView) -> Judgement:
+def evaluate_change(before: NodeView, after: NodeView) -> Evaluation:
     """Return what has become worse for clients, and what is unknown."""
     findings = list(_find_changes(before, after))
     failures = []
@@ -82,7 +82,7 @@ def judge_change(before: NodeView, after: NodeView) -> Judgement:
         else:
             unverified.append(weighed)
     names = _names_by_location({**after.services, **before.services}) if findings else {}
-    return Judgement(
+    return Evaluation(
         [_with_names(problem, names) for problem in merged(failures)],
         [_with_names(problem, names) for problem in merged(unverified)],
         _needs_time(before, after),
@@ -165,7 +165,7 @@ def _needs_time(before: NodeView, after: NodeView) -> bool:
 
 
 def _of_open_verdicts(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """Judge the services whose verdict is still open when the trial's time is over.
+    """Evaluate the services whose verdict is still open when the trial's time is over.
 
     A service that is heading for an outage fails the trial, because nobody would undo the change later. A
     check that is merely slow is only reported: it has shown no fault, and otherwise the same edit could never
@@ -234,7 +234,7 @@ def _of_service(
 
 
 def _awaits_first_checks(service: ServiceView, view: NodeView) -> bool:
-    """Return whether it is too early to judge a service that is down.
+    """Return whether it is too early to evaluate a service that is down.
 
     A pool that is replaced under `alpha`, or by servers from DNS, begins without its quorum. It gets
     LISTING_TIME for its first checks.
@@ -263,7 +263,7 @@ def _describe_connections(count: int) -> str:
 
 
 def _of_limits(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """Judge the limits that the edit has lowered. Dropping a peak is their purpose and is only reported;
+    """Evaluate the limits that the edit has lowered. Dropping a peak is their purpose and is only reported;
     dropping most clients is a failure.
     """
     if not service.lowered_limits:
@@ -395,7 +395,7 @@ def _unseen_service(key: ServiceKey, service: ServiceView, blind_spot: str) -> P
 
 
 def _of_access_lists(key: ServiceKey, service: ServiceView) -> Iterator[Problem]:
-    """Judge changed access lists. Denying a few recent clients is their purpose and is only reported; denying
+    """Evaluate changed access lists. Denying a few recent clients is their purpose and is only reported; denying
     most of them is a failure.
     """
     if service.has_new_access_list and not service.clients:
@@ -470,7 +470,7 @@ def _of_new_servers(
 def _of_kept_servers(
     key: ServiceKey, old: Mapping[Endpoint, ServerView], new: ServiceView
 ) -> Iterator[Problem]:
-    """Judge the servers that existed before the change, and were not failing then.
+    """Evaluate the servers that existed before the change, and were not failing then.
 
     They are grouped by their old and new path. The servers of a group serve as a control for each other:
 
@@ -519,7 +519,7 @@ def _failing_path(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Pr
 
 
 def _of_removed_services(before: NodeView, after: NodeView) -> Iterator[Problem]:
-    """Judge the services that the edit removes.
+    """Evaluate the services that the edit removes.
 
     A removal is usually intended, and is only reported. But a typo in the address, port or protocol also
     looks like a removal. So it is a failure if the service has clients, and a new service looks like its
@@ -698,7 +698,7 @@ def _has_left_vrrp(old: HeldAddress | None, new: HeldAddress) -> bool:
 
 
 def _of_sources(after: NodeView) -> Iterator[Problem]:
-    """Judge the changed name servers and members of etcd that have not answered (`sources`)."""
+    """Evaluate the changed name servers and members of etcd that have not answered (`sources`)."""
     for location, failure in after.unanswered.items():
         if failure is not None and (after.age >= ANSWER_TIME or after.is_overdue):
             yield _critical(failure)
@@ -728,7 +728,7 @@ def _new_critical_problems(before: Iterable[Problem], after: Iterable[Problem]) 
             known_places.update((problem.kind, location) for location in problem.all_places)
             known_evidence.add((problem.kind, problem.evidence, len(problem.all_places)))
     for problem in after:
-        if problem.severity is not Severity.CRITICAL or problem.kind in JUDGED_BY_SERVICE:
+        if problem.severity is not Severity.CRITICAL or problem.kind in EVALUATED_BY_SERVICE:
             continue
         if problem.evidence and (problem.kind, problem.evidence, len(problem.all_places)) in known_evidence:
             continue

@@ -5,7 +5,7 @@ from ipaddress import ip_address
 import pytest
 
 from keepalive_py.config.model import Forwarding
-from keepalive_py.daemon.trial.judge import judge_change
+from keepalive_py.daemon.trial.evaluation import evaluate_change
 from keepalive_py.daemon.trial.views import Counts, Election, NodeView, ServerPath, ServerView, ServiceView
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import Endpoint, Family, Protocol
@@ -59,13 +59,13 @@ def node(web=None, *, held=None, more=None, age=10.0, **fields):
 
 
 def failures(before, after):
-    return [problem.kind for problem in judge_change(before, after).failures]
+    return [problem.kind for problem in evaluate_change(before, after).failures]
 
 
 def notes(before, after):
-    judgement = judge_change(before, after)
-    assert judgement.failures == []
-    return "\n".join(map(str, judgement.unverified))
+    evaluation = evaluate_change(before, after)
+    assert evaluation.failures == []
+    return "\n".join(map(str, evaluation.unverified))
 
 
 GOOD = service(WORKS, WORKS)
@@ -138,7 +138,7 @@ def test_a_server_that_joins_an_old_pool_is_not_part_of_the_change(before, newco
 
 def test_a_failing_path_names_its_server_and_the_evidence():
     def message(server):
-        (problem,) = judge_change(node(GOOD), node(service(nat(IDLE), nat(server)))).failures
+        (problem,) = evaluate_change(node(GOOD), node(service(nat(IDLE), nat(server)))).failures
         return f"{problem}: {problem.remedy}"
 
     assert "by NAT (10.0.0.2:80: no way back)" in message(SILENT)
@@ -169,7 +169,7 @@ def test_the_services(before, after, expected):
 
 
 def test_a_lost_quorum_names_the_failing_check():
-    (problem,) = judge_change(node(GOOD), node(service(IDLE, DOWN, is_up=False))).failures
+    (problem,) = evaluate_change(node(GOOD), node(service(IDLE, DOWN, is_up=False))).failures
     assert problem.evidence == "10.0.0.2:80: TCP_CHECK refused"
 
 
@@ -177,9 +177,9 @@ def test_a_lost_quorum_names_the_failing_check():
 def test_an_access_list_may_deny_half_of_the_clients(denied, fails):
     reasons = dict.fromkeys(CLIENTS[:denied], "the list has it")
     after = node(replace(GOOD, clients=frozenset(CLIENTS), denied=reasons, has_new_access_list=True))
-    judgement = judge_change(node(GOOD), after)
-    assert [problem.kind for problem in judgement.failures] == ["clients_denied"] * fails
-    assert len(judgement.failures + judgement.unverified) == bool(denied)
+    evaluation = evaluate_change(node(GOOD), after)
+    assert [problem.kind for problem in evaluation.failures] == ["clients_denied"] * fails
+    assert len(evaluation.failures + evaluation.unverified) == bool(denied)
 
 
 def test_a_service_with_clients_does_not_move():
@@ -233,7 +233,7 @@ def test_an_address_may_go_with_its_services():
 def test_only_a_new_service_that_is_not_ready_suggests_rule_any():
     def remedy(before, after):
         return (
-            judge_change(node(GOOD, held=ANNOUNCED, more=before), node(GOOD, held=WITHDRAWN, more=after))
+            evaluate_change(node(GOOD, held=ANNOUNCED, more=before), node(GOOD, held=WITHDRAWN, more=after))
             .failures[-1]
             .remedy
         )
@@ -244,14 +244,14 @@ def test_only_a_new_service_that_is_not_ready_suggests_rule_any():
 
 
 def test_the_trial_waits_for_new_checks_and_for_an_instance_that_starts():
-    def judged(after):
-        judgement = judge_change(node(GOOD, held=MASTER), after)
-        return bool(judgement.failures), judgement.needs_time
+    def evaluated(after):
+        evaluation = evaluate_change(node(GOOD, held=MASTER), after)
+        return bool(evaluation.failures), evaluation.needs_time
 
-    assert judged(node(GOOD, held=MASTER, age=0)) == (False, False)
-    assert judged(node(replace(GOOD, is_checked=False), held=MASTER)) == (False, True)
-    assert judged(node(GOOD, held=FAULT, age=1.9)) == (False, True)
-    assert judged(node(GOOD, held=FAULT, age=2)) == (True, False)
+    assert evaluated(node(GOOD, held=MASTER, age=0)) == (False, False)
+    assert evaluated(node(replace(GOOD, is_checked=False), held=MASTER)) == (False, True)
+    assert evaluated(node(GOOD, held=FAULT, age=1.9)) == (False, True)
+    assert evaluated(node(GOOD, held=FAULT, age=2)) == (True, False)
 
 
 def critical(where, evidence="", kind="step_refused"):
@@ -325,7 +325,7 @@ def test_nothing_is_said_about_what_was_so_before_or_is_in_order():
     assert notes(node(), node(replace(GOOD, has_new_access_list=True))) == ""
 
 
-def test_a_new_instance_and_a_firewall_mark_are_judged_too():
+def test_a_new_instance_and_a_firewall_mark_are_evaluated_too():
     by_mark = {ServiceKey(Family.INET, fwmark=7): GOOD}
     assert notes(node(more=by_mark), node(more=by_mark, held=FAULT, age=0)) == ""
 
@@ -339,10 +339,10 @@ def test_a_service_that_the_edit_cannot_affect_neither_fails_nor_prolongs_the_tr
     before = node(GOOD, held=ANNOUNCED, more={TLS: GOOD})
     after = node(GOOD, held=WITHDRAWN, more={TLS: replace(LOST, is_checked=False)})
     assert failures(before, after) == ["quorum_lost", "address_lost"]
-    assert judge_change(before, after).needs_time
+    assert evaluate_change(before, after).needs_time
     after = replace(after, unaffected={TLS})
     assert notes(before, after).count("the edit does not concern") == 2
-    assert not judge_change(before, after).needs_time
+    assert not evaluate_change(before, after).needs_time
 
 
 @pytest.mark.parametrize(("web", "tls"), [(LOST, LOST), (GOOD, GOOD)])
@@ -379,9 +379,9 @@ STANDS_IN = replace(WORKS, is_listed=False)
     ],
 )
 def test_a_changed_pool_needs_a_listed_server(before, after, age, verdict):
-    judgement = judge_change(node(service(*before)), node(service(*after), age=age))
-    assert bool(judgement.failures) == (verdict == "fails")
-    assert judgement.needs_time == (verdict != "passes")
+    evaluation = evaluate_change(node(service(*before)), node(service(*after), age=age))
+    assert bool(evaluation.failures) == (verdict == "fails")
+    assert evaluation.needs_time == (verdict != "passes")
 
 
 def test_a_new_backup_server_may_be_off_while_it_gets_no_clients():
@@ -407,7 +407,7 @@ def test_a_service_with_clients_may_be_removed_but_not_emptied():
 
 def test_a_failure_names_each_service_and_keeps_its_places():
     before = node(replace(GOOD, name="shop"), more={TLS: replace(GOOD, name="api")})
-    (problem,) = judge_change(before, node(LOST, more={TLS: LOST})).failures
+    (problem,) = evaluate_change(before, node(LOST, more={TLS: LOST})).failures
     assert (problem.where, problem.all_places) == (f"{WEB} (shop), {TLS} (api)", {str(WEB), str(TLS)})
 
 
@@ -434,10 +434,10 @@ def test_what_handshakes_cannot_show_is_named():
 )
 def test_a_lower_limit_may_drop_half_of_the_attempts(counts, age, verdict):
     after = node(replace(GOOD, counts=counts._replace(seconds=age), lowered_limits=["max_connections"]))
-    judgement = judge_change(node(GOOD), after)
+    evaluation = evaluate_change(node(GOOD), after)
     assert failures(node(GOOD), after) == ["clients_dropped"] * (verdict == "fails")
-    assert judgement.needs_time == (verdict == "open")
-    assert bool(judgement.unverified) == (verdict in ("named", "open"))
+    assert evaluation.needs_time == (verdict == "open")
+    assert bool(evaluation.unverified) == (verdict in ("named", "open"))
 
 
 def test_the_clients_of_udp_are_seen_by_their_counts():
@@ -466,7 +466,7 @@ def test_the_clients_of_udp_are_seen_by_their_counts():
 def test_a_backup_may_become_the_only_master(election, age, kinds, needs_time):
     before = node(GOOD, held=BACKUP)
     after = node(GOOD, held=MASTER, elections={VIP: election}, age=age)
-    assert (failures(before, after), judge_change(before, after).needs_time) == (kinds, needs_time)
+    assert (failures(before, after), evaluate_change(before, after).needs_time) == (kinds, needs_time)
 
 
 AWAITED = replace(DOWN, check_failure="", awaits_check=True)
@@ -496,7 +496,7 @@ UNLISTED = service(is_up=False, is_emptied=True, is_checked=False)
 def test_an_open_verdict_fails_in_the_end_if_it_heads_for_an_outage(services, is_undecided, fails):
     before = node(GOOD, held=ANNOUNCED)
     after = node(GOOD, more=services, held=replace(ANNOUNCED, is_undecided=is_undecided))
-    assert (failures(before, after), judge_change(before, after).needs_time) == ([], True)
+    assert (failures(before, after), evaluate_change(before, after).needs_time) == ([], True)
     assert failures(before, replace(after, is_overdue=True)) == ["verdict_open"] * fails
 
 
