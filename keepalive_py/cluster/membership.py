@@ -37,7 +37,7 @@ from keepalive_py.health.override import Key, Override
 from keepalive_py.node.addresses import HeldAddress
 from keepalive_py.node.departure import Peer, departure_obstacle
 from keepalive_py.node.drains import Drain
-from keepalive_py.pools.lapses import Limit
+from keepalive_py.pools.expiries import Limit
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
 from keepalive_py.system.state_directory import StateDirectory

@@ -5,7 +5,7 @@ such as `weight`. The state directory gets a file for each pool, which a virtual
 with all fields, which templates see as `registered.POOL`. The order of the servers is the same on all nodes.
 
 A server is deregistered if its key says `"deregistered": true`, or is deleted without its lease. If the key
-expires with its lease (a *lapse*), `pools.lapses` decides whether the server is removed or kept.
+expires with its lease (an *expiry*), `pools.expiries` decides whether the server is removed or kept.
 
 Key and value become a part of a configuration, which can run scripts as root. So each field has to be a
 single word without any character that is special in a configuration (WORD).
@@ -24,13 +24,13 @@ from typing import Final, TypeVar, cast
 
 from keepalive_py.cluster.etcd import NO_LEASE, EtcdClient, EtcdError, Item
 from keepalive_py.cluster.keys import Keys, find_mistakes
-from keepalive_py.cluster.saved_lapses import read_lapses, write_lapses
+from keepalive_py.cluster.saved_expiries import read_expiries, write_expiries
 from keepalive_py.config.blocks.cluster import NAME
 from keepalive_py.control.http.errors import ApiError
 from keepalive_py.control.http.fields import Field
 from keepalive_py.control.resources.overrides import WEIGHT
 from keepalive_py.net import Endpoint, parse_address
-from keepalive_py.pools.lapses import Health, Lapses, Limit, settle
+from keepalive_py.pools.expiries import ExpiredServers, Health, Limit, settle
 from keepalive_py.problem import Problem
 from keepalive_py.sources.registered import EMPTY_POOL, PoolTexts
 from keepalive_py.system import log
@@ -74,7 +74,7 @@ class Registrations:
 
     1. `_missing`: a full read of etcd lacked the key. `_end_missing` waits MISSING_TIME for it.
     2. `_ended`: the key has expired, or stayed missing. `_settle` decides next.
-    3. `lapses[pool].kept`: the server stays in its pool without a key, while its checks pass.
+    3. `expiries[pool].kept`: the server stays in its pool without a key, while its checks pass.
 
     At any point, the server is removed at once if the deletion turns out to be a deregistration. `update`
     receives the keys, `follow` runs while etcd is connected, and `run` runs all the time.
@@ -88,7 +88,7 @@ class Registrations:
         limit: Limit = Limit(100, 0),  # noqa: B008  it is frozen
     ) -> None:
         self.keys = Keys(SERVER, format_server, lint_server)
-        self.lapses: dict[str, Lapses] = {}  # by pool
+        self.expiries: dict[str, ExpiredServers] = {}  # by pool
         self.servers: dict[str, str] = {}  # the JSON text of each, by POOL/ADDRESS:PORT
         self._missing: set[str] = set()  # known before, but not in etcd when it was read
         self._ended: dict[str, None] = {}  # their leases have run out, in this order; not decided yet
@@ -103,7 +103,7 @@ class Registrations:
         self._health = health
         self._limit = limit
         self._is_changed = False  # since the last offer
-        self._saved_lapses: dict[str, Lapses] = {}
+        self._saved_expiries: dict[str, ExpiredServers] = {}
         self._wake = asyncio.Event()
         self._has_leases = asyncio.Event()
 
@@ -111,12 +111,12 @@ class Registrations:
         """Read the servers that were known before."""
         self._accepted = await asyncio.to_thread(read_pools, self._state)
         self.servers = await asyncio.to_thread(servers_of, self._accepted)
-        self._saved_lapses = await asyncio.to_thread(read_lapses, self._state)
-        for pool, lapses in self._saved_lapses.items():
+        self._saved_expiries = await asyncio.to_thread(read_expiries, self._state)
+        for pool, expiries in self._saved_expiries.items():
             # `kept` has the time since which a server's checks fail. The checks have not run for a while, so
             # that time is reset to None.
-            kept = {name: None for name in lapses.kept if name in self.servers}
-            self.lapses[pool] = Lapses(kept, lapses.removed)
+            kept = {name: None for name in expiries.kept if name in self.servers}
+            self.expiries[pool] = ExpiredServers(kept, expiries.removed)
         await asyncio.to_thread(write_texts, self._state, self._accepted)  # other programs read them
 
     def on_configured(self) -> None:
@@ -131,14 +131,14 @@ class Registrations:
             yield Problem(
                 "pool_refused", what, f"pool {pool}", why, "deregister the server that does not fit"
             )
-        for pool, lapses in self.lapses.items():
-            if lapses.kept:
-                names = [endpoint_of(name) for name in list(lapses.kept)[:MAX_NAMED]]
+        for pool, expiries in self.expiries.items():
+            if expiries.kept:
+                names = [endpoint_of(name) for name in list(expiries.kept)[:MAX_NAMED]]
                 yield Problem(
                     "registration_lost",
-                    f"{len(lapses.kept)} real server(s) have no lease, and stay while their checks pass",
+                    f"{len(expiries.kept)} real server(s) have no lease, and stay while their checks pass",
                     where=f"pool {pool}",
-                    evidence=", ".join(names) + (" and more" if len(lapses.kept) > MAX_NAMED else ""),
+                    evidence=", ".join(names) + (" and more" if len(expiries.kept) > MAX_NAMED else ""),
                     remedy="check `keepalive-ctl register` on them, and their connection to etcd; to remove "
                     "one, run that command with --remove",
                 )
@@ -166,7 +166,7 @@ class Registrations:
                 if name not in items and name not in self._ended:
                     self._missing.add(name)
                 await time_slice.checkpoint()
-        if self._is_changed or self._ended or self.lapses != self._saved_lapses:
+        if self._is_changed or self._ended or self.expiries != self._saved_expiries:
             self._wake.set()
 
     def _apply(self, name: str, item: Item) -> None:
@@ -175,7 +175,7 @@ class Registrations:
         if text == "" or is_deregistration(item):  # "": the value says that it is deregistered
             self._remove(name)
         elif item.value is not None:
-            self._forget_lapse(name)
+            self._forget_expiry(name)
             if text is not None and text != self.servers.get(name):
                 self.servers[name] = text
                 self._is_changed = True
@@ -186,18 +186,18 @@ class Registrations:
                 self._has_leases.set()
 
     def _remove(self, name: str) -> None:
-        self._forget_lapse(name)
+        self._forget_expiry(name)
         if self.servers.pop(name, None) is not None:
             self._is_changed = True
         self._wake.set()
 
-    def _forget_lapse(self, name: str) -> None:
+    def _forget_expiry(self, name: str) -> None:
         self._missing.discard(name)
         self._ended.pop(name, None)
         self._leases.pop(name, None)
         pool = pool_of(name)
-        if pool in self.lapses:
-            self.lapses[pool] = self.lapses[pool].without(name)
+        if pool in self.expiries:
+            self.expiries[pool] = self.expiries[pool].without(name)
 
     async def follow(self, client: EtcdClient) -> None:
         """Find out why keys are gone, while this node follows etcd."""
@@ -251,7 +251,7 @@ class Registrations:
             with log.attempt("the registered servers"):
                 self._settle()
                 await self._save()
-            is_keeping = any(lapses.kept for lapses in self.lapses.values())
+            is_keeping = any(expiries.kept for expiries in self.expiries.values())
             interval = max(REVIEW_INTERVAL, len(self.servers) / REVIEW_RATE)
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(interval if is_keeping else None):
@@ -262,8 +262,8 @@ class Registrations:
     def _settle(self) -> None:
         """Decide for each server without a lease whether it is removed, or kept while its checks pass."""
         names: list[str] = []
-        for lapses in self.lapses.values():
-            names += lapses.kept
+        for expiries in self.expiries.values():
+            names += expiries.kept
         names += self._ended
         self._ended = {}
         if not names:
@@ -275,13 +275,13 @@ class Registrations:
         for name, endpoint in endpoints.items():
             pools.setdefault(pool_of(name), {})[name] = health[endpoint]
         for pool, states in pools.items():
-            before = self.lapses.get(pool, Lapses())
-            self.lapses[pool], leaving = settle(before, states, sizes[pool], self._limit, time.time())
+            before = self.expiries.get(pool, ExpiredServers())
+            self.expiries[pool], leaving = settle(before, states, sizes[pool], self._limit, time.time())
             for name in leaving:
                 del self.servers[name]
                 self._missing.discard(name)
                 self._is_changed = True
-            count = len(self.lapses[pool].kept.keys() - before.kept.keys())
+            count = len(self.expiries[pool].kept.keys() - before.kept.keys())
             if count:
                 log.condition(
                     "registration_lost",
@@ -290,17 +290,17 @@ class Registrations:
                 )
 
     async def _save(self) -> None:
-        """Save the lapses, and offer the changed pools.
+        """Save the expiries, and offer the changed pools.
 
-        The lapses come first, because they count the removals. If a crash lost that count, the next daemon
+        The expiries come first, because they count the removals. If a crash lost that count, the next daemon
         would remove more servers than the limit allows.
         """
-        lapses = dict(self.lapses)
+        expiries = dict(self.expiries)
         servers = dict(self.servers) if self._is_changed else None
         self._is_changed = False
-        if lapses != self._saved_lapses:
-            await asyncio.to_thread(write_lapses, self._state, lapses)
-            self._saved_lapses = lapses
+        if expiries != self._saved_expiries:
+            await asyncio.to_thread(write_expiries, self._state, expiries)
+            self._saved_expiries = expiries
         if servers is not None and self._state:
             await self._apply_pools(await asyncio.to_thread(texts_of, servers, self._accepted.files))
 

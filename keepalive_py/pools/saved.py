@@ -16,7 +16,7 @@ from keepalive_py.config.model import Forwarding, RealServer
 from keepalive_py.net import Endpoint, parse_address
 from keepalive_py.pools.dns.listing import SavedListing
 from keepalive_py.pools.dns.removals import Removals
-from keepalive_py.pools.lapses import Lapses
+from keepalive_py.pools.expiries import ExpiredServers
 from keepalive_py.pools.members import Member
 from keepalive_py.pools.roster import Leaver, Roster
 from keepalive_py.system.state_directory import StateDirectory
@@ -67,8 +67,8 @@ def _roster_as_json(roster: SavedRoster) -> Json:
     for key, listing in roster.listings.items():
         pools[key] = {
             "members": [_member_as_json(member) for member in listing.members],
-            "kept": list(listing.removals.lapses.kept),
-            "removed": listing.removals.lapses.removed,
+            "kept": list(listing.removals.expiries.kept),
+            "removed": listing.removals.expiries.removed,
             "surplus": listing.removals.surplus,
             "vacancies": listing.removals.vacancies,
             "missing": listing.missing,
@@ -110,7 +110,7 @@ def _parse_listing(saved: Json) -> SavedListing:
     vacancies = tuple(map(_parse_time, saved.get("vacancies", ())))
     missing = tuple(typed(name, str) for name in saved.get("missing", kept))
     members = tuple(map(_parse_member, saved["members"]))
-    return SavedListing(members, Removals(Lapses(kept, removed), surplus, vacancies), missing)
+    return SavedListing(members, Removals(ExpiredServers(kept, removed), surplus, vacancies), missing)
 
 
 def _parse_member(saved: Json) -> Member:

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.health.service_state import ServerState, ServiceState
 from keepalive_py.net import Address, Endpoint
-from keepalive_py.pools.lapses import Health
+from keepalive_py.pools.expiries import Health
 
 __all__ = ["Failures", "failures_of", "health_of"]
 

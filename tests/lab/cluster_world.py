@@ -20,7 +20,7 @@ from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.health.override import Key, Override, Overrides
 from keepalive_py.net import Endpoint
 from keepalive_py.node.drains import Drain
-from keepalive_py.pools.lapses import Health
+from keepalive_py.pools.expiries import Health
 from keepalive_py.sources.registered import PoolTexts
 from keepalive_py.system import log, switch_interval
 from keepalive_py.system.saved_pools import read_registered

@@ -101,7 +101,7 @@ class Listing:
     @property
     def kept(self) -> list[str]:
         """The missing members that would have left by now, but stay because of `max_removals`."""
-        return [name for name in self.removals.lapses.kept if name in self._missing_since]
+        return [name for name in self.removals.expiries.kept if name in self._missing_since]
 
     @property
     def is_moving(self) -> bool:
@@ -178,7 +178,7 @@ class Listing:
         dropped = oldest_first[: max(expired, len(self.members) - self.pool.max_servers)]
         staying = len(self.members) - len(dropped)
         self.removals = limit_removals(self.removals, self.pool, dropped, staying, now)
-        leaving = [name for name in dropped if name not in self.removals.lapses.kept]
+        leaving = [name for name in dropped if name not in self.removals.expiries.kept]
         for name in leaving:
             self.returns.note_departure(name, since[name])
         self._remove(leaving)

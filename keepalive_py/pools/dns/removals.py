@@ -1,6 +1,6 @@
 """`max_removals`: which of the working servers that DNS has dropped may leave. Pure.
 
-Within REMOVAL_WINDOW, only `max_removals` percent of a pool may leave that way; `pools.lapses` applies this
+Within REMOVAL_WINDOW, only `max_removals` percent of a pool may leave that way; `pools.expiries` applies this
 limit. This module first takes out the servers that are merely replaced. If DNS swaps A and B for C and D, the
 pool has not shrunk, so A and B leave without counting for the limit.
 """
@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from keepalive_py.config.blocks.dns_pool import DnsPool
-from keepalive_py.pools.lapses import Health, Lapses, Limit, settle
+from keepalive_py.pools.expiries import ExpiredServers, Health, Limit, settle
 
 __all__ = ["Removals", "limit_removals"]
 
@@ -28,7 +28,7 @@ class Removals(NamedTuple):
     """The recent changes of a pool's size. They let a new server offset a removal, whichever comes first."""
 
     # The dropped servers that the limit keeps in the pool, and the recent removals that count for the limit.
-    lapses: Lapses = Lapses()
+    expiries: ExpiredServers = ExpiredServers()
     # The servers that have joined and have not yet replaced another server, each with the time of joining.
     surplus: Mapping[str, float] = {}
     # For each failed server that has left and is not yet replaced, the time at which it left.
@@ -36,10 +36,10 @@ class Removals(NamedTuple):
 
     def until(self, now: float) -> Removals:
         """Return a copy without times in the future, which arise if the clock is set back."""
-        removed = {name: min(at, now) for name, at in self.lapses.removed.items()}
+        removed = {name: min(at, now) for name, at in self.expiries.removed.items()}
         surplus = {name: min(at, now) for name, at in self.surplus.items()}
         vacancies = tuple(min(at, now) for at in self.vacancies)
-        return Removals(Lapses(self.lapses.kept, removed), surplus, vacancies)
+        return Removals(ExpiredServers(self.expiries.kept, removed), surplus, vacancies)
 
     def with_joined(self, names: Iterable[str], now: float) -> Removals:
         return self._replace(surplus={**self.surplus, **dict.fromkeys(names, now)})
@@ -51,13 +51,13 @@ class Removals(NamedTuple):
         for name in names:
             if surplus.pop(name, None) is None:
                 vacancies.append(now)
-        return Removals(self.lapses, surplus, tuple(vacancies))
+        return Removals(self.expiries, surplus, tuple(vacancies))
 
 
 def limit_removals(
     before: Removals, pool: DnsPool, dropped: Sequence[str], staying: int, now: float
 ) -> Removals:
-    """Return the new state, whose `lapses.kept` are those of the `dropped` servers that have to stay.
+    """Return the new state, whose `expiries.kept` are those of the `dropped` servers that have to stay.
     `staying` counts the other servers of the pool.
 
     Without the limit, an answer that lacks healthy servers by mistake puts all clients on the rest. But the
@@ -72,10 +72,10 @@ def limit_removals(
     # A dropped server that is not in `surplus` counts as older than every new server.
     joined_at = {name: surplus.get(name, -math.inf) for name in dropped}
     unreplaced = sorted(dropped, key=joined_at.__getitem__)
-    removed = [_Removal(name, at) for name, at in before.lapses.removed.items()]
+    removed = [_Removal(name, at) for name, at in before.expiries.removed.items()]
     # Removals expire only while no server is kept. Otherwise a lasting mistake of DNS would remove a further
     # share of the pool in each window.
-    if not before.lapses.kept:
+    if not before.expiries.kept:
         removed = [removal for removal in removed if now - removal.at < REMOVAL_WINDOW]
     # Each new server offsets one departure, and then leaves `surplus`. In order of preference, that is:
     # 1. a dropped server that is older than the new one, and can now leave without counting for the limit;
@@ -93,13 +93,13 @@ def limit_removals(
         else:
             continue
         del surplus[name]
-    kept = dict.fromkeys(name for name in unreplaced if name in before.lapses.kept)
-    lapses, _leaving = settle(
-        Lapses(kept, dict(removed)),
+    kept = dict.fromkeys(name for name in unreplaced if name in before.expiries.kept)
+    expiries, _leaving = settle(
+        ExpiredServers(kept, dict(removed)),
         dict.fromkeys(unreplaced, Health.PASSING if pool.checks else Health.UNCHECKED),
         staying + len(unreplaced),
         Limit(pool.max_removals, REMOVAL_WINDOW),
         now,
     )
-    surplus = {name: at for name, at in surplus.items() if name not in joined_at or name in lapses.kept}
-    return Removals(lapses, surplus, tuple(vacancies))
+    surplus = {name: at for name, at in surplus.items() if name not in joined_at or name in expiries.kept}
+    return Removals(expiries, surplus, tuple(vacancies))

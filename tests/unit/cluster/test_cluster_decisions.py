@@ -10,7 +10,7 @@ from keepalive_py.cluster.gateway import EtcdFull, refusal
 from keepalive_py.cluster.registrant import usable_endpoints
 from keepalive_py.config.blocks.cluster import Cluster
 from keepalive_py.dataclasses import replace
-from keepalive_py.pools.lapses import FAILING_TIME, Health, Lapses, Limit, settle
+from keepalive_py.pools.expiries import FAILING_TIME, ExpiredServers, Health, Limit, settle
 
 NOW = 2 * RETENTION
 OLD, NEW, ENDED = Order(1, 0, "old", NOW), Order(2, 0, "new", NOW), Order(3, 0, None, NOW)
@@ -101,34 +101,37 @@ def test_an_edit_must_be_based_on_the_version_that_the_nodes_run():
 LIMIT = Limit(20, 600)
 
 
-def lapse(state, size, now, **health):
+def expire(state, size, now, **health):
     return settle(state, {**dict.fromkeys(state.kept, Health.PASSING), **health}, size, LIMIT, now)
 
 
 def test_removals_are_counted_over_time_and_the_count_lasts_while_servers_are_kept():
-    state, size = Lapses(), 10
+    state, size = ExpiredServers(), 10
     for number in range(10):
-        state, leaving = lapse(state, size, 1 + number * 200, **{f"s{number}": Health.PASSING})
+        state, leaving = expire(state, size, 1 + number * 200, **{f"s{number}": Health.PASSING})
         size -= len(leaving)
     assert (size, len(state.kept)) == (8, 8)
 
 
 def test_the_count_starts_anew_after_the_window():
-    state, _ = lapse(Lapses(), 6, 1, a=Health.PASSING)
-    assert lapse(state, 5, 600, b=Health.PASSING)[1] == []
-    assert lapse(state, 5, 602, b=Health.PASSING)[1] == ["b"]
+    state, _ = expire(ExpiredServers(), 6, 1, a=Health.PASSING)
+    assert expire(state, 5, 600, b=Health.PASSING)[1] == []
+    assert expire(state, 5, 602, b=Health.PASSING)[1] == ["b"]
 
 
 def test_a_server_whose_checks_fail_leaves_and_does_not_count():
-    assert lapse(Lapses(), 2, 1, a=Health.FAILING, b=Health.PASSING) == (Lapses({"b": None}), ["a"])
-    state, leaving = lapse(Lapses({"b": None}), 1, 5, b=Health.FAILING)
+    assert expire(ExpiredServers(), 2, 1, a=Health.FAILING, b=Health.PASSING) == (
+        ExpiredServers({"b": None}),
+        ["a"],
+    )
+    state, leaving = expire(ExpiredServers({"b": None}), 1, 5, b=Health.FAILING)
     assert leaving == []
-    assert lapse(state, 1, 6)[0] == Lapses({"b": None})
-    assert lapse(state, 1, 5 + FAILING_TIME, b=Health.FAILING)[1] == ["b"]
+    assert expire(state, 1, 6)[0] == ExpiredServers({"b": None})
+    assert expire(state, 1, 5 + FAILING_TIME, b=Health.FAILING)[1] == ["b"]
 
 
 def test_one_server_without_checks_can_leave_a_small_pool():
-    assert lapse(Lapses(), 2, 1, a=Health.UNCHECKED, b=Health.UNCHECKED)[1] == ["a"]
+    assert expire(ExpiredServers(), 2, 1, a=Health.UNCHECKED, b=Health.UNCHECKED)[1] == ["a"]
 
 
 def test_only_what_others_decide_from_is_urgent():

@@ -5,7 +5,7 @@ from lab.cluster_simulation import simulate
 
 from keepalive_py.cluster import maintenance, order_log, registrations
 from keepalive_py.cluster.decisions import orders, turns
-from keepalive_py.pools import lapses
+from keepalive_py.pools import expiries
 
 
 def test_no_history_has_a_violation():
@@ -16,9 +16,9 @@ def test_a_seed_repeats_its_history():
     assert simulate(3).trace == simulate(3).trace
 
 
-def remove_all_lapsed(patch):
+def remove_all_expired(patch):
     def settle(before, health, size, limit, now):
-        return lapses.settle(before, health, size, lapses.Limit(100, 0), now)
+        return expiries.settle(before, health, size, expiries.Limit(100, 0), now)
 
     patch.setattr(registrations, "settle", settle)
 
@@ -43,7 +43,7 @@ def ignore_the_holder(patch):
 @pytest.mark.parametrize(
     ("undo", "invariant"),
     [
-        (remove_all_lapsed, "pool:"),
+        (remove_all_expired, "pool:"),
         (identify_versions_by_the_counter_of_etcd, "version:"),
         (believe_a_restored_etcd, "order:"),
         (ignore_the_holder, "maintenance:"),

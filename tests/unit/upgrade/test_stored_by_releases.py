@@ -80,7 +80,7 @@ def host(state):
 
 def pools(state):
     return [
-        (len(listing.members), listing.missing, list(listing.removals.lapses.removed), len(roster.leavers))
+        (len(listing.members), listing.missing, list(listing.removals.expiries.removed), len(roster.leavers))
         for roster in read_rosters(state).values()
         for listing in roster.listings.values()
     ]

@@ -1,6 +1,6 @@
 """Decide which servers leave their pool when their source drops them unasked. Pure.
 
-Such a *lapse* is a lease in etcd that has expired, or a record that has vanished from DNS. But a lease also
+Such an *expiry* is a lease in etcd that has expired, or a record that has vanished from DNS. But a lease also
 expires if a healthy server cannot reach etcd, and DNS can lose records too. So only a share of a pool may
 leave for that reason within a time window. The servers beyond that limit are kept until their source lists
 them again or their checks fail.
@@ -14,7 +14,7 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field
 
-__all__ = ["FAILING_TIME", "Health", "Lapses", "Limit", "settle"]
+__all__ = ["FAILING_TIME", "ExpiredServers", "Health", "Limit", "settle"]
 
 FAILING_TIME: Final = 10.0  # seconds for which the checks of a kept server must fail until it leaves
 
@@ -37,7 +37,7 @@ class Limit:
 
 
 @dataclass(frozen=True, slots=True)
-class Lapses:
+class ExpiredServers:
     """The servers of one pool that its source has dropped, by name."""
 
     # The servers that stay in the pool. The value is the time since which their checks fail, or None.
@@ -46,18 +46,18 @@ class Lapses:
     # the limit.
     removed: Mapping[str, float] = field(default_factory=dict)
 
-    def without(self, name: str) -> Lapses:
+    def without(self, name: str) -> ExpiredServers:
         if name not in self.kept and name not in self.removed:
             return self
-        return Lapses(
+        return ExpiredServers(
             {other: since for other, since in self.kept.items() if other != name},
             {other: at for other, at in self.removed.items() if other != name},
         )
 
 
 def settle(
-    before: Lapses, health: Mapping[str, Health], size: int, limit: Limit, now: float
-) -> tuple[Lapses, list[str]]:
+    before: ExpiredServers, health: Mapping[str, Health], size: int, limit: Limit, now: float
+) -> tuple[ExpiredServers, list[str]]:
     """Return the new state, and the servers that leave now.
 
     `health` has the servers that are already kept, and the newly dropped ones in the order in which they were
@@ -84,7 +84,7 @@ def settle(
             removed[name] = now
         else:
             kept[name] = None
-    return Lapses(kept, removed), [name for name in health if name not in kept]
+    return ExpiredServers(kept, removed), [name for name in health if name not in kept]
 
 
 def _allowed_for(state: Health, allowed: int, limit: Limit) -> int:
