@@ -10,7 +10,7 @@ Each node watches the keys of its cluster, and keeps the last known state while 
 | `follower`, `position`, `keys` | read and watch the keys, and parse their values |
 | `order_log` | writes the keys that must survive a restore of etcd from an old backup |
 | `overrides`, `maintenance` | the overrides for all nodes, and the maintenance lock |
-| `presence`, `nodes`, `roster` | this node's state, that of the live nodes, and the list of all nodes |
+| `presence`, `nodes`, `known_nodes` | this node's state, that of the live nodes, and the list of all nodes |
 | `registrations`, `registrant` | real servers that register themselves |
 | `publisher`, `versions` | publish and store versions of the shared configuration file |
 | `rollout`, `trials`, `switch`, `local_version` | apply these versions on this node |

@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 from keepalive_py.cluster.etcd import EtcdClient, EtcdError, EtcdFull, Snapshot
 from keepalive_py.cluster.follower import Follower, Part
 from keepalive_py.cluster.gateway import Gateway, explain
+from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.maintenance import MAINTENANCE, MaintenanceLock, Outage
 from keepalive_py.cluster.nodes import NodeDescription, Nodes, disagreements
 from keepalive_py.cluster.order_log import OrderLog
@@ -26,7 +27,6 @@ from keepalive_py.cluster.position import Position
 from keepalive_py.cluster.presence import NODES, Presence
 from keepalive_py.cluster.registrations import SERVERS, HealthOf, Registrations
 from keepalive_py.cluster.rollout import CONFIGURATION, Rollout
-from keepalive_py.cluster.roster import ROSTER, Roster
 from keepalive_py.cluster.switch import FileSwitch
 from keepalive_py.cluster.versions import Versions
 from keepalive_py.config.blocks.cluster import Cluster
@@ -95,7 +95,7 @@ class Membership:
         self._upgrade_waits = ""  # why an upgrade waits
         self._registrations = Registrations(parts.state, parts.configuration.offer_pools, parts.health, limit)
         self._nodes = Nodes()
-        self._roster = Roster(client, self._nodes.by_name.keys)
+        self._known_nodes = KnownNodes(client, self._nodes.by_name.keys)
         self._rollout = Rollout(
             block, self.node, order_log, self._versions, self._nodes, parts.switch, parts.state
         )
@@ -113,11 +113,15 @@ class Membership:
             MAINTENANCE: self._lock,
             CONFIGURATION: self._rollout,
         }
-        followed: dict[str, Part] = {NODES: self._nodes, ROSTER: self._roster, SERVERS: self._registrations}
+        followed: dict[str, Part] = {
+            NODES: self._nodes,
+            KNOWN_NODES: self._known_nodes,
+            SERVERS: self._registrations,
+        }
         # The tasks that the follower runs while it is connected to etcd.
         writers = (
             self._presence.run,
-            self._roster.run,
+            self._known_nodes.run,
             order_log.run,
             partial(self._lock.run, order_log),
             partial(self._overrides.run, order_log),
@@ -187,7 +191,7 @@ class Membership:
 
     def _on_nodes_change(self) -> None:
         self._rollout.changed.set()
-        self._roster.changed.set()
+        self._known_nodes.changed.set()
         self._on_nodes(self._nodes.by_name.values())
 
     def on_change(self) -> None:
@@ -247,7 +251,7 @@ class Membership:
             "config_file": self.block.config_file,
             "newest_version": None if newest is None else newest.as_json(),
             "nodes": dict(sorted(nodes.items())),
-            "missing_nodes": self._roster.missing(),
+            "missing_nodes": self._known_nodes.missing(),
             "disagreements": disagreements(nodes),
         }
 
@@ -349,7 +353,7 @@ class Membership:
         # the command can be repeated.
         if name not in self._nodes.by_name:
             await _answered(self._lock.release_for(name, self._order_log))
-        await _answered(self._roster.forget(name))
+        await _answered(self._known_nodes.forget(name))
 
     async def versions(self) -> list[Mapping[str, Any]]:
         return [version.as_json() for version in await _answered(self._versions.all())]

@@ -1,13 +1,13 @@
 """Adds and removes real servers without a reload, as DNS and the cluster's registrations change.
 
-Terms, from `pools.roster`:
+Terms, from `pools.membership`:
 
-- A roster is the membership of one virtual server: its listed servers, and those that are leaving.
+- A membership is the membership of one virtual server: its listed servers, and those that are leaving.
 - A listing is what one `dns_pool` has answered. A follower repeats its DNS query.
 - A leaver has left its source. It may first stand in, which means that it serves until enough listed servers
   are up. Then it is drained.
-- A review updates a roster from the latest answers, health and connection counts.
-- A roster is moving while time, checks or connections can change it although its sources stay the same.
+- A review updates a membership from the latest answers, health and connection counts.
+- A membership is moving while time, checks or connections can change it although its sources stay the same.
 
 A start, a reload, a registration, a DNS answer and the passing of time all lead to a review. Its result is
 the configuration that is to run, and `Reloader.change_pools` applies that.
@@ -47,11 +47,17 @@ from keepalive_py.pools.dns.follower import Follower, Subscription, subscription
 from keepalive_py.pools.dns.followers import Followers
 from keepalive_py.pools.dns.listing import Listing
 from keepalive_py.pools.members import can_have, destinations_of, pools_of
+from keepalive_py.pools.membership import Leaver, Observations, PoolMembership
+from keepalive_py.pools.memberships import PoolMemberships
 from keepalive_py.pools.problems import listing_problems, retained_server_problems
 from keepalive_py.pools.registered import RegisteredServers
-from keepalive_py.pools.roster import Leaver, Observations, Roster
-from keepalive_py.pools.rosters import Rosters
-from keepalive_py.pools.saved import SavedRoster, read_rosters, restore_roster, snapshot_of, write_rosters
+from keepalive_py.pools.saved import (
+    SavedMembership,
+    read_memberships,
+    restore_membership,
+    snapshot_of,
+    write_memberships,
+)
 from keepalive_py.pools.server_health import failures_of
 from keepalive_py.problem import Problem
 from keepalive_py.system import log
@@ -82,7 +88,7 @@ Counters = Mapping[ServiceKey, ServiceCounters]
 class LivePools(Component):
     """The component that keeps the real servers of the running configuration in step with their sources.
 
-    It is idle while no virtual server has a pool. `pools.roster.Roster` explains why its actions are safe.
+    It is idle while no virtual server has a pool. `pools.membership.PoolMembership` explains why its actions are safe.
     """
 
     name: ClassVar[str] = "pools"
@@ -97,14 +103,14 @@ class LivePools(Component):
         self._reloader = reloader
         self._balancer = balancer
         self._state = state
-        self._rosters = Rosters()
+        self._memberships = PoolMemberships()
         self._followers = Followers(open_resolver, self._on_dns_change)
         self.look_up = self._followers.look_up
 
-        # These three hold the keys of rosters in `_rosters`. The rosters in the two sets need a review.
-        self._subscribers: dict[Subscription, list[str]] = {}  # the rosters that use each DNS query
-        self._with_news: set[str] = set()  # rosters whose DNS has changed since their last review
-        self._with_failures: set[str] = set()  # rosters in which a server may have failed since then
+        # These three hold the keys of memberships in `_memberships`. The memberships in the two sets need a review.
+        self._subscribers: dict[Subscription, list[str]] = {}  # the memberships that use each DNS query
+        self._with_news: set[str] = set()  # memberships whose DNS has changed since their last review
+        self._with_failures: set[str] = set()  # memberships in which a server may have failed since then
 
         # Until this time (of `_now`), saved servers wait for the first DNS answers. The first `configure`
         # sets it, because the queries begin there.
@@ -117,8 +123,8 @@ class LivePools(Component):
         self._count_pace = Pace(FOLLOW_UP, share=MAX_DUTY_CYCLE, interval=0)
         self._next_count = 0.0  # on the clock of `_now`
 
-        # The rosters as they are in the state directory, and the signal to save them again.
-        self._saved: dict[str, SavedRoster] = {}
+        # The memberships as they are in the state directory, and the signal to save them again.
+        self._saved: dict[str, SavedMembership] = {}
         self._is_unsaved = asyncio.Event()
         self._tasks: list[asyncio.Task[None]] = []
         # Unix time minus the event loop's time, measured once.
@@ -138,34 +144,34 @@ class LivePools(Component):
         """
         running = self._reloader.running
         loaded = running.loaded
-        self._configure_rosters(loaded, is_reload=True)
-        if self._rosters.by_key or cluster_of(running.written.extensions):
-            self._saved = await asyncio.to_thread(read_rosters, self._state)
+        self._configure_memberships(loaded, is_reload=True)
+        if self._memberships.by_key or cluster_of(running.written.extensions):
+            self._saved = await asyncio.to_thread(read_memberships, self._state)
             await self._restore(running.written)
-        await self._review(list(self._rosters.by_key), {})
-        running.replace(loaded, self._rosters.effective())
+        await self._review(list(self._memberships.by_key), {})
+        running.replace(loaded, self._memberships.effective())
 
     async def _restore(self, written: Config) -> None:
-        """Fill the rosters with the saved servers, then with those in the kernel's table. The table may have
+        """Fill the memberships with the saved servers, then with those in the kernel's table. The table may have
         newer servers, and there may be no state directory."""
         time_slice = TimeSlice()
         for key, saved in self._saved.items():
-            roster = self._rosters.by_key.get(key)
+            membership = self._memberships.by_key.get(key)
             # Saved servers without a DNS listing belong to a registered pool. If its last server was leaving,
-            # the configuration alone gives no roster, so create one in which the drain can finish.
-            if roster is None and not saved.listings:
-                roster = self._rosters.require(key)
-            if roster is not None:
-                restore_roster(roster, saved, self._now())
+            # the configuration alone gives no membership, so create one in which the drain can finish.
+            if membership is None and not saved.listings:
+                membership = self._memberships.require(key)
+            if membership is not None:
+                restore_membership(membership, saved, self._now())
         table = self._balancer.writer.mirror.present
         marks = await self._balancer.desired.allocate_fwmarks(written, table)
-        for roster in self._rosters.by_key.values():
-            pools = pools_of(roster.written)
-            destinations = destinations_of(roster.written, written, table, marks)
+        for membership in self._memberships.by_key.values():
+            pools = pools_of(membership.written)
+            destinations = destinations_of(membership.written, written, table, marks)
             # With an empty table, as after a boot, the saved addresses may belong to other applications by
             # now. So they stay out of the table until DNS has replied.
             if not destinations:
-                roster.wait_for_answer()
+                membership.wait_for_answer()
             for destination in destinations:
                 if any(can_have(pool, destination.endpoint) for pool in pools):
                     # The server is restored as a leaver. With a weight it goes on serving, and with weight 0
@@ -177,7 +183,7 @@ class LivePools(Component):
                         tunnel=destination.tunnel,
                         departure=Departure.STANDING_IN if destination.weight else Departure.DRAINING,
                     )
-                    roster.restore(Leaver(server, self._now()))
+                    membership.restore(Leaver(server, self._now()))
             await time_slice.checkpoint()
 
     async def fill(self, loaded: LoadedConfig, *, is_reload: bool) -> Config:
@@ -185,11 +191,11 @@ class LivePools(Component):
 
         The caller holds the lock of the reloader.
         """
-        await self._review(self._configure_rosters(loaded, is_reload=is_reload), {})
-        return self._rosters.effective()
+        await self._review(self._configure_memberships(loaded, is_reload=is_reload), {})
+        return self._memberships.effective()
 
-    def _configure_rosters(self, loaded: LoadedConfig, *, is_reload: bool) -> list[str]:
-        """Update the rosters for a configuration, and return the keys of those that need a review."""
+    def _configure_memberships(self, loaded: LoadedConfig, *, is_reload: bool) -> list[str]:
+        """Update the memberships for a configuration, and return the keys of those that need a review."""
         written = loaded.config
         assert written is not None
         registered = None
@@ -197,10 +203,10 @@ class LivePools(Component):
             inputs = loaded.capture.inputs
             registered = RegisteredServers(inputs.pools if inputs else {})
         self._is_replicated = session_replication_of(written.extensions) is not None
-        changed = self._rosters.configure(written, registered, self._now(), is_reload=is_reload)
+        changed = self._memberships.configure(written, registered, self._now(), is_reload=is_reload)
         self._subscribers = {}
-        for key, roster in self._rosters.by_key.items():
-            for listing in roster.listings.values():
+        for key, membership in self._memberships.by_key.items():
+            for listing in membership.listings.values():
                 self._subscribers.setdefault(subscription_of(listing.pool), []).append(key)
         self._with_news.update(changed)
         self._with_failures.update(changed)  # a start or a reload can bring failed servers without an event
@@ -222,13 +228,13 @@ class LivePools(Component):
         self._review_soon()
 
     async def follow_pools(self, change: PoolChange) -> None:
-        # A server may have rejoined its pool in the failed state, so review these rosters for failures.
+        # A server may have rejoined its pool in the failed state, so review these memberships for failures.
         for vs in change.after.virtual_servers:
-            self._with_failures.update(self._rosters.keys_like(vs))
+            self._with_failures.update(self._memberships.keys_like(vs))
         self._review_soon()
 
     def _review_soon(self) -> None:
-        if not self._tasks and (self._rosters.by_key or self._saved):
+        if not self._tasks and (self._memberships.by_key or self._saved):
             self._tasks.append(start_task(self._run(), self.name))
             self._tasks.append(start_task(self._keep_saved(), "saved pools"))
         self._wake.set()
@@ -249,17 +255,17 @@ class LivePools(Component):
     def on_events(self, events: Sequence[Event]) -> None:
         for event in events:
             if isinstance(event, CheckFailed | ServerDown) and event.rs.source:
-                self._with_failures.update(self._rosters.keys_like(event.vs))
+                self._with_failures.update(self._memberships.keys_like(event.vs))
                 self._wake.set()
 
     async def _run(self) -> None:
-        """Review the rosters after each wake-up, and at intervals while a roster is moving."""
+        """Review the memberships after each wake-up, and at intervals while a membership is moving."""
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._review_interval()):
                     await self._wake.wait()
                 # Let further answers arrive, unless saved servers are waiting for this one.
-                if not any(roster.awaits_answer for roster in self._rosters.by_key.values()):
+                if not any(membership.awaits_answer for membership in self._memberships.by_key.values()):
                     await asyncio.sleep(GATHER_TIME)
             self._wake.clear()
             async with self._reloader.lock:
@@ -268,18 +274,20 @@ class LivePools(Component):
 
     def _review_interval(self) -> float | None:
         """Return the seconds until the next review; None while only a change can make one necessary."""
-        moving = [roster for roster in self._rosters.by_key.values() if roster.is_moving]
-        if any(roster.awaits_answer or roster.leavers_in(Departure.STANDING_IN) for roster in moving):
+        moving = [membership for membership in self._memberships.by_key.values() if membership.is_moving]
+        if any(
+            membership.awaits_answer or membership.leavers_in(Departure.STANDING_IN) for membership in moving
+        ):
             return HANDOVER_INTERVAL
         return DRAIN_INTERVAL if moving else None
 
     async def _follow_changes(self) -> None:
-        rosters = self._rosters.by_key
+        memberships = self._memberships.by_key
         changed = self._with_news | self._with_failures
         self._with_failures = set()
-        keys = [key for key, roster in rosters.items() if roster.is_moving or key in changed]
+        keys = [key for key, membership in memberships.items() if membership.is_moving or key in changed]
         await self._review(keys, await self._read_counters(keys))
-        effective = self._rosters.effective()
+        effective = self._memberships.effective()
         running = self._reloader.running
         if effective.virtual_servers != running.config.virtual_servers:
             await self._reloader.change_pools(running.loaded, effective)
@@ -292,16 +300,17 @@ class LivePools(Component):
         Reads are rate-limited by `_next_count`, except when a drain has reached its timeout.
         """
         began = self._now()
-        rosters = [self._rosters.by_key[key] for key in keys]
+        memberships = [self._memberships.by_key[key] for key in keys]
         is_needed = any(
-            roster.needs_connections(began, is_shared=self._is_shared(roster)) for roster in rosters
+            membership.needs_connections(began, is_shared=self._is_shared(membership))
+            for membership in memberships
         )
-        # With `is_shared`, a roster needs the counts only once a drain has reached its timeout. So passing
-        # True for every roster asks whether any drain has timed out.
-        is_timed_out = any(roster.needs_connections(began, is_shared=True) for roster in rosters)
+        # With `is_shared`, a membership needs the counts only once a drain has reached its timeout. So passing
+        # True for every membership asks whether any drain has timed out.
+        is_timed_out = any(membership.needs_connections(began, is_shared=True) for membership in memberships)
         if not is_timed_out and (not is_needed or began < self._next_count):
             return {}
-        services = self._rosters.pair_with(self._balancer.services)
+        services = self._memberships.pair_with(self._balancer.services)
         wanted = keys_of(self._balancer, [services[key] for key in keys if key in services])
         try:
             return await counters_of(self._balancer.writer.dataplane, wanted)
@@ -310,60 +319,64 @@ class LivePools(Component):
         finally:
             self._next_count = began + self._count_pace.after(self._now() - began)
 
-    def _is_shared(self, roster: Roster) -> bool:
+    def _is_shared(self, membership: PoolMembership) -> bool:
         """Return whether a drain has to last equally long on all nodes. That is so with a hashing scheduler,
         where a server with weight 0 still has its share of the hashes, and with replication, where the
         removal of a server deletes the replicas of its connections."""
-        return roster.written.scheduler in HASHING or self._is_replicated
+        return membership.written.scheduler in HASHING or self._is_replicated
 
     # ------------------------------------------------------------ reviews
 
     async def _review(self, keys: Iterable[str], counters: Counters) -> None:
-        services = self._rosters.pair_with(self._balancer.services)
+        services = self._memberships.pair_with(self._balancer.services)
         time_slice = TimeSlice()
         for key in keys:
-            roster = self._rosters.by_key[key]
+            membership = self._memberships.by_key[key]
             service = services.get(key)
-            self._take_replies(key, roster)
-            observations = self._observe(roster, service, counters)
-            is_changed = roster.review(observations)
+            self._take_replies(key, membership)
+            observations = self._observe(membership, service, counters)
+            is_changed = membership.review(observations)
             if service is not None:
                 if is_changed:
-                    log_changes(service.vs, roster.effective)
-                self._remove_finished(roster, service, observations)
+                    log_changes(service.vs, membership.effective)
+                self._remove_finished(membership, service, observations)
             await time_slice.checkpoint()
 
-    def _followed(self, roster: Roster) -> Iterator[tuple[Listing, Follower]]:
-        for listing in roster.listings.values():
+    def _followed(self, membership: PoolMembership) -> Iterator[tuple[Listing, Follower]]:
+        for listing in membership.listings.values():
             follower = self._followers.get(subscription_of(listing.pool))
             if follower is not None:
                 yield listing, follower
 
-    def _take_replies(self, key: str, roster: Roster) -> None:
-        """Pass the latest DNS answers and failures to the roster, if there are new ones."""
+    def _take_replies(self, key: str, membership: PoolMembership) -> None:
+        """Pass the latest DNS answers and failures to the membership, if there are new ones."""
         if key not in self._with_news:
             return
         self._with_news.discard(key)
-        for listing, follower in self._followed(roster):
+        for listing, follower in self._followed(membership):
             if follower.answer is not None and not follower.is_denied:
-                listing.take_answer(roster.written, follower.answer, self._now())
+                listing.take_answer(membership.written, follower.answer, self._now())
             if follower.failure is not None:
                 listing.take_failure(self._now(), is_denied=follower.is_denied)
 
-    def _observe(self, roster: Roster, service: ServiceState | None, counters: Counters) -> Observations:
+    def _observe(
+        self, membership: PoolMembership, service: ServiceState | None, counters: Counters
+    ) -> Observations:
         """Collect what a review needs. `service` is None for a virtual server that does not run yet."""
         now = self._now()
-        replies = sum(bool(follower.answer or follower.failure) for _, follower in self._followed(roster))
-        is_pending = replies < len(roster.listings) and now < self._answer_deadline
+        replies = sum(bool(follower.answer or follower.failure) for _, follower in self._followed(membership))
+        is_pending = replies < len(membership.listings) and now < self._answer_deadline
         if service is None:
-            return Observations(now, is_shared=self._is_shared(roster), is_answer_pending=is_pending)
+            return Observations(now, is_shared=self._is_shared(membership), is_answer_pending=is_pending)
         failures = failures_of(service, now - self._clock_offset)
         connections = self._count_connections(service, counters) if counters else {}
-        return Observations(now, service, connections, self._is_shared(roster), failures, is_pending)
+        return Observations(now, service, connections, self._is_shared(membership), failures, is_pending)
 
-    def _remove_finished(self, roster: Roster, service: ServiceState, observations: Observations) -> None:
+    def _remove_finished(
+        self, membership: PoolMembership, service: ServiceState, observations: Observations
+    ) -> None:
         """End the drain of listed servers that have failed and were only finishing their connections."""
-        finished = roster.find_finished(observations, self._clock_offset)
+        finished = membership.find_finished(observations, self._clock_offset)
         for server in finished:
             server.finishing_since = None
         if finished:
@@ -379,10 +392,10 @@ class LivePools(Component):
         return connections
 
     def _find_problems(self) -> Iterator[Problem]:
-        for roster in self._rosters.by_key.values():
-            for listing, follower in self._followed(roster):
-                yield from listing_problems(roster, listing, follower.answer, follower.failure)
-            yield from retained_server_problems(roster, self._now())
+        for membership in self._memberships.by_key.values():
+            for listing, follower in self._followed(membership):
+                yield from listing_problems(membership, listing, follower.answer, follower.failure)
+            yield from retained_server_problems(membership, self._now())
 
     # ------------------------------------------------------------ the state directory
 
@@ -396,12 +409,14 @@ class LivePools(Component):
             await asyncio.sleep(DRAIN_INTERVAL)
 
     async def _save(self) -> None:
-        rosters = self._rosters.by_key
+        memberships = self._memberships.by_key
         snapshots = {
-            key: snapshot_of(roster) for key, roster in rosters.items() if roster.listings or roster.leavers
+            key: snapshot_of(membership)
+            for key, membership in memberships.items()
+            if membership.listings or membership.leavers
         }
         if self._state and snapshots != self._saved:
-            await asyncio.to_thread(write_rosters, self._state, snapshots)
+            await asyncio.to_thread(write_memberships, self._state, snapshots)
             self._saved = snapshots
 
 

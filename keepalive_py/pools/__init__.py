@@ -2,12 +2,12 @@
 
 ```
 dns/ -> answers -> listing: allowed networks, limits -> members --+
-                                                                  +-> roster: who serves, who is drained
+                                                                  +-> membership: who serves, who is drained
 cluster/registrations -> files of the pools -> configuration -----+
 ```
 
-A *roster* is the membership of one pool over time: which servers are in it, and which are being drained.
-`daemon/live_pools.py` carries out what the rosters decide, and `saved` keeps them for the next start.
+A *membership* is the membership of one pool over time: which servers are in it, and which are being drained.
+`daemon/live_pools.py` carries out what the memberships decide, and `saved` keeps them for the next start.
 
 The daemon has two forms of its configuration. `RunningConfig.written` is that of the files, and reloads are
 validated against it. In it a `dns_pool` is a placeholder among the real servers, so inheritance and script
@@ -20,7 +20,7 @@ component that derives anything from real servers overrides these two methods. I
 `change.alters(its_function)`, which looks only at the changed services. If a template uses a pool for more
 than real servers, the components are configured as at a reload.
 
-A server that its source has dropped has a removal state (`Departure`, explained in `roster`). A server that
+A server that its source has dropped has a removal state (`Departure`, explained in `membership`). A server that
 fails its checks while its source still lists it is drained too, but has no such state. The package `health`
 starts that drain by setting `finishing_since` together with the check's result, so that the server never
 leaves the table before its drain begins.

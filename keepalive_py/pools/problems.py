@@ -1,7 +1,7 @@
 """The problems of pools for the status: failures of DNS, and servers that are left out or retained. Pure.
 
 A server is *retained* if its source has dropped it but it still gets clients, because too few of the listed
-servers are up (`Departure.STANDING_IN` in `pools.roster`).
+servers are up (`Departure.STANDING_IN` in `pools.membership`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from keepalive_py.config.blocks.real_server import Departure
 from keepalive_py.health.messages.names import vs_name
 from keepalive_py.pools.dns.answers import Answer, Cause, LookupFailed
 from keepalive_py.pools.dns.listing import Listing
-from keepalive_py.pools.roster import Roster
+from keepalive_py.pools.membership import PoolMembership
 from keepalive_py.problem import Problem
 
 __all__ = ["listing_problems", "retained_server_problems"]
@@ -32,7 +32,7 @@ REMEDIES: Final = {Cause.NXDOMAIN: RECORDS_REMEDY, Cause.EMPTY: RECORDS_REMEDY}
 
 
 def listing_problems(
-    roster: Roster, listing: Listing, answer: Answer | None, failure: LookupFailed | None
+    membership: PoolMembership, listing: Listing, answer: Answer | None, failure: LookupFailed | None
 ) -> Iterator[Problem]:
     """Yield the problems of one `dns_pool`. `answer` is the last good answer, `failure` any failure since."""
     where = f"dns_pool {listing.pool.name}"
@@ -46,7 +46,7 @@ def listing_problems(
         remedy = "give the target an address, or remove its SRV record"
         yield Problem("dns_failed", what, where, _name_some(answer.unresolved), remedy)
     if listing.left_out:
-        what = f"servers that DNS lists are left out of {vs_name(roster.written)}"
+        what = f"servers that DNS lists are left out of {vs_name(membership.written)}"
         evidence = _name_some([f"{server.endpoint} ({server.reason})" for server in listing.left_out])
         yield Problem("dns_left_out", what, where, evidence, "correct the records, or the dns_pool")
     if listing.kept:
@@ -70,13 +70,13 @@ def _effect_of(failure: LookupFailed, listing: Listing) -> str:
     return "the pool stays as it is" if listing.members else "the servers of the pool are unknown"
 
 
-def retained_server_problems(roster: Roster, now: float) -> Iterator[Problem]:
-    standing_in = roster.leavers_in(Departure.STANDING_IN)
+def retained_server_problems(membership: PoolMembership, now: float) -> Iterator[Problem]:
+    standing_in = membership.leavers_in(Departure.STANDING_IN)
     names = [str(leaver.server.endpoint) for leaver in standing_in if now - leaver.since >= MAX_HANDOVER_TIME]
     if names:
         what = "servers that no source lists still get clients, because too few listed ones are up"
         remedy = "see why with: keepalive-ctl servers"
-        yield Problem("servers_standing_in", what, vs_name(roster.written), _name_some(names), remedy)
+        yield Problem("servers_standing_in", what, vs_name(membership.written), _name_some(names), remedy)
 
 
 def _name_some(names: Sequence[str]) -> str:

@@ -1,6 +1,6 @@
 """Save the members of DNS pools and the servers that are being drained, so that they survive a restart.
 
-They are kept as JSON in the state directory. `pools.roster` explains rosters and leavers, and
+They are kept as JSON in the state directory. `pools.membership` explains memberships and leavers, and
 `pools.dns.removals` the fields `kept`, `removed`, `surplus` and `vacancies`. The members of registered pools
 are saved by `system/saved_pools.py` instead, because loading a configuration needs them.
 """
@@ -18,53 +18,55 @@ from keepalive_py.pools.dns.listing import SavedListing
 from keepalive_py.pools.dns.removals import Removals
 from keepalive_py.pools.expiries import ExpiredServers
 from keepalive_py.pools.members import Member
-from keepalive_py.pools.roster import Leaver, Roster
+from keepalive_py.pools.membership import Leaver, PoolMembership
 from keepalive_py.system.state_directory import StateDirectory
 from keepalive_py.system.stored import Format, Json, parse_each, typed
 
-__all__ = ["SavedRoster", "read_rosters", "restore_roster", "snapshot_of", "write_rosters"]
+__all__ = ["SavedMembership", "read_memberships", "restore_membership", "snapshot_of", "write_memberships"]
 
 POOLS: Final = Format("pools.json", 1)
 MAX_PORT: Final = 65535
 
 
-class SavedRoster(NamedTuple):
-    """What a roster needs after a restart. It never changes, so a thread can write it."""
+class SavedMembership(NamedTuple):
+    """What a membership needs after a restart. It never changes, so a thread can write it."""
 
     listings: Mapping[str, SavedListing]
     leavers: tuple[Leaver, ...]
 
 
-def snapshot_of(roster: Roster) -> SavedRoster:
-    listings = {key: listing.snapshot() for key, listing in roster.listings.items()}
-    return SavedRoster(listings, tuple(roster.leavers.values()))
+def snapshot_of(membership: PoolMembership) -> SavedMembership:
+    listings = {key: listing.snapshot() for key, listing in membership.listings.items()}
+    return SavedMembership(listings, tuple(membership.leavers.values()))
 
 
-def restore_roster(roster: Roster, saved: SavedRoster, now: float) -> None:
-    for key, listing in roster.listings.items():
+def restore_membership(membership: PoolMembership, saved: SavedMembership, now: float) -> None:
+    for key, listing in membership.listings.items():
         if key in saved.listings:
             listing.restore(saved.listings[key], now)
     for leaver in saved.leavers:
-        roster.restore(Leaver(leaver.server, min(leaver.since, now)))  # the clock may have been set back
+        membership.restore(Leaver(leaver.server, min(leaver.since, now)))  # the clock may have been set back
 
 
-def read_rosters(state: StateDirectory) -> dict[str, SavedRoster]:
-    """Return the rosters by the key of their virtual server. Blocks."""
-    return dict(state.load(POOLS, lambda saved: parse_each(saved["services"].items(), _parse_roster)) or ())
+def read_memberships(state: StateDirectory) -> dict[str, SavedMembership]:
+    """Return the memberships by the key of their virtual server. Blocks."""
+    return dict(
+        state.load(POOLS, lambda saved: parse_each(saved["services"].items(), _parse_membership)) or ()
+    )
 
 
-def write_rosters(state: StateDirectory, rosters: Mapping[str, SavedRoster]) -> None:
-    """Write the file, or remove it if there are no rosters. Blocks; `state` retries a failed write."""
-    if not rosters:
+def write_memberships(state: StateDirectory, memberships: Mapping[str, SavedMembership]) -> None:
+    """Write the file, or remove it if there are no memberships. Blocks; `state` retries a failed write."""
+    if not memberships:
         state.remove(POOLS.name)
         return
-    services = {key: _roster_as_json(roster) for key, roster in rosters.items()}
+    services = {key: _membership_as_json(membership) for key, membership in memberships.items()}
     state.write(POOLS.name, POOLS.encode({"services": services}).encode() + b"\n")
 
 
-def _roster_as_json(roster: SavedRoster) -> Json:
+def _membership_as_json(membership: SavedMembership) -> Json:
     pools = {}
-    for key, listing in roster.listings.items():
+    for key, listing in membership.listings.items():
         pools[key] = {
             "members": [_member_as_json(member) for member in listing.members],
             "kept": list(listing.removals.expiries.kept),
@@ -73,7 +75,7 @@ def _roster_as_json(roster: SavedRoster) -> Json:
             "vacancies": listing.removals.vacancies,
             "missing": listing.missing,
         }
-    return {"pools": pools, "leaving": [_leaver_as_json(leaver) for leaver in roster.leavers]}
+    return {"pools": pools, "leaving": [_leaver_as_json(leaver) for leaver in membership.leavers]}
 
 
 def _member_as_json(member: Member) -> Json:
@@ -96,10 +98,10 @@ def _leaver_as_json(leaver: Leaver) -> Json:
     }
 
 
-def _parse_roster(entry: tuple[str, Json]) -> tuple[str, SavedRoster]:
+def _parse_membership(entry: tuple[str, Json]) -> tuple[str, SavedMembership]:
     key, saved = entry
     listings = {name: _parse_listing(listing) for name, listing in saved["pools"].items()}
-    return key, SavedRoster(listings, tuple(map(_parse_leaver, saved["leaving"])))
+    return key, SavedMembership(listings, tuple(map(_parse_leaver, saved["leaving"])))
 
 
 def _parse_listing(saved: Json) -> SavedListing:

@@ -20,8 +20,8 @@ from keepalive_py.client_address.ebpf import inserter
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.cluster import maintenance, nodes, order_log, overrides, registrations, rollout, versions
 from keepalive_py.cluster.etcd import Item, Snapshot
+from keepalive_py.cluster.known_nodes import KNOWN_NODES, KnownNodes
 from keepalive_py.cluster.position import Position
-from keepalive_py.cluster.roster import ROSTER, Roster
 from keepalive_py.daemon.balancer import health_store
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.overrides import store
@@ -33,7 +33,7 @@ from keepalive_py.dataplane.service_ownership import owned_before
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import address_ownership
 from keepalive_py.node.drains import Drains
-from keepalive_py.pools.saved import read_rosters
+from keepalive_py.pools.saved import read_memberships
 from keepalive_py.sessions.replication.members import ClusterMembers
 from keepalive_py.system import upgrade
 from keepalive_py.system.saved_pools import read_registered, write_pools
@@ -80,9 +80,14 @@ def host(state):
 
 def pools(state):
     return [
-        (len(listing.members), listing.missing, list(listing.removals.expiries.removed), len(roster.leavers))
-        for roster in read_rosters(state).values()
-        for listing in roster.listings.values()
+        (
+            len(listing.members),
+            listing.missing,
+            list(listing.removals.expiries.removed),
+            len(membership.leavers),
+        )
+        for membership in read_memberships(state).values()
+        for listing in membership.listings.values()
     ]
 
 
@@ -252,10 +257,10 @@ async def test_each_value_of_etcd_is_read(release, state):
             '"by": "root"'
             in parsed(order_log.OrderLog(None, state, "web", "lvs1"), order_log.RECORDS, name).value
         )
-    entered = {key.removeprefix(ROSTER): item for key, item in (await read(ROSTER)).items.items()}
-    roster = Roster(None, present=tuple)
-    await roster.update(entered, is_complete=True)
-    assert list(roster.missing()) == sorted(entered)
+    entered = {key.removeprefix(KNOWN_NODES): item for key, item in (await read(KNOWN_NODES)).items.items()}
+    known_nodes = KnownNodes(None, present=tuple)
+    await known_nodes.update(entered, is_complete=True)
+    assert list(known_nodes.missing()) == sorted(entered)
     assert saved == {}
 
 

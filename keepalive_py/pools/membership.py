@@ -2,7 +2,7 @@
 
 A *source* (DNS, or the registrations in etcd) *lists* the servers of a pool. A server that its source drops
 is not removed at once. It becomes a *leaver*, and passes through these removal states (`Departure`).
-`daemon/live_pools.py` calls `Roster.review` to move it on, and runs the resulting virtual server.
+`daemon/live_pools.py` calls `PoolMembership.review` to move it on, and runs the resulting virtual server.
 
 | departure | the server | until |
 |---|---|---|
@@ -40,7 +40,7 @@ from keepalive_py.pools.members import (
 )
 from keepalive_py.pools.server_health import Failures
 
-__all__ = ["Leaver", "Observations", "Roster", "listing_key"]
+__all__ = ["Leaver", "Observations", "PoolMembership", "listing_key"]
 
 DRAIN_TIMEOUT: Final = 300.0  # seconds, unless the virtual server has its own
 # A flow of UDP has no end, and its client does not notice that the server has stopped. So it only gets the
@@ -81,7 +81,7 @@ def listing_key(pool: DnsPool) -> str:
     return f"{pool.label} {pool.endpoint.family.name}"
 
 
-class Roster:
+class PoolMembership:
     """The servers of one virtual server with pools: those that are listed, and those that are leaving.
 
     It prevents two kinds of harm:
@@ -97,7 +97,7 @@ class Roster:
     A drain ends early only if the number of connections is known to be 0. A failed check does not end it,
     because a server that shuts down closes its port first. Only `drain_timeout` cuts connections.
 
-    A new roster gets its state from `succeed` and `take_over` when the configuration changes, or from
+    A new membership gets its state from `succeed` and `take_over` when the configuration changes, or from
     `restore` and `wait_for_answer` at a start. After that, call `review` when a source has changed, and
     regularly while `is_moving`.
     """
@@ -118,8 +118,8 @@ class Roster:
 
     # ------------------------------------------------------------ the initial state
 
-    def succeed(self, former: Roster, now: float, *, is_reload: bool) -> None:
-        """Take over the members and leavers of the previous configuration's roster."""
+    def succeed(self, former: PoolMembership, now: float, *, is_reload: bool) -> None:
+        """Take over the members and leavers of the previous configuration's membership."""
         for key, listing in self.listings.items():
             if key in former.listings:
                 listing.succeed(former.listings[key], now)
@@ -342,7 +342,7 @@ class Roster:
 
     @property
     def is_moving(self) -> bool:
-        """Whether time, checks or connections can change the roster while its sources stay the same."""
+        """Whether time, checks or connections can change the membership while its sources stay the same."""
         if self.leavers or self._finishing_since or self.awaits_answer:
             return True
         return any(listing.is_moving for listing in self.listings.values())

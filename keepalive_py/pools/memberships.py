@@ -1,6 +1,6 @@
-"""Keep a `Roster` for each virtual server with pools, from one configuration to the next. Pure.
+"""Keep a `PoolMembership` for each virtual server with pools, from one configuration to the next. Pure.
 
-A roster holds the servers that a virtual server has now: those that DNS or etcd lists, and those that are
+A membership holds the servers that a virtual server has now: those that DNS or etcd lists, and those that are
 still being drained. `daemon/live_pools.py` is the caller.
 """
 
@@ -13,24 +13,24 @@ from keepalive_py.config.model import Config, RealServer, VirtualServer
 from keepalive_py.dataclasses import replace
 from keepalive_py.health.saved_state import service_key
 from keepalive_py.health.service_state import ServiceState
+from keepalive_py.pools.membership import PoolMembership
 from keepalive_py.pools.registered import RegisteredServers
-from keepalive_py.pools.roster import Roster
 
-__all__ = ["Rosters"]
+__all__ = ["PoolMemberships"]
 
 
-class Rosters:
-    """All rosters, by the keys of `keys_of`. It turns the written configuration into the one that runs."""
+class PoolMemberships:
+    """All memberships, by the keys of `keys_of`. It turns the written configuration into the one that runs."""
 
     def __init__(self) -> None:
-        self.by_key: dict[str, Roster] = {}
+        self.by_key: dict[str, PoolMembership] = {}
         # The index of `keys_like`, built on first use.
         self._keys_by_name: dict[str, list[str]] = {}
         self._written = Config()
         self._services: dict[str, VirtualServer] = {}  # all of the written configuration
-        # The rosters that the last reload has removed. If that reload is undone while DNS is down, they are
+        # The memberships that the last reload has removed. If that reload is undone while DNS is down, they are
         # the only record of the pools' members.
-        self._removed: dict[str, Roster] = {}
+        self._removed: dict[str, PoolMembership] = {}
         # The last result of `pair_with`, and its argument.
         self._paired: dict[str, ServiceState] = {}
         self._paired_from: Sequence[ServiceState] = ()
@@ -38,45 +38,49 @@ class Rosters:
     def configure(
         self, written: Config, registered: RegisteredServers | None, now: float, *, is_reload: bool
     ) -> list[str]:
-        """Continue with another configuration, and return the keys of the rosters that need a review.
+        """Continue with another configuration, and return the keys of the memberships that need a review.
 
         Without `is_reload`, only registered servers have changed."""
         before = self.by_key
         services = dict(zip(keys_of(written.virtual_servers), written.virtual_servers, strict=True))
-        rosters: dict[str, Roster] = {}
+        memberships: dict[str, PoolMembership] = {}
         for key, vs in services.items():
-            # An unchanged virtual server is the same object as before, and keeps its roster, if any.
+            # An unchanged virtual server is the same object as before, and keeps its membership, if any.
             if vs is self._services.get(key):
                 if key in before:
-                    rosters[key] = before[key]
+                    memberships[key] = before[key]
                 continue
-            roster = self._create(key, registered.mark(vs) if registered else vs, now, is_reload=is_reload)
-            if roster is not None:
-                rosters[key] = roster
+            membership = self._create(
+                key, registered.mark(vs) if registered else vs, now, is_reload=is_reload
+            )
+            if membership is not None:
+                memberships[key] = membership
         if is_reload:
-            self._removed = {key: roster for key, roster in before.items() if key not in rosters}
-        self.by_key = rosters
+            self._removed = {key: membership for key, membership in before.items() if key not in memberships}
+        self.by_key = memberships
         self._keys_by_name = {}
         self._written = written
         self._services = services
         self._paired_from = ()
-        return [key for key, roster in rosters.items() if roster is not before.get(key)]
+        return [key for key, membership in memberships.items() if membership is not before.get(key)]
 
-    def _create(self, key: str, vs: VirtualServer, now: float, *, is_reload: bool) -> Roster | None:
-        """Return the roster of a new or changed virtual server, or None if it needs none."""
+    def _create(self, key: str, vs: VirtualServer, now: float, *, is_reload: bool) -> PoolMembership | None:
+        """Return the membership of a new or changed virtual server, or None if it needs none."""
         former = self.by_key.get(key) or self._removed.get(key)
         has_registered = any(server.source for server in vs.real_servers)
         is_still_draining = former is not None and _is_still_draining(former, is_reload)
         if not vs.has_dns_pools and not has_registered and not is_still_draining:
             return None
-        roster = Roster(vs)
+        membership = PoolMembership(vs)
         if former is not None:
-            roster.succeed(former, now, is_reload=is_reload)
-        roster.take_over(self._handed_over(key, roster, is_reload=is_reload), now, is_reload=is_reload)
-        return roster
+            membership.succeed(former, now, is_reload=is_reload)
+        membership.take_over(
+            self._handed_over(key, membership, is_reload=is_reload), now, is_reload=is_reload
+        )
+        return membership
 
-    def _handed_over(self, key: str, roster: Roster, *, is_reload: bool) -> list[RealServer]:
-        """Return the running servers that have to be drained if the new roster does not list them.
+    def _handed_over(self, key: str, membership: PoolMembership, *, is_reload: bool) -> list[RealServer]:
+        """Return the running servers that have to be drained if the new membership does not list them.
 
         - If only registrations have changed, these are all running servers.
         - If a reload adds a pool, from DNS or registered, they are all running servers too, because the pool
@@ -89,32 +93,34 @@ class Rosters:
         if running is None:
             return []
         known_pools = former.listings.keys() if former else set()
-        has_new_dns_pool = bool(roster.listings.keys() - known_pools)
+        has_new_dns_pool = bool(membership.listings.keys() - known_pools)
         if not is_reload or has_new_dns_pool:
             return list(running.real_servers)
         known_sources = {server.source for server in former.written.real_servers} if former else set()
-        registered_sources = {server.source for server in roster.written.real_servers if server.is_registered}
+        registered_sources = {
+            server.source for server in membership.written.real_servers if server.is_registered
+        }
         if registered_sources - known_sources:
             return list(running.real_servers)
         written = {server.endpoint for server in former.written.real_servers} if former else set()
-        if roster.listings:
+        if membership.listings:
             return [server for server in running.real_servers if server.endpoint not in written]
         return []
 
-    def require(self, key: str) -> Roster | None:
-        """Return the roster of a virtual server, and create it if needed. Return None for an unknown key.
+    def require(self, key: str) -> PoolMembership | None:
+        """Return the membership of a virtual server, and create it if needed. Return None for an unknown key.
 
-        A virtual server whose registered pool is empty has no roster, but may have saved leavers to drain.
+        A virtual server whose registered pool is empty has no membership, but may have saved leavers to drain.
         """
         if key not in self.by_key and key in self._services:
-            self.by_key[key] = Roster(self._services[key])
+            self.by_key[key] = PoolMembership(self._services[key])
         return self.by_key.get(key)
 
     def keys_like(self, vs: VirtualServer) -> list[str]:
-        """Return the keys of all rosters for the service of `vs`. A file may define it in several blocks."""
+        """Return the keys of all memberships for the service of `vs`. A file may define it in several blocks."""
         if not self._keys_by_name:
-            for key, roster in self.by_key.items():
-                self._keys_by_name.setdefault(service_key(roster.written), []).append(key)
+            for key, membership in self.by_key.items():
+                self._keys_by_name.setdefault(service_key(membership.written), []).append(key)
         return self._keys_by_name.get(service_key(vs), [])
 
     def pair_with(self, services: Sequence[ServiceState]) -> dict[str, ServiceState]:
@@ -128,7 +134,7 @@ class Rosters:
         return self._paired
 
     def effective(self) -> Config:
-        """Return the configuration with the servers of all rosters."""
+        """Return the configuration with the servers of all memberships."""
         if not self.by_key:
             return self._written
         services = []
@@ -137,8 +143,8 @@ class Rosters:
         return replace(self._written, virtual_servers=tuple(services), filled_from=self._written)
 
 
-def _is_still_draining(former: Roster, is_reload: bool) -> bool:
-    """Return whether a virtual server that now has no pool needs a roster for servers that are draining.
+def _is_still_draining(former: PoolMembership, is_reload: bool) -> bool:
+    """Return whether a virtual server that now has no pool needs a membership for servers that are draining.
 
     - Without a reload, its registered pool has just become empty, and the last servers must be drained.
     - At a reload, the leavers of registered pools go on draining. But if the reload has deleted a `dns_pool`,

@@ -10,12 +10,12 @@ from typing import Final
 from keepalive_py.cluster.etcd import EtcdClient, EtcdFull, Item
 from keepalive_py.control.http.errors import ApiError, not_found
 
-__all__ = ["ROSTER", "Roster"]
+__all__ = ["KNOWN_NODES", "KnownNodes"]
 
-ROSTER: Final = "roster/"  # prefix of the keys; only their names count
+KNOWN_NODES: Final = "roster/"  # prefix of the keys; only their names count
 
 
-class Roster:
+class KnownNodes:
     """The list of all nodes that were ever present, so that a dead node is shown as missing.
 
     Each node has a key without a lease. A node also adds the keys of the others, because earlier releases do
@@ -48,7 +48,7 @@ class Roster:
             for name in sorted(set(self._present()) - self._names):
                 with contextlib.suppress(EtcdFull):  # a full etcd is reported elsewhere
                     # Revision 0 creates the key only if it does not exist.
-                    await self._client.replace(ROSTER + name, 0, "{}")
+                    await self._client.replace(KNOWN_NODES + name, 0, "{}")
             await self.changed.wait()
 
     async def forget(self, name: str) -> None:
@@ -59,5 +59,5 @@ class Roster:
             )
         if name not in self._names:
             raise not_found("node", name, self.missing())
-        await self._client.delete(ROSTER + name)
+        await self._client.delete(KNOWN_NODES + name)
         self._names.discard(name)
