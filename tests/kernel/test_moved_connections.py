@@ -10,7 +10,7 @@ from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
 from keepalive_py.kernel_resources import REPLICATION_TABLE
 from keepalive_py.lab.namespace import Namespace, link
 from keepalive_py.lab.waiting import eventually
-from keepalive_py.sessions.replication.holdings import ESTABLISHED
+from keepalive_py.sessions.replication.entry_rules import ESTABLISHED
 from keepalive_py.sessions.replication.table import ConnectionTable
 
 CLIENT, VIP, LOCAL, SERVER = "10.1.0.2", "192.0.2.10", "10.200.2.1", "10.3.0.2"

@@ -7,8 +7,8 @@ from functools import cached_property
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, extract_server_ends
 from keepalive_py.sessions.port_usage import closed_time
-from keepalive_py.sessions.replication import holdings, rules
-from keepalive_py.sessions.replication.holdings import CLOSED_STATES, UNKNOWN, Timeouts
+from keepalive_py.sessions.replication import entry_rules, rules
+from keepalive_py.sessions.replication.entry_rules import CLOSED_STATES, UNKNOWN, Timeouts
 from keepalive_py.sessions.replication.messages import decode_ends, decode_records
 from keepalive_py.sessions.replication.pending import Events
 
@@ -161,7 +161,7 @@ class Conntrack:
 
     def _describe(self, entries):
         return {
-            entry.record: holdings.Entry(
+            entry.record: entry_rules.Entry(
                 entry.stamp,
                 entry.is_copy,
                 UNKNOWN

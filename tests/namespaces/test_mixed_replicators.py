@@ -12,7 +12,7 @@ from test_replicators import TIMEOUT, pair, records  # noqa: F401
 
 from keepalive_py.kernel.codecs.conntrack_changes import extract_server_ends
 from keepalive_py.lab.waiting import equal, eventually
-from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.entry_rules import End
 from keepalive_py.sessions.replication.messages import decode_records
 from keepalive_py.sessions.replication.pending import Events
 

@@ -37,7 +37,7 @@ from keepalive_py.lab.waiting import equal, eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.sessions.kernel import tracked
 from keepalive_py.sessions.replication import peer, replicator, rules, server, table, worker
-from keepalive_py.sessions.replication.holdings import UNKNOWN
+from keepalive_py.sessions.replication.entry_rules import UNKNOWN
 from keepalive_py.sessions.replication.journal import Journal
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,

@@ -30,7 +30,7 @@ from keepalive_py.lab.waiting import eventually
 from keepalive_py.net import Endpoint, Family, Protocol
 from keepalive_py.plan.table import ServiceKey
 from keepalive_py.sessions.replication import rules
-from keepalive_py.sessions.replication.holdings import ESTABLISHED
+from keepalive_py.sessions.replication.entry_rules import ESTABLISHED
 from keepalive_py.sessions.replication.messages import Settings
 from keepalive_py.sessions.replication.table import ConnectionTable
 

@@ -23,7 +23,7 @@ effects of lost messages.
 
 | module | purpose |
 |---|---|
-| `holdings` | pure: decides between a member's connection and this node's entries with the same ports |
+| `entry_rules` | pure: decides between a member's connection and this node's entries with the same ports |
 | `pending`, `journal` | pure: the connections that are not copied yet, and those that have ended |
 | `expiries` | pure: when the entries of UDP flows will expire |
 | `replicator`, `sender` | the main loops, and the sending of this node's changes |

@@ -3,7 +3,7 @@
 During a rolling upgrade, a member may still run such a release. `sender` encodes reports for that member
 here, and `server` decodes the member's reports.
 
-The present protocol has one message for ended connections, OVER. Its two times (`holdings.End`) let the
+The present protocol has one message for ended connections, OVER. Its two times (`entry_rules.End`) let the
 receiver tell the ended connection from a later one with the same ports. The earlier releases have no such
 timestamps, and three messages. Each message lists the 5-tuples of connections:
 
@@ -23,7 +23,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends
-from keepalive_py.sessions.replication.holdings import UNKNOWN, End
+from keepalive_py.sessions.replication.entry_rules import UNKNOWN, End
 from keepalive_py.sessions.replication.journal import Report
 from keepalive_py.sessions.replication.messages import TIME, Kind, decode_ends, encode, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME

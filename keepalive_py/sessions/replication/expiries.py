@@ -13,7 +13,7 @@ import math
 from typing import Final
 
 from keepalive_py.kernel.codecs.conntrack_changes import Record
-from keepalive_py.sessions.replication.holdings import Entries
+from keepalive_py.sessions.replication.entry_rules import Entries
 
 NOTICE_TIME: Final = 2.0  # s before its expiry at which an entry is due
 MAX_DUE: Final = 2000  # entries at once, which take some 20 ms

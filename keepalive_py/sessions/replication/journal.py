@@ -15,7 +15,7 @@ from itertools import repeat
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from keepalive_py.kernel.codecs.conntrack_changes import Ends
-from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.entry_rules import End
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 
 GENERATION_SIZE: Final = 100_000  # connections, 12 MB

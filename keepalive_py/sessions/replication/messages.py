@@ -60,7 +60,7 @@ from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
 from keepalive_py.kernel_resources import MARK_BIT
 from keepalive_py.problem import Problem
-from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, UNKNOWN
+from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, UNKNOWN
 
 VERSION: Final = 2
 MAX_RECORDS: Final = 1000  # in one message: the kernel needs some 5 ms for them

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from keepalive_py.kernel.codecs.conntrack_changes import select_destinations
 from keepalive_py.net import Protocol
-from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, Stamped
+from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, Stamped
 from keepalive_py.sessions.replication.messages import (
     Kind,
     Settings,

@@ -1,4 +1,4 @@
-"""Apply what the members send to this node's conntrack table, as `holdings` decides.
+"""Apply what the members send to this node's conntrack table, as `entry_rules` decides.
 
 The server calls it for the members' messages, and the replicator for the kernel's events. Terms:
 
@@ -27,9 +27,8 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
     extract_server_ends,
     select_destinations,
 )
-from keepalive_py.sessions.replication import holdings
-from keepalive_py.sessions.replication.expiries import NOTICE_TIME, Expiries
-from keepalive_py.sessions.replication.holdings import (
+from keepalive_py.sessions.replication import entry_rules
+from keepalive_py.sessions.replication.entry_rules import (
     CLOSED_STATES,
     STATE_BYTE,
     UNKNOWN,
@@ -39,6 +38,7 @@ from keepalive_py.sessions.replication.holdings import (
     Stamped,
     is_open,
 )
+from keepalive_py.sessions.replication.expiries import NOTICE_TIME, Expiries
 from keepalive_py.sessions.replication.journal import Journal, Report
 from keepalive_py.sessions.replication.messages import group_records, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
@@ -150,9 +150,9 @@ class Reconciler:
     def _create(self, size: int, copies: Stamped) -> tuple[list[Record], list[Record]]:
         return self.table.create(size, b"".join(copies), list(copies.values()))
 
-    def _merge(self, size: int, offered: Stamped, held: Entries, *, keeps: bool) -> holdings.Changes:
-        """Apply the result of `holdings.merge`, except for `create`, which is left to the caller."""
-        changes = holdings.merge(offered, held, self.table.now(), keeps=keeps)
+    def _merge(self, size: int, offered: Stamped, held: Entries, *, keeps: bool) -> entry_rules.Changes:
+        """Apply the result of `entry_rules.merge`, except for `create`, which is left to the caller."""
+        changes = entry_rules.merge(offered, held, self.table.now(), keeps=keeps)
         self.table.delete(size, b"".join(changes.delete))
         self.table.prolong(size, b"".join(changes.prolong), list(changes.prolong.values()))
         self._restamp(changes.restamp)

@@ -35,7 +35,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import (
 )
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
-from keepalive_py.sessions.replication.holdings import (
+from keepalive_py.sessions.replication.entry_rules import (
     CLOCK_ERROR,
     PROTOCOL_BYTE,
     TIMEOUT_RESOLUTION,

@@ -11,7 +11,7 @@ from collections.abc import Container, Iterable, Sequence
 
 from keepalive_py.kernel.codecs.conntrack_changes import extract_ends
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.holdings import PROTOCOL_BYTE, Stamped, keeps_copies
+from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, Stamped, keeps_copies
 from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
 from keepalive_py.sessions.replication.messages import (
     END,

@@ -18,7 +18,7 @@ from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_se
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.entry_rules import End
 from keepalive_py.sessions.replication.journal import Report
 from keepalive_py.sessions.replication.messages import (
     END,

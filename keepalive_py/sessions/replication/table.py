@@ -45,7 +45,7 @@ from keepalive_py.net import Family, Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions import kernel as sessions
 from keepalive_py.sessions.replication import rules
-from keepalive_py.sessions.replication.holdings import (
+from keepalive_py.sessions.replication.entry_rules import (
     CLOSED_STATES,
     CLOSING_STATES,
     ESTABLISHED,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, Ends, Record
 from keepalive_py.sessions.replication import journal as journals
-from keepalive_py.sessions.replication.holdings import End
+from keepalive_py.sessions.replication.entry_rules import End
 from keepalive_py.sessions.replication.journal import GENERATION_TIME, Journal, Report
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 

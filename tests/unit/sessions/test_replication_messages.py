@@ -16,7 +16,7 @@ from keepalive_py.kernel.codecs import nflog
 from keepalive_py.kernel.codecs.conntrack import Flow
 from keepalive_py.kernel.codecs.netlink import NLMSG_DONE, attribute, netfilter_message
 from keepalive_py.sessions.replication import messages
-from keepalive_py.sessions.replication.holdings import buddy_of
+from keepalive_py.sessions.replication.entry_rules import buddy_of
 from keepalive_py.sessions.replication.messages import HEADER, Kind
 
 

@@ -24,8 +24,8 @@ from lab.replication_simulation import (
 
 from keepalive_py.dataclasses import replace
 from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
-from keepalive_py.sessions.replication import holdings, sender
-from keepalive_py.sessions.replication.holdings import UNKNOWN, End
+from keepalive_py.sessions.replication import entry_rules, sender
+from keepalive_py.sessions.replication.entry_rules import UNKNOWN, End
 from keepalive_py.sessions.replication.journal import Journal, Report
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
@@ -434,7 +434,7 @@ def test_a_new_node_does_not_wait_for_members_that_do_not_know_it_yet():
     simulate(0, history)
 
 
-def merge_without_stamps(offered, held, now, *, keeps, merge=holdings.merge):
+def merge_without_stamps(offered, held, now, *, keeps, merge=entry_rules.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
 
@@ -442,7 +442,7 @@ MISTAKES = {
     "no member learns of an end": (Sender, "report", lambda *_: None),
     "an end concerns any use of its ports": (Journal, "select_reused", lambda *_: set()),
     "clocks are taken to agree": (Peer, "_correct_offset", lambda *_: None),
-    "a leftover keeps its port": (holdings, "merge", merge_without_stamps),
+    "a leftover keeps its port": (entry_rules, "merge", merge_without_stamps),
     "all members but the buddy get copies": (sender, "keeps_copies", lambda _, is_buddy: not is_buddy),
 }
 
