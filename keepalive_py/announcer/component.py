@@ -183,12 +183,12 @@ class Announcer(Component):
     def addresses(self) -> Iterator[HeldAddress]:
         if self.task is not None:
             for address, state in self.task.vips.states().items():
-                obstacle = self.task.vips.obstacle_of(address)
+                blocker = self.task.vips.blocker_of(address)
                 export = None if state in VISIBLE else self.task.export_of(address)
                 yield HeldAddress(
                     address,
                     AddressState(state.value),
-                    obstacle=obstacle,
+                    blocker=blocker,
                     export=export,
                     is_undecided=self.task.vips.is_undecided(address),
                     is_unconfirmed=state in VISIBLE and self.task.routing.is_unconfirmed(address),
@@ -203,7 +203,7 @@ class Announcer(Component):
         return {address for address in unmanaged if address in exported}
 
     @property
-    def stop_obstacle(self) -> str:
+    def stop_blocker(self) -> str:
         """Why the answers to this node's local addresses would reach no other node after a stop, or "".
 
         Only this node's routing daemon can be asked, but the other nodes probably have the same file.

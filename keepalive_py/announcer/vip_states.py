@@ -205,7 +205,7 @@ class VipStates:
     def states(self) -> dict[Address, VipState]:
         return {address: policy.state for address, policy in self.policies.items()}
 
-    def obstacle_of(self, address: Address) -> str:
+    def blocker_of(self, address: Address) -> str:
         """Return why an address may not be announced, or ""."""
         result = self._eligibilities.get(address)
         return str(result) if result is not None and result.answer is Tristate.NO else ""
@@ -235,7 +235,7 @@ class VipStates:
         required = modules(self._block.modules, self._source.module_status)
         drains = self._node.drains.active(time.time())
         # The inputs that all addresses share. If any of them has changed, all addresses are evaluated.
-        shared = (dict(uplinks), required, has_last_resort, self._node.obstacles, drains, dict(self._leaving))
+        shared = (dict(uplinks), required, has_last_resort, self._node.blockers, drains, dict(self._leaving))
         chosen = self._work_queue.choose(self._source.take_changed(), shared)
         if len(chosen) == len(self.policies):
             self._is_decided = False
@@ -256,7 +256,7 @@ class VipStates:
             if policy.is_damped(now):
                 fitness[address] = Tristate.NO
         self.announcement = decide(
-            self.states(), fitness, self._node.obstacles, self._local, took_answers=before.takes_answers
+            self.states(), fitness, self._node.blockers, self._local, took_answers=before.takes_answers
         )
         # If no address needs the local routes, health checks still may. The network probe then decides, and
         # until it has a result the routes stay as they were.
@@ -272,7 +272,7 @@ class VipStates:
 
     def _find_probe_targets(self) -> ProbeTargets | None:
         """Return None unless the node could forward, and has checks that need the local routes."""
-        can_forward = self._has_uplink and any(user not in self._node.obstacles for user in self._local.users)
+        can_forward = self._has_uplink and any(user not in self._node.blockers for user in self._local.users)
         if self._is_stopping or not can_forward:
             return None
         if self._config is None:
@@ -299,10 +299,10 @@ class VipStates:
         """Compute the eligibility of one address, and advance its state machine."""
         vip = self._vips[address]
         policy = self.policies[address]
-        obstacle = self._node.obstacles.get(address, "")
+        blocker = self._node.blockers.get(address, "")
         services = self._held[address] if self._held else self._services.services(vip)
         awaited = self._awaited(vip)
-        status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, obstacle, awaited)
+        status = VipStatus(self._counting(vip, services), vip.at_least, uplinks, required, blocker, awaited)
         result = eligibility(status)
         self._eligibilities[address] = result
         # `usable` says whether the address may be the last resort, and is None if there is no such state.

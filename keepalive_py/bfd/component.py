@@ -119,7 +119,7 @@ class BfdChecks(Component):
         self._dismiss_stand_in()
         if not self._has_sessions:
             return ""
-        why = succession.obstacle()
+        why = succession.find_blocker()
         if why:
             return why
         try:

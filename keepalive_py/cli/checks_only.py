@@ -22,7 +22,7 @@ from keepalive_py.daemon.checks_only_host import ChecksOnlyHost
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.paths import NO_CONTROL, paths
 from keepalive_py.daemon.reload.loading import LoadedConfig, load
-from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.daemon.runtime import DaemonRuntime
 from keepalive_py.dataclasses import replace
 from keepalive_py.net import MEMORY
@@ -45,7 +45,7 @@ def run_checks_only(given: Options) -> int:
     options = confined(given)
     ready = load(options, known=KnownBlocks())
     print_diagnostics(ready.diagnostics, sys.stderr)
-    if start_obstacle(options, ready):
+    if start_blocker(options, ready):
         return ready.exit_status_at_start
     if not start.open_logs(options, GlobalDefs()):
         return start.EXIT_FATAL

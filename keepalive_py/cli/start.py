@@ -27,7 +27,7 @@ from keepalive_py.daemon.paths import Paths, paths
 from keepalive_py.daemon.process_settings import ProcessSettings
 from keepalive_py.daemon.reload.history import load_at_start
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.errors import ConflictError
 from keepalive_py.kernel import namespaces
 from keepalive_py.net import AUTO, IPVS, NFTABLES
@@ -115,7 +115,7 @@ def read_and_run(options: Options, words: Sequence[str], starter: Starter | None
         log.log_diagnostics(ready.instead_of.errors)
         log.event(f"Generation {ready.generation} runs instead of the files: {ready.why}", is_error=True)
     log.log_diagnostics(ready.diagnostics)
-    if start_obstacle(options, ready):
+    if start_blocker(options, ready):
         return reject(options, ready)
     open_logs(options, ready.settings)
     for note in ready.remarks:

@@ -16,7 +16,7 @@ from keepalive_py.config.model import Config
 from keepalive_py.daemon import assembly, runtime
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.history import load_at_start
-from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.dataplane import agent_of, choose
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import namespaces
@@ -48,7 +48,7 @@ def rehearse(options: Options) -> None:
         raise KeepaliveError(f"cannot open the log file {options.log_file}")
     options = start.with_absolute_paths(options)
     ready = load_at_start(options, read_only=True, is_upgrade=True)
-    blocker = start_obstacle(options, ready)
+    blocker = start_blocker(options, ready)
     if blocker or ready.config is None:
         raise KeepaliveError(blocker)
     namespace = options.namespace or ready.settings.net_namespace

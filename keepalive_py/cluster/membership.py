@@ -35,7 +35,7 @@ from keepalive_py.control.http.errors import NODE_OUT, TOO_FEW_NODES, ApiError, 
 from keepalive_py.dataclasses import asdict, dataclass
 from keepalive_py.health.override import Key, Override
 from keepalive_py.node.addresses import HeldAddress
-from keepalive_py.node.departure import Peer, departure_obstacle
+from keepalive_py.node.departure import Peer, departure_blocker
 from keepalive_py.node.drains import Drain
 from keepalive_py.pools.expiries import Limit
 from keepalive_py.problem import Problem
@@ -264,7 +264,7 @@ class Membership:
     async def delete_overrides(self, keys: Iterable[Key], by: str, reason: str) -> None:
         await _answered(self._overrides.delete(self._order_log, keys, by, reason), LOCAL_HINT)
 
-    def drain_obstacle(self, drain: str) -> str:
+    def drain_blocker(self, drain: str) -> str:
         """Return why the other nodes may still have connections to a draining real server, or "".
 
         `drain` names the drain. Each node lists the drains whose server has no connections left there.
@@ -296,9 +296,9 @@ class Membership:
             for name, node in self._nodes.by_name.items()
             if name != self.node
         ]
-        obstacle = departure_obstacle(addresses, peers, self.block.min_announcing_nodes)
-        if obstacle:
-            raise ApiError(409, TOO_FEW_NODES, obstacle, "or force it")
+        blocker = departure_blocker(addresses, peers, self.block.min_announcing_nodes)
+        if blocker:
+            raise ApiError(409, TOO_FEW_NODES, blocker, "or force it")
 
     async def begin_outage(self, action: str, by: str, reason: str, seconds: float, *, force: bool) -> None:
         """Take the maintenance lock."""

@@ -76,7 +76,7 @@ class Rollout:
         )
         # Whether `_check_history` has run for the present newest version.
         self._is_history_checked = False
-        self._obstacle = ""  # why the last step failed
+        self._blocker = ""  # why the last step failed
         # The cached result of `_differs`, and the digests of the version and configuration that it is for.
         self._is_different = False
         self._compared = ("", "")
@@ -151,9 +151,9 @@ class Rollout:
                 f"remove the cause, then run `keepalive-ctl cluster config put --version {failed.number}`"
             )
             yield Problem("version_failed", what, path, failed.failure, remedy)
-        if self._obstacle:
+        if self._blocker:
             remedy = "see `keepalive-ctl cluster status`; `cluster config put --force` publishes a file anew"
-            yield Problem("version_waits", "the newest version has to wait", path, self._obstacle, remedy)
+            yield Problem("version_waits", "the newest version has to wait", path, self._blocker, remedy)
         if self.local.edit:
             what = "a version of the cluster has replaced an edit that was not published"
             remedy = "make the edit again, and run `keepalive-ctl cluster config put`"
@@ -180,10 +180,10 @@ class Rollout:
                     is_resumed = True
                 if self.newest is not None:
                     await self._step(self.newest)
-                self._obstacle = ""
+                self._blocker = ""
                 pause = 0.0
             except (EtcdError, OSError, ApiError) as error:
-                self._obstacle = str(error)
+                self._blocker = str(error)
                 log.frequent_condition(
                     "version_waits", f"Cluster: the newest version has to wait: {error}; retrying"
                 )

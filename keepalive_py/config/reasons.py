@@ -17,7 +17,7 @@ class ReasonKind(enum.Enum):
     """The kinds of reasons. A refusal lists its reasons in this order."""
 
     NEEDS_RESTART = enum.auto()  # only a new process can run the configuration
-    OBSTACLE = enum.auto()  # something else must change first, such as another program on the host
+    BLOCKER = enum.auto()  # something else must change first, such as another program on the host
 
     FAILED_TRIAL = enum.auto()  # the files are on hold, because a trial has undone them
     ROLLBACK = enum.auto()  # the files are on hold, because of a rollback
@@ -33,7 +33,7 @@ class ReasonKind(enum.Enum):
     OUTAGE = enum.auto()
 
 
-FINAL_KINDS: Final = (ReasonKind.NEEDS_RESTART, ReasonKind.OBSTACLE)  # no confirmation overrides them
+FINAL_KINDS: Final = (ReasonKind.NEEDS_RESTART, ReasonKind.BLOCKER)  # no confirmation overrides them
 
 
 class Reason(NamedTuple):

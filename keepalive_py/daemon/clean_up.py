@@ -104,7 +104,7 @@ async def _vrrp(state: StateDirectory) -> AsyncIterator[str]:
     if has_claims:
         interfaces.configure(InterfaceSettings())
     await interfaces.close(keep=False)
-    if kernel.obstacle:
+    if kernel.blocker:
         raise KeepaliveError("cannot change the kernel without CAP_NET_ADMIN")
     if has_claims and not interfaces.writer.has_failures:
         yield "removed the addresses, routes, interfaces and sysctls of VRRP"

@@ -140,8 +140,8 @@ class ControlBackend:
             reasons.append(f"the kernel refused {writer.refused} steps")
         if writer.error:
             reasons.append(f"the table cannot be brought up to date: {writer.error}")
-        if obstacles := self._components.get(Node).obstacles:
-            address, reason = next(iter(obstacles.items()))
+        if blockers := self._components.get(Node).blockers:
+            address, reason = next(iter(blockers.items()))
             reasons.append(f"cannot forward {address}: {reason}")
         return reasons
 
@@ -165,7 +165,7 @@ class ControlBackend:
             "drains": sorted(self._components.get(Node).drains.active(time.time())),
             "modules": {name: module["state"] for name, module in modules.items()},
             "local_addresses_full": self._components.get(Capacity).port_usage()["full"],
-            "stop_obstacle": self._stop_obstacle(problems),
+            "stop_obstacle": self._stop_blocker(problems),
             "config_files": list(self._context.config.files),
             "config_source": self.config_source,
         }
@@ -192,7 +192,7 @@ class ControlBackend:
 
     def cluster(self) -> Json:
         status = dict(self._components.status()[ClusterComponent.name])
-        return {**status, "stop_obstacle": self._stop_obstacle(self._components.problems())} if status else {}
+        return {**status, "stop_obstacle": self._stop_blocker(self._components.problems())} if status else {}
 
     def cluster_versions(self) -> ClusterVersions:
         if self._membership is None:
@@ -381,7 +381,7 @@ class ControlBackend:
         """Raise ApiError if another node is out of service, or too few others can serve our addresses."""
         membership.check_departure(self._components.get(Node).addresses())
 
-    def _stop_obstacle(self, problems: Iterable[Problem]) -> str:
+    def _stop_blocker(self, problems: Iterable[Problem]) -> str:
         """Return why this node should not stop now, or ""."""
         etcd_failure = ""
         membership = self._membership
@@ -393,8 +393,8 @@ class ControlBackend:
             if membership.etcd_error:
                 etcd_failure = f"etcd is not reachable: {membership.etcd_error}"
         feature_off = next((str(problem) for problem in problems if problem.kind in FEATURE_OFF), "")
-        unreplicated = self._components.get(SessionReplicator).stop_obstacle
-        return feature_off or self._components.get(Announcer).stop_obstacle or unreplicated or etcd_failure
+        unreplicated = self._components.get(SessionReplicator).stop_blocker
+        return feature_off or self._components.get(Announcer).stop_blocker or unreplicated or etcd_failure
 
     @property
     def _membership(self) -> Membership | None:

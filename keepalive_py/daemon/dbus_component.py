@@ -45,7 +45,7 @@ class DbusComponent(Component):
         """
         if not config.global_defs.enable_dbus or self._service is not None:
             return []
-        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.find_blocker())
 
     async def prepare(self, config: Config) -> None:
         defs = config.global_defs

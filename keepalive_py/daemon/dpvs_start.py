@@ -54,9 +54,9 @@ class DpvsStart:
         `show` gets the reason for the wait. Raises KeepaliveError.
         """
         reason = ""
-        while obstacle := await self._find_obstacle():
-            if obstacle != reason:
-                reason = obstacle
+        while blocker := await self._find_blocker():
+            if blocker != reason:
+                reason = blocker
                 log.event(f"Waiting for DPVS: {reason}")
                 show(f"waiting for DPVS: {reason}")
             if not self._has_withdrawn and await self._seems_dead():
@@ -75,7 +75,7 @@ class DpvsStart:
         if not keeps_addresses:
             await self._withdraw("the daemon stops")
 
-    async def _find_obstacle(self) -> str:
+    async def _find_blocker(self) -> str:
         """Return why DPVS cannot be used yet, or "". Reading its counters serves as the test."""
         try:
             await self._dataplane.counters()

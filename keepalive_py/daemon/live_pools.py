@@ -219,7 +219,7 @@ class LivePools(Component):
             except ProgramReplaced as error:
                 return [Reason(ReasonKind.NEEDS_RESTART, str(error))]
             except KeepaliveError as error:
-                return [Reason(ReasonKind.OBSTACLE, str(error))]
+                return [Reason(ReasonKind.BLOCKER, str(error))]
         return []
 
     async def configure(self, config: Config) -> None:

@@ -41,7 +41,7 @@ from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.status.dump_files import DumpFiles
 from keepalive_py.daemon.stored_data import StoredData
-from keepalive_py.daemon.upgrade_requests import UpgradeRequests, upgrade_obstacle
+from keepalive_py.daemon.upgrade_requests import UpgradeRequests, upgrade_blocker
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.node.component import Node
 from keepalive_py.notify.boundary_scripts import run_boundary_script
@@ -139,7 +139,7 @@ class DaemonRuntime:
             self.systemd.failed(number or 1)
             return EXIT_PERMISSION if number in NOT_PERMITTED else EXIT_FATAL
         self.start_loop(self.life_cycle.run, "reload")
-        self.start_loop(lambda: self.upgrades.serve(self.upgrade_obstacle), "upgrade")
+        self.start_loop(lambda: self.upgrades.serve(self.upgrade_blocker), "upgrade")
         self.start_loop(self.notify_watchdog, "watchdog")
         self.start_loop(reap_orphans, "orphans")
         if self.options.dump_config:
@@ -311,9 +311,9 @@ class DaemonRuntime:
         await assembly.components.refresh()
         return assembly.dumps
 
-    async def upgrade_obstacle(self) -> str:
+    async def upgrade_blocker(self) -> str:
         """Return why an upgrade is refused, or "". In a cluster, wait until no other node is upgrading."""
-        check = partial(upgrade_obstacle, self.reloader, self.life_cycle)
+        check = partial(upgrade_blocker, self.reloader, self.life_cycle)
         why = await check()
         if why or self.assembly is None:
             return why

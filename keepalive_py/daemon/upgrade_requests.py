@@ -31,13 +31,13 @@ class UpgradeRequests:
         self.is_accepted = False
         self._stopping = stopping
 
-    async def serve(self, obstacle: Callable[[], Awaitable[str]]) -> None:
+    async def serve(self, blocker: Callable[[], Awaitable[str]]) -> None:
         while not self.is_accepted:
             await self.requested.wait()
             self.requested.clear()
             log.info("Upgrading ...")
             try:
-                why = await obstacle()
+                why = await blocker()
             except Exception as error:  # a bug must not end the load balancer
                 log.internal_error("upgrade", error)
                 continue
@@ -50,7 +50,7 @@ class UpgradeRequests:
                 self._stopping.set()
 
 
-async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
+async def upgrade_blocker(reloader: Reloader, life_cycle: LifeCycle) -> str:
     """Return why the upgrade must be refused, such as an error of the new program or of the files, or ""."""
     why = ""
     await life_cycle.wait_for_trial()
@@ -62,7 +62,7 @@ async def upgrade_obstacle(reloader: Reloader, life_cycle: LifeCycle) -> str:
         except DiskStalled as error:
             return evidence_of(error)
         why = await _refusal_of_files(reloader, life_cycle, loaded)
-    why = why or await upgrade.obstacle()
+    why = why or await upgrade.find_blocker()
     for component in reloader.components:
         why = why or await component.prepare_upgrade()
     return why

@@ -60,7 +60,7 @@ class TableClaim(Component):
         if not added:
             return []
         conflicts = await asyncio.to_thread(find_conflicts, added, self._namespace, own=self._claim)
-        return [Reason(ReasonKind.OBSTACLE, str(TableManaged(conflicts)))] if conflicts else []
+        return [Reason(ReasonKind.BLOCKER, str(TableManaged(conflicts)))] if conflicts else []
 
     async def configure(self, config: Config) -> None:
         """Tell other daemons what this configuration uses."""

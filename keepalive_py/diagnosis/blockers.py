@@ -98,7 +98,7 @@ def kept_addresses(
 ) -> Iterator[Problem]:
     """Yield the addresses that BGP goes on announcing only because of a program."""
     # The addresses that would be given up if there were no programs.
-    blocked = fitness(blockers, managed, replace(conditions, programs=frozenset())).obstacles
+    blocked = fitness(blockers, managed, replace(conditions, programs=frozenset())).blockers
     for address, reason in blocked.items():
         user = user_of(address, managed, conditions)
         if user is not None and managed.is_announced_by_bgp(address):
@@ -225,5 +225,5 @@ def fitness(
         return has_working_service or has_working_mark or user_of(address, managed, conditions) is not None
 
     in_use = frozenset(filter(is_in_use, {*reasons, *managed.named}))
-    obstacles = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
-    return Fitness(obstacles, in_use, bool(absent))
+    blockers = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
+    return Fitness(blockers, in_use, bool(absent))

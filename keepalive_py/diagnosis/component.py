@@ -278,7 +278,7 @@ class Diagnosis(Component):
         if conditions != Conditions():
             marks = self._source.fwmarks()
             (problems, fitness), _ = await self._in_thread(
-                lambda: _find_obstacles(config, marks, conditions, self._dataplane.name)
+                lambda: _find_blockers(config, marks, conditions, self._dataplane.name)
             )
         problems += map(blockers.route_problem, unrouted)
         if self._missing:
@@ -410,7 +410,7 @@ class Diagnosis(Component):
         return results
 
 
-def _find_obstacles(
+def _find_blockers(
     config: Config, marks: FwmarkAllocation, conditions: Conditions, dataplane: str
 ) -> tuple[list[Problem], Fitness]:
     """Return the problems that follow from `conditions`, and the addresses to give up. Blocks."""

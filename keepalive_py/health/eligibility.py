@@ -70,7 +70,7 @@ class VipStatus:
     - `at_least`: how many of its services must be up. 0: all. None: all services of any one owner.
     - `uplinks`: whether each uplink is up; empty if none is required.
     - `modules`: whether each required kernel module is loaded.
-    - `obstacle`: why none of its services can be forwarded, or "".
+    - `blocker`: why none of its services can be forwarded, or "".
     - `awaited`: the services whose first checks have not ended since the address was configured.
     """
 
@@ -78,7 +78,7 @@ class VipStatus:
     at_least: int | None = 0
     uplinks: Mapping[str, Tristate] = field(default_factory=dict)
     modules: Mapping[str, Tristate] = field(default_factory=dict)
-    obstacle: str = ""
+    blocker: str = ""
     awaited: Sequence[str] = ()
 
 
@@ -96,8 +96,8 @@ class Eligibility:
 
 def eligibility(status: VipStatus) -> Eligibility:
     """Return the first NO of services, modules and uplinks, then the first UNKNOWN, then YES."""
-    if status.obstacle:
-        return Eligibility(Tristate.NO, EligibilityReason.FORWARDING, status.obstacle)
+    if status.blocker:
+        return Eligibility(Tristate.NO, EligibilityReason.FORWARDING, status.blocker)
     results = [
         _services(status),
         _awaited(status.awaited),

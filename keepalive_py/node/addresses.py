@@ -52,7 +52,7 @@ class HeldAddress:
     state: AddressState
     is_exclusive: bool = False  # one node serves it at a time
     # Why this node could not serve it, regardless of drains and delays; "" if it could or that is unknown.
-    obstacle: str = ""
+    blocker: str = ""
     # Whether the routing daemon still exports the address. It is set only while the address should not be
     # exported.
     export: Export | None = None
@@ -67,7 +67,7 @@ class Fitness:
     """Which virtual addresses this node can serve."""
 
     # The addresses that certainly serve no client on this node, each with the reason.
-    obstacles: Mapping[Address, str] = field(default_factory=dict)
+    blockers: Mapping[Address, str] = field(default_factory=dict)
     in_use: frozenset[Address] = frozenset()  # those on which a service or a local program may serve clients
     lacks_dataplane: bool = False
 
@@ -83,4 +83,4 @@ class AddressHolder(Protocol):
         """Return all its virtual addresses."""
 
     def wake(self) -> None:
-        """Follow the drains and obstacles of the node, which have changed."""
+        """Follow the drains and blockers of the node, which have changed."""

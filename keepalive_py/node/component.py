@@ -71,8 +71,8 @@ class Node(Component):
         return states
 
     @property
-    def obstacles(self) -> Mapping[Address, str]:
-        return self.fitness.obstacles
+    def blockers(self) -> Mapping[Address, str]:
+        return self.fitness.blockers
 
     def set_fitness(self, fitness: Fitness) -> None:
         if fitness != self.fitness:
@@ -84,7 +84,7 @@ class Node(Component):
 
         The reason is a drain, or that the node cannot forward one of them.
         """
-        return self.drain_of(addresses) or self.obstacle_of(addresses)
+        return self.drain_of(addresses) or self.blocker_of(addresses)
 
     def drain_of(self, addresses: Collection[Address]) -> str:
         """Describe the drain of the whole node or of one of these addresses; "" if there is none."""
@@ -92,9 +92,9 @@ class Node(Component):
         drains = (self.drains.of(name, now) for name in (None, *addresses))
         return next((str(drain) for drain in drains if drain is not None), "")
 
-    def obstacle_of(self, addresses: Collection[Address]) -> str:
-        blocked = (address for address in addresses if address in self.obstacles)
-        return next((f"cannot forward {address}: {self.obstacles[address]}" for address in blocked), "")
+    def blocker_of(self, addresses: Collection[Address]) -> str:
+        blocked = (address for address in addresses if address in self.blockers)
+        return next((f"cannot forward {address}: {self.blockers[address]}" for address in blocked), "")
 
     def _wake_holders(self) -> None:
         for holder in self.holders:

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Sequence
 from keepalive_py.dataclasses import dataclass
 from keepalive_py.node.addresses import AddressState, HeldAddress
 
-__all__ = ["Peer", "departure_obstacle"]
+__all__ = ["Peer", "departure_blocker"]
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,7 +24,7 @@ class Peer:
     unconfirmed: frozenset[str] = frozenset()
 
 
-def departure_obstacle(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
+def departure_blocker(addresses: Iterable[HeldAddress], peers: Sequence[Peer], minimum: int) -> str:
     """Return why this node must stay in service, or "".
 
     Each address that this node serves needs `minimum` other nodes that are at least as good:

@@ -129,9 +129,9 @@ class Relay(Component):
         for vs in config.virtual_servers:
             if vs.observe_clients or vs.check_via_service:
                 servers.update(rs.endpoint.address for rs in vs.real_servers if rs.forwarding in DIRECT)
-            for check, obstacle in relayed_checks(vs):
+            for check, blocker in relayed_checks(vs):
                 if check.service_path is None:
-                    gaps.append(Problem(FAILURE.kind, ORDINARY, vs_name(vs), obstacle, ORDINARY_REMEDY))
+                    gaps.append(Problem(FAILURE.kind, ORDINARY, vs_name(vs), blocker, ORDINARY_REMEDY))
                 else:
                     ticket = check.ticket()
                     route = Route(check.target.address.packed, check.service_path)

@@ -39,8 +39,8 @@ class PythonChecks(Component):
     async def review_reload(self, config: Config) -> list[Reason]:
         if not config.has_python_checks():
             return []
-        if obstacle := late_imports.obstacle():
-            return [Reason(ReasonKind.NEEDS_RESTART, obstacle)]
+        if blocker := late_imports.find_blocker():
+            return [Reason(ReasonKind.NEEDS_RESTART, blocker)]
         workers = await self._load()
         return reasons_of(ReasonKind.HOST_LOSS, *await workers.try_out(config))
 

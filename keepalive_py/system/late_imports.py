@@ -22,7 +22,7 @@ from keepalive_py.errors import KeepaliveError
 from keepalive_py.system import entropy
 from keepalive_py.system.switch_interval import short_switch_interval
 
-__all__ = ["ProgramReplaced", "guard", "load", "make_cache_directories", "obstacle"]
+__all__ = ["ProgramReplaced", "find_blocker", "guard", "load", "make_cache_directories"]
 
 PACKAGE: Final = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 PREFIX: Final = "keepalive_py."
@@ -96,7 +96,7 @@ def guard() -> None:
     sys.meta_path.insert(0, VersionGuard())
 
 
-def obstacle() -> str:
+def find_blocker() -> str:
     """Return an error text if the installed files are no longer those of this process, else "".
 
     A late import would then fail, and a new worker process would run another version.

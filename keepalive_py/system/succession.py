@@ -28,7 +28,7 @@ from typing import Final, NamedTuple
 
 from keepalive_py.system.stored import Format, Json, Unreadable
 
-__all__ = ["LOOK", "TAKE", "Predecessor", "answer", "ask", "find", "next_request", "obstacle"]
+__all__ = ["LOOK", "TAKE", "Predecessor", "answer", "ask", "find", "find_blocker", "next_request"]
 
 STATE: Final = Format("state of an upgrade", 1)
 LOOK = b"?"
@@ -68,7 +68,7 @@ class Predecessor(NamedTuple):
             os.waitpid(self.pid, 0)
 
 
-def obstacle() -> str:
+def find_blocker() -> str:
     """Return why the program on the disk could not continue the work of a child, or ""."""
     # The upgrade has replaced the installed files. If this module's file is gone, the installed version is
     # one that has no handover.

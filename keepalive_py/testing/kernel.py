@@ -38,7 +38,7 @@ class MachineKernel:
     """
 
     has_marks = True
-    obstacle = ""
+    blocker = ""
 
     def __init__(self, machine: Machine, call_soon: Callable[[Callable[[], None]], object]) -> None:
         self.machine = machine

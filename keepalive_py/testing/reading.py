@@ -21,7 +21,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.bfd_passwords import read_bfd_passwords
 from keepalive_py.daemon.reload.hmac_keys import read_hmac_keys
 from keepalive_py.daemon.reload.loading import LoadedConfig, lacks_main_file, read_recorded, selected
-from keepalive_py.daemon.reload.reload_checks import start_obstacle
+from keepalive_py.daemon.reload.reload_checks import start_blocker
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import ConfigError
 from keepalive_py.notify.script_check import ScriptChecker, replace_fields
@@ -68,7 +68,7 @@ def load_runnable(options: Options, checkout: Checkout, *, strict: bool) -> Load
     the checkout lacks. Other ignored settings, which `-t` accepts, cause a warning.
     """
     ready = loaded(options, checkout=checkout)
-    blocker = start_obstacle(options, ready)
+    blocker = start_blocker(options, ready)
     refused = [
         problem for problem in ready.losses if problem.severity is Severity.ERROR or is_lost_include(problem)
     ]

@@ -152,7 +152,7 @@ class VrrpComponent(Component):
         starts_process = self._worker is None and build_settings(config, "").is_used
         if not starts_process:
             return []
-        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.find_blocker())
 
     async def configure(self, config: Config) -> None:
         """Apply a configuration: start the VRRP process, reconfigure it, or stop it if it is not needed."""
@@ -274,7 +274,7 @@ class VrrpComponent(Component):
             return ""
         if not await self._worker.wait_for_answer():
             return "the VRRP process does not answer"
-        return succession.obstacle()
+        return succession.find_blocker()
 
     async def release(self, *, keep_table: bool) -> None:
         """Hand the addresses over before the services end."""
@@ -301,9 +301,9 @@ class VrrpComponent(Component):
                 state = AddressState.UNFIT
             faults = self._instances.get(name, {}).get("faults", {})
             # An unfit instance is explained by why the node cannot forward, any other by its faults.
-            obstacle = unfit.get(name) or "; ".join(faults.values())
+            blocker = unfit.get(name) or "; ".join(faults.values())
             for address in addresses:
-                yield HeldAddress(address, state, is_exclusive=True, obstacle=obstacle)
+                yield HeldAddress(address, state, is_exclusive=True, blocker=blocker)
 
     def wake(self) -> None:
         if self._worker is not None:
@@ -348,7 +348,7 @@ class VrrpComponent(Component):
         tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
         yielding = dict(self._lacks)
         for name, addresses in self._addresses_by_instance().items():
-            reason = self._node.drain_of(addresses) or self._node.obstacle_of(tracked.get(name, ()))
+            reason = self._node.drain_of(addresses) or self._node.blocker_of(tracked.get(name, ()))
             if reason:
                 yielding[name] = reason
         return yielding
@@ -361,7 +361,7 @@ class VrrpComponent(Component):
         because `_yielding` covers that case.
         """
         fitness = self._node.fitness
-        if not fitness.obstacles or fitness.lacks_dataplane:
+        if not fitness.blockers or fitness.lacks_dataplane:
             return {}
         addresses_of = self._addresses_by_instance()
         tracked = self._addresses_by_instance(only_tracked=True)
@@ -369,7 +369,7 @@ class VrrpComponent(Component):
         unfit = {}
         # An instance without a sync group counts as a group of its own.
         for members in dict.fromkeys(groups.get(name, (name,)) for name in addresses_of):
-            reason = self._node.obstacle_of([address for name in members for address in tracked[name]])
+            reason = self._node.blocker_of([address for name in members for address in tracked[name]])
             if reason and all(fitness.in_use.isdisjoint(addresses_of[name]) for name in members):
                 unfit.update(dict.fromkeys(members, reason))
         return unfit

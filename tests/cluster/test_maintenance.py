@@ -116,11 +116,11 @@ async def test_an_undrain_without_etcd_frees_the_lock_later(nodes: Nodes, etcd: 
 
 
 async def test_an_upgrade_that_has_waited_is_checked_again(nodes, monkeypatch):
-    monkeypatch.setattr(upgrade, "obstacle", AsyncMock(return_value=""))
+    monkeypatch.setattr(upgrade, "find_blocker", AsyncMock(return_value=""))
     first, second = [await nodes.start(name) for name in ("lvs1", "lvs2")]
     await first.membership.wait_turn()
     await until(lambda: second.membership.status()["maintenance"])
-    refusal = asyncio.create_task(second.daemon.runtime.upgrade_obstacle())
+    refusal = asyncio.create_task(second.daemon.runtime.upgrade_blocker())
     await until(lambda: [each.kind for each in second.membership.problems()] == ["upgrade_waiting"])
     await asyncio.to_thread(os.unlink, second.daemon.runtime.options.config_file)
     await first.membership.end_outage()

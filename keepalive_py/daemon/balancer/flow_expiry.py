@@ -153,7 +153,7 @@ class FlowExpiry(Component):
             )
         self._bystanders = names
 
-    def obstacle(self, service: ServiceState) -> str:
+    def blocker(self, service: ServiceState) -> str:
         """Return why a drained server of the service may have clients that no counter shows, or ""."""
         for name, services in ((EXPIRE_CONNECTIONS, self._removed), (EXPIRE_TEMPLATES, self._persistent)):
             if name in self._errors and service in services:
@@ -312,7 +312,7 @@ class FlowExpiry(Component):
         writer = self._balancer.writer
         # `server_order` postpones reordering servers while the switch is on. Once it is off, let the writer
         # retry.
-        if self._balancer.order.obstacles and not writer.closed and not self.removal_ends_connections():
+        if self._balancer.order.blockers and not writer.closed and not self.removal_ends_connections():
             writer.mark_all_dirty()
         before = self._errors
         self._errors = self._switches.errors

@@ -22,27 +22,27 @@ class ServerOrder:
     """The planner of the steps that reorder servers. A server moves by being removed and added again.
 
     `removal_ends_connections` tells whether IPVS would end the server's connections at that removal.
-    `obstacles` has the services that must stay in the wrong order, each with the reason.
+    `blockers` has the services that must stay in the wrong order, each with the reason.
     """
 
     def __init__(self, removal_ends_connections: Callable[[], bool]) -> None:
         self._removal_ends_connections = removal_ends_connections
-        self.obstacles: dict[ServiceKey, str] = {}
+        self.blockers: dict[ServiceKey, str] = {}
 
     def steps(self, want: Table, have: Table) -> list[Step]:
-        """Return the steps that reorder servers without harm. Record in `obstacles` where that is not
+        """Return the steps that reorder servers without harm. Record in `blockers` where that is not
         possible.
         """
         steps: list[Step] = []
         for key, entry in want.items():
-            self.obstacles.pop(key, None)
+            self.blockers.pop(key, None)
             if entry.service.scheduler not in HASHING or key not in have:
                 continue
             servers = misplaced(entry, have[key])
             if len(servers) > MAX_MOVES:
-                self.obstacles[key] = f"{len(servers)} servers would have to leave the table for a moment"
+                self.blockers[key] = f"{len(servers)} servers would have to leave the table for a moment"
             elif servers and self._removal_ends_connections():
-                self.obstacles[key] = "with net.ipv4.vs.expire_nodest_conn a new order would end connections"
+                self.blockers[key] = "with net.ipv4.vs.expire_nodest_conn a new order would end connections"
             else:
                 steps += (step for server in servers for step in move_steps(entry, server))
         return steps
@@ -53,6 +53,6 @@ class ServerOrder:
         With `mh` the order changes the server of only a few clients; with other hashing schedulers, of most.
         """
         what = "IPVS has the servers in another order than the file, so other nodes choose other servers"
-        for key, obstacle in self.obstacles.items():
+        for key, blocker in self.blockers.items():
             if key in table and table[key].service.scheduler != MAGLEV:
-                yield Problem("hash_order", what, str(key), obstacle, "use `lvs_sched mh`")
+                yield Problem("hash_order", what, str(key), blocker, "use `lvs_sched mh`")

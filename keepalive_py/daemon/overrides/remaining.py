@@ -29,10 +29,10 @@ WITH_STATES: Final = (Protocol.TCP, Protocol.SCTP)
 
 
 class Remaining(NamedTuple):
-    """A count of connections. It is None if it is unknown or can still grow; `obstacle` then says why."""
+    """A count of connections. It is None if it is unknown or can still grow; `blocker` then says why."""
 
     connections: int | None
-    obstacle: str = ""
+    blocker: str = ""
 
 
 def keys_of(balancer: LoadBalancer, services: Iterable[ServiceState]) -> list[ServiceKey]:
@@ -109,8 +109,8 @@ def count_of_server(
     balancer: LoadBalancer, service: ServiceState, index: int, counters: Mapping[ServiceKey, ServiceCounters]
 ) -> Remaining:
     """Count the connections of the real server at `index`, in all IPVS services of its virtual server."""
-    if obstacle := balancer.writer.error or balancer.flow_expiry.obstacle(service):
-        return Remaining(None, obstacle)
+    if blocker := balancer.writer.error or balancer.flow_expiry.blocker(service):
+        return Remaining(None, blocker)
     rs = service.vs.real_servers[index]
     count = 0
     for slot in slots(service.vs, balancer.running.config, balancer.desired.fwmarks):

@@ -216,7 +216,7 @@ class OverrideRequests:
                 "active_connections": counts[override.key]["active_connections"] if is_known else None,
                 "inactive_connections": counts[override.key]["inactive_connections"] if is_known else None,
                 "remaining": remaining.connections,
-                "obstacle": remaining.obstacle,
+                "obstacle": remaining.blocker,
             }
             for override, remaining in zip(selected, await self._remaining(selected, context), strict=True)
         ]
@@ -249,8 +249,8 @@ class OverrideRequests:
             (override for override in others if override.cluster and override.action is Action.DRAIN),
             override,
         )
-        obstacle = self._membership.drain_obstacle(drain_name(first))
-        return Remaining(None, f"none on this node, {obstacle}") if obstacle else own
+        blocker = self._membership.drain_blocker(drain_name(first))
+        return Remaining(None, f"none on this node, {blocker}") if blocker else own
 
     async def _count(
         self, context: SnapshotContext, overrides: Overrides, counts: dict[Key, Counter[str]]

@@ -53,7 +53,7 @@ INTERRUPTED: Final = "the daemon has ended during the trial"
 INTERNAL_ERROR: Final = "internal error, see the log"
 LOADED_BY_WATCH: Final = "the files were running before this trial, since --watch loads each edit without one"
 # The reasons that lie in the state of this host, and not in the text of the files.
-HOST_KINDS: Final = {ReasonKind.OBSTACLE, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
+HOST_KINDS: Final = {ReasonKind.BLOCKER, ReasonKind.HOST_LOSS, ReasonKind.BEHAVES_DIFFERENTLY}
 # Stands for the configuration when it could not be read at all.
 NOTHING_READ: Final = LoadedConfig(None, ())
 
@@ -201,7 +201,7 @@ class LifeCycle:
         """Set the state of refused files, and put them on hold if they are damaged or were undone."""
         if verdict.is_undone:
             await self._holds.add(await self._new_hold(State.REFUSED_BY_HOST, files, verdict.refusal))
-        elif verdict.is_confirmed and ReasonKind.OBSTACLE not in verdict.kinds:
+        elif verdict.is_confirmed and ReasonKind.BLOCKER not in verdict.kinds:
             # The operator has accepted the files, and they only need a restart. No hold may keep that start
             # from running them.
             await self._holds.release(files.capture)

@@ -29,7 +29,7 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Verdict", "is_damaged", "new_warnings", "start_obstacle", "validate_reload"]
+__all__ = ["PendingReload", "Verdict", "is_damaged", "new_warnings", "start_blocker", "validate_reload"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -86,7 +86,7 @@ class Verdict:
     reasons: tuple[Reason, ...] = ()
     is_final: bool = False  # no confirmation can overrule it
     is_undone: bool = False  # it was applied, and taken back because the kernel refused a step
-    is_confirmed: bool = False  # an operator has accepted the reasons, and only an obstacle is left
+    is_confirmed: bool = False  # an operator has accepted the reasons, and only a blocker is left
 
     @property
     def kinds(self) -> set[ReasonKind]:
@@ -116,8 +116,8 @@ def validate_reload(
     # A saved generation has run before in spite of its errors, so it is exempt from the rules about mistakes
     # in the text.
     has_run = bool(new.generation)
-    if new.config is None or (not has_run and start_obstacle(options, new)):
-        return Verdict(start_obstacle(options, new), CORRECT, is_final=True)
+    if new.config is None or (not has_run and start_blocker(options, new)):
+        return Verdict(start_blocker(options, new), CORRECT, is_final=True)
 
     collected = list(known)
     if not is_start:
@@ -143,7 +143,7 @@ def validate_reload(
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
     verdict = Verdict(_in_one_line(reasons), reasons=reasons)
     if not verdict.kinds.isdisjoint(FINAL_KINDS):
-        remedy = "fix the cause, and reload" if ReasonKind.OBSTACLE in verdict.kinds else ""
+        remedy = "fix the cause, and reload" if ReasonKind.BLOCKER in verdict.kinds else ""
         return replace(verdict, remedy=remedy, is_final=True, is_confirmed=has_consent)
     if has_consent:
         return Verdict(reasons=reasons)
@@ -228,7 +228,7 @@ def new_warnings(running: LoadedConfig | None, new: LoadedConfig) -> list[str]:
     return [*map(_with_hint, shown), *remarks, *rule_notes(new.config)]
 
 
-def start_obstacle(options: Options, ready: LoadedConfig) -> str:
+def start_blocker(options: Options, ready: LoadedConfig) -> str:
     """Return why a daemon cannot start with `ready`; "" if it can."""
     if ready.config is None or ready.lacks_a_file:
         fatal = [diagnostic for diagnostic in ready.diagnostics if diagnostic.exit_class in FATAL_CLASSES]

@@ -275,7 +275,7 @@ class Reloader:
         except ProgramReplaced as error:
             return [Reason(ReasonKind.NEEDS_RESTART, str(error))]
         except KeepaliveError as error:
-            return [Reason(ReasonKind.OBSTACLE, str(error))]
+            return [Reason(ReasonKind.BLOCKER, str(error))]
         return await self.components.review_reload(config)
 
     async def apply(self, loaded: LoadedConfig) -> str:

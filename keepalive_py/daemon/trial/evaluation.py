@@ -576,7 +576,7 @@ def _traits(key: ServiceKey, endpoint: Endpoint, server: ServerView) -> Iterator
 def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
     """Report the virtual addresses that the node has lost.
 
-    An address's `obstacle` says why this node could not serve it. `is_exclusive` means that one node serves
+    An address's `blocker` says why this node could not serve it. `is_exclusive` means that one node serves
     it at a time, as with VRRP; the other addresses are announced by BGP.
     """
     # The services of each address: all of them, and those in which a server has a weight.
@@ -609,13 +609,13 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             if after.age >= VRRP_START_TIME:
                 what = "this node can no longer be its master"
                 yield _critical(
-                    Problem("address_lost", what, where, new.obstacle, "correct its vrrp_instance")
+                    Problem("address_lost", what, where, new.blocker, "correct its vrrp_instance")
                 )
-        elif new.obstacle and not old.obstacle and not new.is_exclusive and address not in emptied:
+        elif new.blocker and not old.blocker and not new.is_exclusive and address not in emptied:
             keys = on_address.get(address, [])
             if _is_lost_by_unaffected_service(keys, before, after):
                 yield _unverified(
-                    "is held back by a service that the edit does not concern", where, new.obstacle
+                    "is held back by a service that the edit does not concern", where, new.blocker
                 )
                 continue
             has_unready = any(key not in before.services and not after.services[key].is_up for key in keys)
@@ -623,18 +623,18 @@ def _of_addresses(before: NodeView, after: NodeView) -> Iterator[Problem]:
             if has_unready:
                 remedy = "start the servers of its new service first, or set `rule any` in bgp_announcer"
             what = "is only the last resort" if new.state is AddressState.LAST_RESORT else "is withdrawn"
-            yield _critical(Problem("address_lost", what, where, new.obstacle, remedy))
+            yield _critical(Problem("address_lost", what, where, new.blocker, remedy))
         elif new.state is not AddressState.SERVING and _has_changed_service(after, in_use.get(address, [])):
             yield _unverified("gets no clients on this node", where, f"its state is {new.state.value}")
 
     # The addresses that the announcer manages only since the change, and now withholds.
     for address, new in after.addresses.items():
-        if address not in before.addresses and new.obstacle and not new.is_exclusive:
+        if address not in before.addresses and new.blocker and not new.is_exclusive:
             keys = [key for key in in_use.get(address, []) if key in before.services]
             if any(before.services[key].is_up for key in keys):
                 what = "had a working service, and the announcer now withholds it"
                 remedy = "fix that cause, or set `rule any` in bgp_announcer"
-                yield _critical(Problem("address_lost", what, f"VIP {address}", new.obstacle, remedy))
+                yield _critical(Problem("address_lost", what, f"VIP {address}", new.blocker, remedy))
 
     # The new addresses of services that nothing brings to this node, although it manages other addresses.
     if before.addresses:

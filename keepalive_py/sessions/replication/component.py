@@ -204,10 +204,10 @@ class SessionReplicator(Component):
         starts_process = self._is_supported and not self._worker and session_replication_of(config.extensions)
         if not starts_process:
             return []
-        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.obstacle())
+        return reasons_of(ReasonKind.NEEDS_RESTART, late_imports.find_blocker())
 
     @property
-    def stop_obstacle(self) -> str:
+    def stop_blocker(self) -> str:
         """Why a stop of this node would lose connections, or ""."""
         if self._is_configured and self._settings is None:
             return "session replication is configured, but off"

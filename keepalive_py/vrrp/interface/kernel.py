@@ -29,7 +29,7 @@ class Kernel(Protocol):
 
     table: InterfaceTable  # our cached copy of the host's links and addresses
     has_marks: bool  # the kernel stores with each address which program has set it
-    obstacle: str  # why this process can change nothing, or ""
+    blocker: str  # why this process can change nothing, or ""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
         """Fill `table` and keep it up to date. Return the claims that the previous process has saved."""

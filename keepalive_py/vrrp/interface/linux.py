@@ -85,7 +85,7 @@ class LinuxKernel:
         self._additions: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
         self.has_marks = self._thread.marks
         is_refused = self._execute([NO_CHANGE]).get(0) == errno.EPERM
-        self.obstacle = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
+        self.blocker = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
         self.table.on_change = on_change

@@ -250,10 +250,10 @@ class Writer:
                 )
 
     def _find_faults(self, layout: Layout) -> dict[str, str]:
-        if not (self.kernel.obstacle or self.addresses.refused or self._link_errors):
+        if not (self.kernel.blocker or self.addresses.refused or self._link_errors):
             return {}
         faults = {
-            name: self.kernel.obstacle or self.addresses.fault_of(owned.addresses)
+            name: self.kernel.blocker or self.addresses.fault_of(owned.addresses)
             for name, owned in layout.resources.items()
             if owned.addresses or owned.routes
         }

@@ -126,10 +126,10 @@ async def test_a_node_may_not_stop_while_the_range_is_not_exported(mock_daemon, 
     monkeypatch.setattr(SimulatedHost, "open_routing_daemon", lambda self, daemon: Client())
     lb = await mock_daemon(CONFIG.format(directory=tmp_path).replace("drain_time 1", "routing_daemon bird"))
     await lb.advance(10)
-    assert "does not export the local_range 10.200.0.0/16" in lb.runtime.backend._stop_obstacle([])
+    assert "does not export the local_range 10.200.0.0/16" in lb.runtime.backend._stop_blocker([])
     exported.add(RANGE)
     await lb.advance(10)
-    assert lb.runtime.backend._stop_obstacle([]) == ""
+    assert lb.runtime.backend._stop_blocker([]) == ""
 
 
 @pytest.fixture

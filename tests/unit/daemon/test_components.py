@@ -127,5 +127,5 @@ async def test_the_objection_to_a_stop_does_not_depend_on_the_status(start, monk
     monkeypatch.setattr(rig.components.get(ClusterComponent), "membership", MagicMock(etcd_error=""))
     monkeypatch.setattr(replicator, "_settings", object())  # which `status` cannot describe
     assert rig.components.status()[replicator.name] == {}
-    assert rig.runtime.backend._stop_obstacle([]) == "no other node has copies of all its connections"
+    assert rig.runtime.backend._stop_blocker([]) == "no other node has copies of all its connections"
     monkeypatch.undo()

@@ -169,27 +169,27 @@ async def test_an_upgrade_asks_the_components_about_an_edit_that_no_reload_has_s
     review = mock.AsyncMock(return_value=[Reason(ReasonKind.HOST_LOSS, "a check cannot run")])
     monkeypatch.setattr(node.runtime.basic.node, "review_reload", review)
     node.edit("blog", 2)
-    assert "a check cannot run" in await node.runtime.upgrade_obstacle()
+    assert "a check cannot run" in await node.runtime.upgrade_blocker()
 
 
 async def test_an_upgrade_neither_applies_nor_holds_refused_files(node):
     node.edit("blog", 2, DAMAGE)
-    assert "virtual_servre" in await node.runtime.upgrade_obstacle()
+    assert "virtual_servre" in await node.runtime.upgrade_blocker()
     assert (node.at_start(), node.at_start(is_upgrade=True)) == ([2, 1], [1, 1])
 
 
 async def test_a_hold_does_not_keep_an_upgrade_out(node, monkeypatch):
-    monkeypatch.setattr(upgrade, "obstacle", mock.AsyncMock(return_value=""))
+    monkeypatch.setattr(upgrade, "find_blocker", mock.AsyncMock(return_value=""))
     node.edit("blog", 2, DAMAGE)
     await node.reload()
-    assert (await node.runtime.upgrade_obstacle(), node.at_start(is_upgrade=True)) == ("", [1, 1])
+    assert (await node.runtime.upgrade_blocker(), node.at_start(is_upgrade=True)) == ("", [1, 1])
 
 
 async def test_without_saved_generations_a_failed_edit_keeps_an_upgrade_out(node):
     node.edit("blog", 2)
     await node.try_files(FAILURE)
     node.runtime.history.current = None
-    assert "has failed its trial" in await node.runtime.upgrade_obstacle()
+    assert "has failed its trial" in await node.runtime.upgrade_blocker()
 
 
 async def test_a_rollback_outlasts_signals_scripts_and_edits_of_other_files(rolled_back):

@@ -237,14 +237,14 @@ def test_the_side_file_may_go_unless_that_opens_a_service(read, tmp_path):
     assert "would admit all clients" in validate_reload(Options(), guarded, read()).refusal
 
 
-def test_a_confirmation_overrules_a_loss_on_this_host_but_no_obstacle(read):
+def test_a_confirmation_overrules_a_loss_on_this_host_but_no_blocker(read):
     arguments = Options(), read(), read()
     assert validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost")).refusal == "lost"
     assert (
         validate_reload(*arguments, reasons_of(ReasonKind.HOST_LOSS, "lost"), is_confirmed=True).refusal == ""
     )
     assert (
-        validate_reload(*arguments, reasons_of(ReasonKind.OBSTACLE, "taken"), is_confirmed=True).refusal
+        validate_reload(*arguments, reasons_of(ReasonKind.BLOCKER, "taken"), is_confirmed=True).refusal
         == "taken"
     )
 

@@ -30,10 +30,10 @@ REFUTED = replace(SILENT, completed=1)
 DOWN = replace(IDLE, check_failure="TCP_CHECK refused", is_in_pool=False, was_in_pool=False)
 
 ANNOUNCED = HeldAddress(VIP, AddressState.SERVING)
-WITHDRAWN = HeldAddress(VIP, AddressState.UNFIT, obstacle="quorum: TCP 192.0.2.10:443")
+WITHDRAWN = HeldAddress(VIP, AddressState.UNFIT, blocker="quorum: TCP 192.0.2.10:443")
 MASTER = replace(ANNOUNCED, is_exclusive=True)
 BACKUP = replace(MASTER, state=AddressState.STANDBY)
-FAULT = replace(MASTER, state=AddressState.UNFIT, obstacle="a script fails")
+FAULT = replace(MASTER, state=AddressState.UNFIT, blocker="a script fails")
 
 
 def by(forwarding, server):
@@ -203,14 +203,14 @@ def test_a_service_with_clients_does_not_move():
         (ANNOUNCED, ANNOUNCED, False),
         (ANNOUNCED, WITHDRAWN, True),
         (ANNOUNCED, replace(WITHDRAWN, state=AddressState.SERVING), True),  # `withdraw_after` has not passed
-        (replace(WITHDRAWN, obstacle=""), WITHDRAWN, True),  # it only waited for its hold-down
-        (ANNOUNCED, replace(WITHDRAWN, obstacle=""), False),
+        (replace(WITHDRAWN, blocker=""), WITHDRAWN, True),  # it only waited for its hold-down
+        (ANNOUNCED, replace(WITHDRAWN, blocker=""), False),
         (WITHDRAWN, WITHDRAWN, False),
         (ANNOUNCED, replace(ANNOUNCED, state=AddressState.DRAINED), False),
         (ANNOUNCED, None, True),
         (MASTER, None, True),
         (MASTER, BACKUP, False),
-        (MASTER, replace(MASTER, obstacle="it is unfit, and the last node"), False),
+        (MASTER, replace(MASTER, blocker="it is unfit, and the last node"), False),
         (MASTER, FAULT, True),
         (BACKUP, FAULT, True),
         (FAULT, FAULT, False),

@@ -6,7 +6,7 @@ import pytest
 
 from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import start_obstacle, validate_reload
+from keepalive_py.daemon.reload.reload_checks import start_blocker, validate_reload
 from keepalive_py.plan.desired import slots
 from keepalive_py.sources.capture import ConfigSnapshot
 
@@ -57,7 +57,7 @@ def test_a_group_with_the_old_mistake_may_grow():
 
 def test_such_a_file_starts_but_is_not_valid():
     both = loaded(block("shop"), block("wiki"))
-    assert (start_obstacle(Options(strict=True), both), both.exit_status_of_test) == ("", 0)
+    assert (start_blocker(Options(strict=True), both), both.exit_status_of_test) == ("", 0)
     assert "different names" in validate_reload(Options(), None, both).refusal
 
 

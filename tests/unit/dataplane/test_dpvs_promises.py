@@ -376,9 +376,9 @@ async def test_a_service_waits_for_the_routes_of_its_family(agent, start):
     agent.devices.remove("dpdk1")
     lb = await start(GROUP, NETWORK)
     assert list(agent.services) == [NAME]
-    await until(lambda: lb.runtime.components.get(Node).obstacles)
-    (obstacle,) = lb.runtime.components.get(Node).obstacles.values()
-    assert "did not add the route to ::/0 to dpdk1" in obstacle
+    await until(lambda: lb.runtime.components.get(Node).blockers)
+    (blocker,) = lb.runtime.components.get(Node).blockers.values()
+    assert "did not add the route to ::/0 to dpdk1" in blocker
     agent.devices.add("dpdk1")
     lb.balancer.writer.schedule_read()
     await until(lambda: agent.forwards("2001:db8::1-80-tcp"))

@@ -4,7 +4,7 @@ import pytest
 
 from keepalive_py.net import parse_address
 from keepalive_py.node.addresses import AddressState, HeldAddress
-from keepalive_py.node.departure import Peer, departure_obstacle
+from keepalive_py.node.departure import Peer, departure_blocker
 
 VIP = "192.0.2.1"
 BY_BGP = HeldAddress(parse_address(VIP), AddressState.SERVING)
@@ -24,24 +24,24 @@ SERVING, STANDBY = Peer("b", serving=frozenset({VIP})), Peer("c", standby=frozen
     ],
 )
 def test_each_served_address_needs_other_nodes(held, peers, minimum, expected):
-    assert departure_obstacle([held], peers, minimum) == expected
+    assert departure_blocker([held], peers, minimum) == expected
 
 
 def test_the_last_resort_can_be_replaced_by_its_like():
     held = [HeldAddress(parse_address(VIP), AddressState.LAST_RESORT)]
-    assert "by no other node" in departure_obstacle(held, [Peer("b")], 1)
-    assert departure_obstacle(held, [Peer("b", standby=frozenset([VIP]))], 1) == ""
+    assert "by no other node" in departure_blocker(held, [Peer("b")], 1)
+    assert departure_blocker(held, [Peer("b", standby=frozenset([VIP]))], 1) == ""
 
 
 @pytest.mark.parametrize(
     "state", [each for each in AddressState if each not in (AddressState.SERVING, AddressState.LAST_RESORT)]
 )
 def test_an_address_without_traffic_keeps_no_node(state):
-    assert departure_obstacle([HeldAddress(parse_address(VIP), state)], [], 1) == ""
+    assert departure_blocker([HeldAddress(parse_address(VIP), state)], [], 1) == ""
 
 
 def test_a_node_with_an_unconfirmed_route_replaces_only_another_such_node():
     peers = [Peer("b", serving=frozenset([VIP]), unconfirmed=frozenset([VIP]))]
     unconfirmed = HeldAddress(parse_address(VIP), AddressState.SERVING, is_unconfirmed=True)
-    assert "by no other node" in departure_obstacle([BY_BGP], peers, 1)
-    assert departure_obstacle([unconfirmed], peers, 1) == ""
+    assert "by no other node" in departure_blocker([BY_BGP], peers, 1)
+    assert departure_blocker([unconfirmed], peers, 1) == ""

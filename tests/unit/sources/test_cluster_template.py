@@ -7,7 +7,7 @@ from keepalive_py.daemon.options import Options
 from keepalive_py.daemon.reload.earlier_pin import PIN
 from keepalive_py.daemon.reload.history import ConfigHistory, load_at_start
 from keepalive_py.daemon.reload.loading import load
-from keepalive_py.daemon.reload.reload_checks import start_obstacle, validate_reload
+from keepalive_py.daemon.reload.reload_checks import start_blocker, validate_reload
 from keepalive_py.dataclasses import replace
 from keepalive_py.sources.rendered import find_template
 from keepalive_py.sources.template import rendered
@@ -96,7 +96,7 @@ def test_a_node_starts_with_an_empty_value_that_render_and_reloads_refuse(tmp_pa
     template, values = render(tmp_path, "global_defs {\nrouter_id {{ path | lower }}\n}\n").files
     options = Options(template=template, values=values, strict=True)
     empty = load_at_start(options)
-    assert (start_obstacle(options, empty), empty.settings.router_id) == ("", "none")
+    assert (start_blocker(options, empty), empty.settings.router_id) == ("", "none")
     assert not validate_reload(options, empty, empty).refusal
 
     for command, status in {"render": 1, "check": 0}.items():  # a rendered unit starts only after `check`

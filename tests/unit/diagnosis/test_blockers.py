@@ -35,8 +35,8 @@ def kinds(lb):
     return [problem.kind for problem in lb.runtime.components.problems()]
 
 
-def obstacles(lb):
-    return sorted(map(str, lb.runtime.components.get(Node).obstacles))
+def blockers(lb):
+    return sorted(map(str, lb.runtime.components.get(Node).blockers))
 
 
 @pytest.fixture(autouse=True)
@@ -76,7 +76,7 @@ def kernel(monkeypatch):
 )
 async def test_without_forwarding(kernel, config, given_up):
     async with run_daemon(config, sockets=False, dataplane=kernel) as lb:
-        assert obstacles(lb) == given_up
+        assert blockers(lb) == given_up
         assert bool(lb.runtime.backend.unready_reasons()) == bool(given_up)
 
 
@@ -88,8 +88,8 @@ def test_ipvs_delivers_udp_by_nat_without_forwarding(dataplane, method, given_up
     pool = "local_address_group p {\n10.9.0.1\n}\n"
     config = loaded(pool + service(f"{A} 514", method).replace("TCP", "UDP\nladdr_group_name p")).config
     conditions = Conditions(forwarding_off=frozenset(Family))
-    problems, fitness = component._find_obstacles(config, NO_MARKS, conditions, dataplane)
-    assert list(map(str, fitness.obstacles)) == given_up
+    problems, fitness = component._find_blockers(config, NO_MARKS, conditions, dataplane)
+    assert list(map(str, fitness.blockers)) == given_up
     assert [each.severity.value for each in problems] == ["critical" if given_up else "warning"]
 
 
@@ -110,23 +110,23 @@ def test_a_program_keeps_the_addresses_on_which_it_listens(protocol, address, po
     programs = frozenset(filter(may_serve_clients, [listener]))
     conditions = Conditions(forwarding_off=frozenset(Family), programs=programs)
     config = loaded(service(f"{A} 80") + service(f"{B} 80")).config
-    _, fitness = component._find_obstacles(config, NO_MARKS, conditions, "nftables")
-    assert list(map(str, fitness.obstacles)) == given_up
+    _, fitness = component._find_blockers(config, NO_MARKS, conditions, "nftables")
+    assert list(map(str, fitness.blockers)) == given_up
 
 
 async def test_an_explicit_memory_dataplane_asks_nothing_of_the_host(kernel):
     async with run_daemon(ANNOUNCER + service(f"{A} 80"), sockets=False) as lb:
-        assert (obstacles(lb), kinds(lb)) == ([], [])
+        assert (blockers(lb), kinds(lb)) == ([], [])
 
 
 async def test_memory_in_place_of_a_missing_dataplane_announces_nothing():
     dataplane = MemoryDataplane()
     dataplane.stands_in_because = "no IPVS"
     async with run_daemon(ANNOUNCER + service(f"{A} 80", "DR"), sockets=False, dataplane=dataplane) as lb:
-        assert (obstacles(lb), kinds(lb)) == ([A], ["no_dataplane"])
+        assert (blockers(lb), kinds(lb)) == ([A], ["no_dataplane"])
         assert await lb.announcements() == {A: "not_announced"}
         assert await lb.reload(ANNOUNCER)
-        assert (obstacles(lb), kinds(lb)) == ([], [])
+        assert (blockers(lb), kinds(lb)) == ([], [])
 
 
 @pytest.mark.needs("CAP_NET_ADMIN")
@@ -134,9 +134,9 @@ async def test_a_refused_service_counts_until_it_is_accepted(kernel):
     kernel.refuse_next(errno.ENOMEM, A)
     config = service(f"{A} 80", "DR") + service(f"{B} 80", "DR")
     async with run_daemon(config, sockets=False, dataplane=kernel) as lb:
-        assert (obstacles(lb), kinds(lb)) == ([A], ["step_refused"])
+        assert (blockers(lb), kinds(lb)) == ([A], ["step_refused"])
         lb.balancer.writer.schedule_read()
-        await until(lambda: not obstacles(lb) and not kinds(lb))
+        await until(lambda: not blockers(lb) and not kinds(lb))
 
 
 async def test_dead_dpvs_withdraws_and_a_dead_agent_does_not():
@@ -153,7 +153,7 @@ async def test_dead_dpvs_withdraws_and_a_dead_agent_does_not():
         await until(lambda: states() == ["announced"])
         await agent.stop()
         await until(lambda: "dpvs_unknown" in kinds(lb))
-        assert (obstacles(lb), states()) == ([], ["announced"])
+        assert (blockers(lb), states()) == ([], ["announced"])
         agent.dead = True
         await agent.start(int(url.rpartition(":")[2]))
         await until(lambda: states() == ["not_announced"])
@@ -207,7 +207,7 @@ def test_only_a_bound_program_with_a_route_keeps_an_address_of_bgp(bound_to, fau
     listener = Listener(Protocol.TCP, Endpoint(ip_address(bound_to), 10050), 0)
     conditions = Conditions(programs=frozenset([listener]), **{fault: frozenset(Family)})
     config = loaded(f"bgp_announcer {{\nprefix {A}/32\n}}\n" + service(f"{A} 80")).config
-    problems, fitness = component._find_obstacles(config, NO_MARKS, conditions, "nftables")
-    assert list(map(str, fitness.obstacles)) == ([] if is_kept else [A])
+    problems, fitness = component._find_blockers(config, NO_MARKS, conditions, "nftables")
+    assert list(map(str, fitness.blockers)) == ([] if is_kept else [A])
     named = [each.evidence for each in problems if each.kind == "address_kept"]
     assert [f"TCP {A}:10050" in evidence for evidence in named] == [True] * is_kept
