@@ -225,5 +225,5 @@ def fitness(
         return has_working_service or has_working_mark or user_of(address, managed, conditions) is not None
 
     in_use = frozenset(filter(is_in_use, {*reasons, *managed.named}))
-    blockers = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
-    return Fitness(blockers, in_use, bool(absent))
+    blocked = {address: texts[0] for address, texts in reasons.items() if address not in in_use}
+    return Fitness(blocked, in_use, bool(absent))

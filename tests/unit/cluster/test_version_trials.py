@@ -171,7 +171,7 @@ async def test_another_version_begins_with_its_first_attempt(node):
     assert attempts == [1, 2, 1, 1]
 
 
-async def test_an_earlier_failure_does_not_evaluate_an_interrupted_trial(node):
+async def test_an_earlier_failure_does_not_decide_an_interrupted_trial(node):
     await node.take(2, b"bad")
     await crash(node, 3)
     await node.start()

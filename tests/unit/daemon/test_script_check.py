@@ -67,12 +67,12 @@ def test_what_has_no_script_stays_the_same_object(script: Path) -> None:
 
 
 def test_a_check_whose_script_is_missing_is_taken_out_and_the_others_stay() -> None:
-    evaluate = vetting()
-    (vs,) = evaluate.run(config_of(config("/nonexistent/x"))).virtual_servers
+    checker = vetting()
+    (vs,) = checker.run(config_of(config("/nonexistent/x"))).virtual_servers
     first, _ = vs.real_servers
     assert [check.KIND for check in first.checks] == ["TCP_CHECK"]
     assert (vs.quorum_up, first.notify_down) == (None, None)
-    assert list(evaluate.remarks) == [
+    assert list(checker.remarks) == [
         "Script /nonexistent/x cannot be accessed - No such file or directory",
         "Disabling misc script '/nonexistent/x' 'check' since not found/accessible",
         "about the user",
@@ -80,20 +80,20 @@ def test_a_check_whose_script_is_missing_is_taken_out_and_the_others_stay() -> N
 
 
 def test_what_starts_as_down_and_has_a_check_that_cannot_run_stays_down() -> None:
-    evaluate = vetting()
+    checker = vetting()
     text = config("/nonexistent/x").replace("protocol TCP", "protocol TCP\n alpha")
-    vetted = evaluate.run(config_of(text))
+    vetted = checker.run(config_of(text))
     assert [rs.unproven for rs in vetted.virtual_servers[0].real_servers] == [True, False]
-    assert "1 real servers with alpha stay down: their checks cannot run" in evaluate.remarks
+    assert "1 real servers with alpha stay down: their checks cannot run" in checker.remarks
     (service,), _events = lifecycle.start(vetted, 0.0)
     assert [server.alive for server in service.servers] == [False, False]  # the other waits for its check
 
 
 def test_nobody_to_run_the_check_of_what_starts_as_down() -> None:
     """Keepalived drops the check while it reads, and its server is up."""
-    evaluate = ScriptChecker(ScriptPolicy(None, enforce=True))
+    checker = ScriptChecker(ScriptPolicy(None, enforce=True))
     text = config("/bin/true").replace("protocol TCP", "protocol TCP\n alpha")
-    assert not any(rs.unproven for rs in evaluate.run(config_of(text)).virtual_servers[0].real_servers)
+    assert not any(rs.unproven for rs in checker.run(config_of(text)).virtual_servers[0].real_servers)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the rule is for scripts that run as root")
@@ -111,14 +111,14 @@ def test_an_insecure_script_runs_only_without_script_security(script: Path) -> N
 
 
 def test_without_scripts_there_is_nothing_to_say() -> None:
-    evaluate = vetting()
-    evaluate.run(config_of("virtual_server 10.0.0.1 80 {\n real_server 192.0.2.1 80 {\n }\n}\n"))
-    assert list(evaluate.remarks) == []
+    checker = vetting()
+    checker.run(config_of("virtual_server 10.0.0.1 80 {\n real_server 192.0.2.1 80 {\n }\n}\n"))
+    assert list(checker.remarks) == []
 
 
 def test_nobody_to_run_it_as(script: Path) -> None:
-    evaluate = ScriptChecker(ScriptPolicy(None, enforce=True))
-    (vs,) = evaluate.run(config_of(config(str(script)))).virtual_servers
+    checker = ScriptChecker(ScriptPolicy(None, enforce=True))
+    (vs,) = checker.run(config_of(config(str(script)))).virtual_servers
     assert vs.quorum_up is None
-    assert f"Failed to set default user for quorum script {script} up - ignoring" in evaluate.remarks
-    assert f"Unable to set default user for misc script '{script}' 'check' - removing" in evaluate.remarks
+    assert f"Failed to set default user for quorum script {script} up - ignoring" in checker.remarks
+    assert f"Unable to set default user for misc script '{script}' 'check' - removing" in checker.remarks

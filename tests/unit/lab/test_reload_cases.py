@@ -1,4 +1,4 @@
-"""The generator and the evaluate of `lab.reloads`, without daemons."""
+"""The generator and the oracle of `lab.reloads`, without daemons."""
 
 from itertools import pairwise
 
@@ -54,7 +54,7 @@ def test_a_family_has_each_pair_once_and_depends_on_its_seed_only():
         ({}, [Sighting(0, "dead", 1, ("old",))], ""),
     ],
 )
-def test_the_evaluate(changes, sightings, found):
+def test_the_oracle(changes, sightings, found):
     common = {"settles": True, "shared": "", "pace": Seconds(1)}
     before, after = {**common, "old": ""}, {**common, "new": ""}
     readings = {0: [Reading(before), Reading(after | changes, sightings)], 1: [Reading(after)]}

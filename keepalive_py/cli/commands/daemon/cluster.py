@@ -224,7 +224,7 @@ def version_remarks(reply: Row) -> Iterator[str]:
 
 def may_stop(client: Client, _: argparse.Namespace) -> int:
     """Return 1 and print the reason if this node should not stop now."""
-    # `stop_blocker` is the reason not to stop, "" if the node may stop, and None if the reply lacks it.
+    # `stop_obstacle` is the reason not to stop, "" if the node may stop, and None if the reply lacks it.
     # Without a cluster, only the status has it. An older daemon has it in neither, and then only the state of
     # session replication can be tested.
     blocker = client.get("/v1/cluster").get("stop_obstacle")
