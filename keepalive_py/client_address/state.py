@@ -14,7 +14,7 @@ from keepalive_py.client_address.load_errors import other_parameters
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.statistics import Counter
 from keepalive_py.client_address.statistics import parse as parse_statistics
-from keepalive_py.client_address.verdict import Result, Verdict
+from keepalive_py.client_address.verdict import ModuleOutcome, Result
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.health.eligibility import Tristate
@@ -62,7 +62,7 @@ class ModuleState:
         return tuple(readers)
 
     @property
-    def verdict(self) -> Verdict:
+    def verdict(self) -> ModuleOutcome:
         return verdict.summary(self.results or (), loaded=self.loaded is not None)
 
     def word(self) -> str:

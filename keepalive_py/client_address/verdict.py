@@ -21,11 +21,11 @@ from keepalive_py.net import Endpoint
 
 __all__ = [
     "Listener",
+    "ModuleOutcome",
     "OptionPosition",
     "Result",
     "Seen",
     "Trial",
-    "Verdict",
     "evaluate",
     "overall_status",
     "summary",
@@ -85,7 +85,7 @@ class Trial:
         return self.seen is not None and self.seen.peer != self.sent == self.seen.peer_later
 
 
-class Verdict(enum.Enum):
+class ModuleOutcome(enum.Enum):
     WORKS = "works"
     BROKEN = "loaded but does not work"
     NOT_LOADED = "not loaded"
@@ -98,7 +98,7 @@ class Result:
 
     layout: str
     listener: Listener
-    verdict: Verdict
+    verdict: ModuleOutcome
     detail: str = ""
     read_from: tuple[OptionPosition, ...] = ()  # single segments that the module reads before accept(2)
 
@@ -127,12 +127,12 @@ def evaluate(trials: Sequence[Trial], *, loaded: bool) -> Result:
     return Result(whole.layout, whole.listener, verdict, detail, read_from)
 
 
-def _verdict(trial: Trial, loaded: bool) -> tuple[Verdict, str]:
+def _verdict(trial: Trial, loaded: bool) -> tuple[ModuleOutcome, str]:
     if trial.seen is None:
-        return Verdict.UNTRIED, trial.error
+        return ModuleOutcome.UNTRIED, trial.error
     if trial.works:
-        return Verdict.WORKS, "" if loaded else "without the module, which is not loaded"
-    return (Verdict.BROKEN if loaded else Verdict.NOT_LOADED), _difference(trial, trial.seen)
+        return ModuleOutcome.WORKS, "" if loaded else "without the module, which is not loaded"
+    return (ModuleOutcome.BROKEN if loaded else ModuleOutcome.NOT_LOADED), _difference(trial, trial.seen)
 
 
 def _difference(trial: Trial, seen: Seen) -> str:
@@ -146,18 +146,18 @@ def _difference(trial: Trial, seen: Seen) -> str:
 def overall_status(results: Iterable[Result], *, loaded: bool) -> Tristate:
     """Return whether a module works. Without results it works if it is loaded."""
     verdicts = [result.verdict for result in results if result.decides]
-    if any(verdict in (Verdict.BROKEN, Verdict.NOT_LOADED) for verdict in verdicts):
+    if any(verdict in (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED) for verdict in verdicts):
         return Tristate.NO
-    if Verdict.UNTRIED in verdicts:
+    if ModuleOutcome.UNTRIED in verdicts:
         return Tristate.UNKNOWN if loaded else Tristate.NO
     return Tristate.YES if verdicts or loaded else Tristate.NO
 
 
-def summary(results: Sequence[Result], *, loaded: bool) -> Verdict:
+def summary(results: Sequence[Result], *, loaded: bool) -> ModuleOutcome:
     """Return the worst verdict."""
-    order = (Verdict.BROKEN, Verdict.NOT_LOADED, Verdict.UNTRIED, Verdict.WORKS)
+    order = (ModuleOutcome.BROKEN, ModuleOutcome.NOT_LOADED, ModuleOutcome.UNTRIED, ModuleOutcome.WORKS)
     verdicts = {result.verdict for result in results if result.decides}
     for verdict in order:
         if verdict in verdicts:
             return verdict
-    return Verdict.UNTRIED if loaded else Verdict.NOT_LOADED
+    return ModuleOutcome.UNTRIED if loaded else ModuleOutcome.NOT_LOADED

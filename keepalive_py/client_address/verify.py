@@ -24,11 +24,11 @@ from typing import Any, Final
 
 from keepalive_py.client_address.verdict import (
     Listener,
+    ModuleOutcome,
     OptionPosition,
     Result,
     Seen,
     Trial,
-    Verdict,
     evaluate,
 )
 from keepalive_py.kernel.raw_tcp import RawPort
@@ -68,7 +68,9 @@ def verify(layouts: Iterable[Layout], in_namespace: InNamespace, *, loaded: bool
         trials: list[list[Trial]] = in_namespace(lambda: _run_trials(combinations))
     except OSError as error:
         detail = describe_error(error)
-        return [Result(layout.name, listener, Verdict.UNTRIED, detail) for layout, listener in combinations]
+        return [
+            Result(layout.name, listener, ModuleOutcome.UNTRIED, detail) for layout, listener in combinations
+        ]
     return [evaluate(group, loaded=loaded) for group in trials]
 
 

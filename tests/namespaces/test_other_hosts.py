@@ -10,7 +10,7 @@ from lab import other_hosts
 from lab.chain import Chain
 
 from keepalive_py.cli.takeover.programs import children
-from keepalive_py.client_address.verdict import Listener, Verdict, overall_status
+from keepalive_py.client_address.verdict import Listener, ModuleOutcome, overall_status
 from keepalive_py.client_address.verify import verify
 from keepalive_py.kernel import namespaces
 from keepalive_py.lab.waiting import eventually
@@ -67,5 +67,5 @@ def test_a_real_server_without_ipv6_is_evaluated_by_ipv4():
     layouts = {each.value.version: each.value for each in Layouts}
     results = verify(layouts.values(), without_ipv6, loaded=False)
     assert [each.listener for each in results] == [Listener.V4]
-    assert results[0].verdict is not Verdict.UNTRIED
+    assert results[0].verdict is not ModuleOutcome.UNTRIED
     assert overall_status(verify([layouts[6]], without_ipv6, loaded=True), loaded=True).name == "UNKNOWN"

@@ -22,7 +22,7 @@ from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.loaded_modules import LoadedByUs
 from keepalive_py.client_address.loading import Loader
 from keepalive_py.client_address.state import ModuleState, inspect
-from keepalive_py.client_address.verdict import Verdict
+from keepalive_py.client_address.verdict import ModuleOutcome
 from keepalive_py.client_address.verify import verify
 from keepalive_py.config.blocks.bgp_announcer import STATE_DIRECTORY
 from keepalive_py.config.blocks.toa import (
@@ -233,7 +233,7 @@ def run_test(module: Wanted, ours: LoadedByUs) -> ModuleState:
 
 
 def _is_untested(state: ModuleState) -> bool:
-    return any(result.verdict is Verdict.UNTRIED for result in state.results or ())
+    return any(result.verdict is ModuleOutcome.UNTRIED for result in state.results or ())
 
 
 def stats(args: argparse.Namespace) -> int:
@@ -287,7 +287,7 @@ def _verify_lines(state: ModuleState) -> Iterator[str]:
         yield f"  client addresses are read by: {', '.join(state.read_by)}"
     for result in state.results or ():
         yield f"  {result}"
-        if result.verdict is Verdict.WORKS:
+        if result.verdict is ModuleOutcome.WORKS:
             sources = ", ".join(source.value for source in result.read_from) or "a combination"
             yield f"    address read from: {sources}"
 

@@ -17,7 +17,7 @@ from keepalive_py.daemon.reload.holds import State
 from keepalive_py.daemon.reload.life_cycle import LifeCycle
 from keepalive_py.daemon.reload.loading import LoadedConfig, load, usual_target
 from keepalive_py.daemon.reload.preview import MAX_SHOWN, describe, pending_json
-from keepalive_py.daemon.reload.reload_checks import Verdict
+from keepalive_py.daemon.reload.reload_checks import Validation
 from keepalive_py.daemon.reload.reloader import Reloader
 from keepalive_py.daemon.reload.shared_text import has_text
 from keepalive_py.sources.registered import PoolTexts
@@ -154,7 +154,7 @@ class ConfigRequests:
 
     async def _validate(
         self, read: Callable[[], LoadedConfig]
-    ) -> tuple[LoadedConfig | None, LoadedConfig, Verdict]:
+    ) -> tuple[LoadedConfig | None, LoadedConfig, Validation]:
         """Return the running configuration, the one that `read` loads, and the verdict on a reload to it.
 
         If nothing could be read, the first value is None and the verdict says why.
@@ -164,9 +164,9 @@ class ConfigRequests:
             with loading_config():
                 loaded = await disk.run_reader(read)
         except ProgramReplaced as error:
-            return None, LoadedConfig(None, ()), Verdict(str(error))
+            return None, LoadedConfig(None, ()), Validation(str(error))
         except disk.DiskStalled as error:
-            return None, LoadedConfig(None, ()), Verdict(evidence_of(error))
+            return None, LoadedConfig(None, ()), Validation(evidence_of(error))
         async with reloader.lock:
             return reloader.running.loaded, loaded, await reloader.verdict(loaded)
 

@@ -35,7 +35,7 @@ from keepalive_py.daemon.reload.rejected import RejectedReload
 from keepalive_py.daemon.reload.reload_checks import (
     CONFIRM,
     END_HOLD,
-    Verdict,
+    Validation,
     is_damaged,
     new_warnings,
     validate_reload,
@@ -119,7 +119,9 @@ class LifeCycle:
                 self._reloader.options, loaded, files, self.hold_reasons(files), is_start=True
             )
             remedy = verdict.remedy if verdict.is_final or self.state is State.FAILED else CONFIRM
-            self.rejected = RejectedReload.create(files, Verdict(loaded.why, remedy, reasons=verdict.reasons))
+            self.rejected = RejectedReload.create(
+                files, Validation(loaded.why, remedy, reasons=verdict.reasons)
+            )
 
     async def on_started(self) -> None:
         """Report and save the first configuration."""
@@ -197,7 +199,7 @@ class LifeCycle:
                 allowed += [hold for hold in holds if hold.state is State.ROLLED_BACK]
         return allowed
 
-    async def note_refusal(self, files: LoadedConfig, verdict: Verdict) -> None:
+    async def note_refusal(self, files: LoadedConfig, verdict: Validation) -> None:
         """Set the state of refused files, and put them on hold if they are damaged or were undone."""
         if verdict.is_undone:
             await self._holds.add(await self._new_hold(State.REFUSED_BY_HOST, files, verdict.refusal))
@@ -270,7 +272,7 @@ class LifeCycle:
             result = await self._install(reload.request) or await self._reload(reload)
         except Exception as error:  # a bug must not end the load balancer
             log.hold_failure("reload", error)
-            self.rejected = RejectedReload.create(NOTHING_READ, Verdict(INTERNAL_ERROR))
+            self.rejected = RejectedReload.create(NOTHING_READ, Validation(INTERNAL_ERROR))
             if self.state is State.ON_TRIAL:
                 self.state = State.FAILED
             self._reloader.report_internal_error()
@@ -310,7 +312,7 @@ class LifeCycle:
 
     # ------------------------------------------------------------ verdicts
 
-    async def _read_and_validate(self, reload: QueuedReload) -> tuple[LoadedConfig, Verdict]:
+    async def _read_and_validate(self, reload: QueuedReload) -> tuple[LoadedConfig, Validation]:
         request = reload.request
         try:
             loaded = await self._reloader.read(request)
@@ -318,9 +320,9 @@ class LifeCycle:
             if request.keeps_holds and not holds:
                 holds = await self._reasons_of_changed_holds(loaded)
         except ProgramReplaced as error:
-            return NOTHING_READ, Verdict(str(error))
+            return NOTHING_READ, Validation(str(error))
         except disk.DiskStalled as error:
-            return NOTHING_READ, Verdict(evidence_of(error), "fix the disk, and reload")
+            return NOTHING_READ, Validation(evidence_of(error), "fix the disk, and reload")
         is_new = request.origin is VersionOrigin.NEW
         evaluate = partial(self._reloader.verdict, loaded, holds=holds, limits_removals=is_new)
         verdict = await evaluate(is_confirmed=request.is_confirmed, shown=self._shown_to(reload, holds))
@@ -342,19 +344,21 @@ class LifeCycle:
             return reload.last_refusal.verdict.reasons
         return () if holds and reload.has_waited else None
 
-    async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> TrialResult:
+    async def _refuse(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Validation) -> TrialResult:
         if not request.generation and loaded is not NOTHING_READ:
             await self.note_refusal(loaded, verdict)
         self._reject(loaded, verdict)
         return TrialResult(failure=f"reload refused: {verdict.refusal}")
 
-    def _reject(self, loaded: LoadedConfig, verdict: Verdict) -> None:
+    def _reject(self, loaded: LoadedConfig, verdict: Validation) -> None:
         self.rejected = RejectedReload.create(loaded, verdict)
         self._reloader.report_refusal(verdict)
 
     # ------------------------------------------------------------ changes
 
-    async def _apply(self, request: ReloadRequest, loaded: LoadedConfig, verdict: Verdict) -> Verdict | None:
+    async def _apply(
+        self, request: ReloadRequest, loaded: LoadedConfig, verdict: Validation
+    ) -> Validation | None:
         """Run a configuration that has passed validation. Return the refusal if `--rollback` undoes it."""
         log.log_diagnostics(loaded.diagnostics)
         for remark in loaded.remarks:
@@ -367,7 +371,7 @@ class LifeCycle:
         refused_step = await self._reloader.apply(loaded)
         if refused_step and self._may_undo(request, loaded):
             await self._reloader.go_back(previous, applied_at)
-            return Verdict(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
+            return Validation(f"{UNDONE}: {refused_step}", CONFIRM, reasons=self.waived, is_undone=True)
         await self._reloader.verify()
         self.rejected = None
         self.warnings = new_warnings(previous, loaded)
@@ -405,7 +409,7 @@ class LifeCycle:
     # ------------------------------------------------------------ trials
 
     async def _try(
-        self, reload: Reload, seconds: float, files: LoadedConfig, verdict: Verdict
+        self, reload: Reload, seconds: float, files: LoadedConfig, verdict: Validation
     ) -> TrialResult:
         """Apply the files as a trial, watch them for `seconds`, and then accept them or roll back."""
         request = reload.request
@@ -510,5 +514,5 @@ class LifeCycle:
         refusal = f"its trial has failed, and it is undone: {failed.why}"
         self._reject(
             replace(files, diagnostics=()),
-            Verdict(refusal, END_HOLD, reasons=(*self.hold_reasons(files), *self.waived)),
+            Validation(refusal, END_HOLD, reasons=(*self.hold_reasons(files), *self.waived)),
         )

@@ -8,7 +8,7 @@ from typing import Any, Final
 from keepalive_py.config.tools.diff import diff
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
-from keepalive_py.daemon.reload.reload_checks import PendingReload, Verdict, new_warnings
+from keepalive_py.daemon.reload.reload_checks import PendingReload, Validation, new_warnings
 
 __all__ = ["MAX_SHOWN", "describe", "pending_json"]
 
@@ -17,7 +17,7 @@ MAX_SHOWN: Final = 1000  # changes and diagnostics in an answer
 Json = dict[str, Any]
 
 
-def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Verdict) -> Json:
+def describe(running: LoadedConfig | None, new: LoadedConfig, verdict: Validation) -> Json:
     """Return the preview of a reload from `running` to `new`. `running` is None if the files could not be
     read.
     """

@@ -8,7 +8,7 @@ from typing import Any
 from keepalive_py.config.tools.render import as_json
 from keepalive_py.daemon.reload.loading import LoadedConfig
 from keepalive_py.daemon.reload.preview import MAX_SHOWN
-from keepalive_py.daemon.reload.reload_checks import Verdict
+from keepalive_py.daemon.reload.reload_checks import Validation
 from keepalive_py.dataclasses import dataclass
 
 __all__ = ["RejectedReload"]
@@ -21,10 +21,10 @@ class RejectedReload:
     at: float
     digest: str
     diagnostics: tuple[dict[str, Any], ...]
-    verdict: Verdict
+    verdict: Validation
 
     @classmethod
-    def create(cls, loaded: LoadedConfig, verdict: Verdict) -> RejectedReload:
+    def create(cls, loaded: LoadedConfig, verdict: Validation) -> RejectedReload:
         # Show the ignored settings and the errors. If there are none, show all diagnostics.
         mistakes = [*loaded.losses, *(diagnostic for diagnostic in loaded.errors if not diagnostic.is_loss)]
         diagnostics = tuple(map(as_json, (mistakes or loaded.diagnostics)[:MAX_SHOWN]))

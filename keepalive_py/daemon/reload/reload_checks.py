@@ -29,7 +29,7 @@ from keepalive_py.daemon.reload.removals import Removals, removals
 from keepalive_py.dataclasses import dataclass, replace
 from keepalive_py.system import log
 
-__all__ = ["PendingReload", "Verdict", "is_damaged", "new_warnings", "start_blocker", "validate_reload"]
+__all__ = ["PendingReload", "Validation", "is_damaged", "new_warnings", "start_blocker", "validate_reload"]
 
 CORRECT: Final = "correct the files, and reload"
 CONFIRM: Final = "correct that and reload, or accept it with `keepalive-ctl reload --confirm`"
@@ -37,7 +37,7 @@ END_HOLD: Final = (
     "the files still have the edit: correct it, and try it again; "
     "`keepalive-ctl reload --confirm` applies it without a trial"
 )
-MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Verdict.reasons` has all
+MAX_IN_REFUSAL: Final = 10  # reasons in its one line; `Validation.reasons` has all
 FATAL_CLASSES: Final = (ExitClass.MISSING_PARAMETER, ExitClass.INCLUDE)
 
 # All settings that only a restart can change, by their name in the message. The first four are keepalived's.
@@ -73,7 +73,7 @@ class PendingReload:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Validation:
     """The decision on a configuration.
 
     `refusal` is "" if it may run. `remedy` says what to do, unless the refusal already does. `reasons` are
@@ -102,7 +102,7 @@ def validate_reload(
     is_confirmed: bool = False,
     shown: Collection[Reason] | None = None,
     is_start: bool = False,
-) -> Verdict:
+) -> Validation:
     """Tell whether `new` may replace `running`. If nothing runs, every loss counts as new.
 
     - `known` are the reasons that the caller has found: those from holds (`holds`) and from components.
@@ -117,7 +117,7 @@ def validate_reload(
     # in the text.
     has_run = bool(new.generation)
     if new.config is None or (not has_run and start_blocker(options, new)):
-        return Verdict(start_blocker(options, new), CORRECT, is_final=True)
+        return Validation(start_blocker(options, new), CORRECT, is_final=True)
 
     collected = list(known)
     if not is_start:
@@ -137,19 +137,19 @@ def validate_reload(
             in_order += (reason for reason in collected if reason.kind is kind)
     reasons = tuple(in_order)
     if not reasons:
-        return Verdict()
+        return Validation()
 
     # Decide whether a confirmation overrides the reasons, and otherwise choose the wording of the refusal.
     has_consent = is_confirmed and (shown is None or set(reasons) <= set(shown))
-    verdict = Verdict(_in_one_line(reasons), reasons=reasons)
+    verdict = Validation(_in_one_line(reasons), reasons=reasons)
     if not verdict.kinds.isdisjoint(FINAL_KINDS):
         remedy = "fix the cause, and reload" if ReasonKind.BLOCKER in verdict.kinds else ""
         return replace(verdict, remedy=remedy, is_final=True, is_confirmed=has_consent)
     if has_consent:
-        return Verdict(reasons=reasons)
+        return Validation(reasons=reasons)
     if verdict.kinds == {ReasonKind.REMOVALS}:
         refusal = f"{pending}: apply it with `keepalive-ctl reload --confirm`"
-        return Verdict(refusal, pending=pending, reasons=reasons)
+        return Validation(refusal, pending=pending, reasons=reasons)
     if has_run:
         return replace(verdict, remedy="fix the cause, or choose another generation")
     outages = [reason.text for reason in known if reason.kind is ReasonKind.OUTAGE]
@@ -160,7 +160,7 @@ def validate_reload(
     refusal = verdict.refusal
     if errors and reasons[0].kind is ReasonKind.LOSS:
         refusal = f"{len(errors)} new error(s), the first: {refusal}"
-    return Verdict(refusal, remedy, reasons=reasons)
+    return Validation(refusal, remedy, reasons=reasons)
 
 
 def _against_a_reload(running: LoadedConfig, new: LoadedConfig) -> Iterator[Reason]:

@@ -26,7 +26,7 @@ from keepalive_py.daemon.reload.left_out import LeftOut
 from keepalive_py.daemon.reload.loading import Load, LoadedConfig
 from keepalive_py.daemon.reload.output_files import OutputFiles
 from keepalive_py.daemon.reload.pool_update import PoolUpdate, with_pools
-from keepalive_py.daemon.reload.reload_checks import Verdict, validate_reload
+from keepalive_py.daemon.reload.reload_checks import Validation, validate_reload
 from keepalive_py.daemon.reload.running_config import RunningConfig
 from keepalive_py.daemon.reload.shared_text import SharedText
 from keepalive_py.daemon.status import dump
@@ -253,7 +253,7 @@ class Reloader:
         is_confirmed: bool = False,
         shown: Collection[Reason] | None = None,
         limits_removals: bool = True,
-    ) -> Verdict:
+    ) -> Validation:
         """Decide whether a configuration may run; the caller holds `lock`.
 
         The components' review runs users' code. So they are asked only if the configuration could run, at
@@ -354,7 +354,7 @@ class Reloader:
         log.info("Reload complete")
         self._event_log.record("reload_complete", f"Reloaded: {self.running.summary()}")
 
-    def report_refusal(self, verdict: Verdict) -> None:
+    def report_refusal(self, verdict: Validation) -> None:
         why = verdict.refusal
         pending = verdict.pending
         kind, text = "reload_refused", "Reload refused"

@@ -19,7 +19,7 @@ from keepalive_py.client_address.flavours import wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.state import ModuleState
 from keepalive_py.client_address.statistics import Counter
-from keepalive_py.client_address.verdict import Listener, Result, Verdict
+from keepalive_py.client_address.verdict import Listener, ModuleOutcome, Result
 from keepalive_py.control.http.connection_limits import HEAD_TIMEOUT, MAX_CONNECTIONS
 from keepalive_py.net import Endpoint
 from keepalive_py.system.state_directory import StateDirectory
@@ -36,7 +36,7 @@ class Asking:
         self.modules = modules
         self.place = place
 
-    def set(self, verdict: Verdict | None) -> None:
+    def set(self, verdict: ModuleOutcome | None) -> None:
         """A module that is loaded and has this verdict; None: not verified."""
         block = block_of(loaded("toa {\nmodule toa {\n}\n}\n").config)
         assert block is not None
@@ -71,13 +71,13 @@ async def asking() -> AsyncIterator[Asking]:
 @pytest.mark.parametrize(
     ("verdict", "status", "text"),
     [
-        (Verdict.WORKS, 200, "ok\ntoa: works\n"),
+        (ModuleOutcome.WORKS, 200, "ok\ntoa: works\n"),
         (None, 200, "unknown\ntoa: loaded, not verified\n"),
-        (Verdict.UNTRIED, 200, "unknown\ntoa: could not be tried\n"),
-        (Verdict.BROKEN, 503, "failed\ntoa: loaded but does not work\n"),
+        (ModuleOutcome.UNTRIED, 200, "unknown\ntoa: could not be tried\n"),
+        (ModuleOutcome.BROKEN, 503, "failed\ntoa: loaded but does not work\n"),
     ],
 )
-async def test_health(asking: Asking, verdict: Verdict | None, status: int, text: str) -> None:
+async def test_health(asking: Asking, verdict: ModuleOutcome | None, status: int, text: str) -> None:
     asking.set(verdict)
 
     assert await asking.get("/health") == (status, text)
@@ -93,7 +93,7 @@ async def test_the_peer_is_who_asks(asking: Asking) -> None:
 
 
 async def test_metrics(asking: Asking) -> None:
-    asking.set(Verdict.BROKEN)
+    asking.set(ModuleOutcome.BROKEN)
     _, body = await asking.get("/metrics")
 
     assert 'keepalive_module_loaded{module="toa",version="2"} 1\n' in body
@@ -109,7 +109,7 @@ async def test_what_is_not_known_is_no_number(asking: Asking) -> None:
 
 
 async def test_the_modules_as_json(asking: Asking) -> None:
-    asking.set(Verdict.WORKS)
+    asking.set(ModuleOutcome.WORKS)
     (row,) = json.loads((await asking.get("/modules"))[1])
 
     assert (row["name"], row["standing"], row["counters"]) == ("toa", "yes", {"getname_toa_ok": 3})
@@ -117,7 +117,7 @@ async def test_the_modules_as_json(asking: Asking) -> None:
 
 async def test_silent_connections_do_not_add_up(asking: Asking) -> None:
     """The limits of the control API hold here too: the oldest silent ones make room."""
-    asking.set(Verdict.WORKS)
+    asking.set(ModuleOutcome.WORKS)
     place = asking.place
     silent = [await asyncio.open_connection(str(place.address), place.port) for _ in range(MAX_CONNECTIONS)]
     assert (await asking.get("/health"))[0] == 200

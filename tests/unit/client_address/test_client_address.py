@@ -16,7 +16,7 @@ from keepalive_py.client_address.flavours import Wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.load_errors import ModuleRefused
 from keepalive_py.client_address.state import ModuleState
-from keepalive_py.client_address.verdict import Listener, Result, Verdict
+from keepalive_py.client_address.verdict import Listener, ModuleOutcome, Result
 from keepalive_py.config.blocks.toa import ToaModule
 from keepalive_py.health.eligibility import Tristate
 from keepalive_py.system.state_directory import StateDirectory
@@ -29,7 +29,7 @@ class Kernel:
 
     def __init__(self) -> None:
         self.there: dict[str, LoadedModule] = {}
-        self.verdict = Verdict.WORKS
+        self.verdict = ModuleOutcome.WORKS
         self.refusal: ModuleRefused | None = None
         self.attempts = 0
         self.proofs = 0
@@ -48,7 +48,7 @@ class Kernel:
 
     def verify(self, layouts: Any, _in_namespace: Any, *, loaded: bool) -> list[Result]:
         self.proofs += 1
-        verdict = self.verdict if loaded else Verdict.NOT_LOADED
+        verdict = self.verdict if loaded else ModuleOutcome.NOT_LOADED
         return [Result(layout.name, Listener.V4, verdict, "why") for layout in layouts]
 
     def changed(self) -> None:
@@ -91,7 +91,7 @@ async def test_what_is_missing_is_loaded_and_proven(modules: ModuleManager, kern
 async def test_a_module_that_does_not_work_is_told_and_counts(
     modules: ModuleManager, kernel: Kernel, logged: list[Any]
 ) -> None:
-    kernel.verdict = Verdict.BROKEN
+    kernel.verdict = ModuleOutcome.BROKEN
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
 
@@ -118,7 +118,7 @@ async def test_a_refusal_is_said_once_and_tried_rarely(
 async def test_it_is_proven_anew_when_it_is_another_one(modules: ModuleManager, kernel: Kernel) -> None:
     await modules.configure(loaded(WANTED).config)
     await modules.wait_checked()
-    kernel.verdict = Verdict.BROKEN
+    kernel.verdict = ModuleOutcome.BROKEN
     before = modules.states
     await until(lambda: modules.states is not before)
     assert modules.status_of("toa") is Tristate.YES  # nothing changed: not proven again
@@ -134,7 +134,7 @@ async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
     def taken_out(layouts: Any, in_namespace: Any, *, loaded: bool) -> list[Result]:
         if loaded:
             kernel.there.clear()
-            kernel.verdict = Verdict.BROKEN
+            kernel.verdict = ModuleOutcome.BROKEN
         return kernel.verify(layouts, in_namespace, loaded=loaded)
 
     with monkeypatch.context() as patched:
@@ -143,7 +143,7 @@ async def test_one_that_is_taken_out_while_it_is_tried_is_not_loaded(
         await modules.wait_checked()
     assert modules.states["toa"].word() == "not loaded"
 
-    kernel.verdict = Verdict.WORKS
+    kernel.verdict = ModuleOutcome.WORKS
     await modules.configure(loaded(WANTED).config)
     await until(lambda: modules.status_of("toa") is Tristate.YES)
 
@@ -167,7 +167,7 @@ async def test_watch_only_loads_nothing(modules: ModuleManager, kernel: Kernel) 
 async def test_an_optional_module_does_not_make_the_host_unwell(
     modules: ModuleManager, kernel: Kernel
 ) -> None:
-    kernel.verdict = Verdict.BROKEN
+    kernel.verdict = ModuleOutcome.BROKEN
     await modules.configure(loaded(WANTED.replace("module toa {", "module toa {\noptional")).config)
     await modules.wait_checked()
 

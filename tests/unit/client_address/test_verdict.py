@@ -8,11 +8,11 @@ import pytest
 
 from keepalive_py.client_address.verdict import (
     Listener,
+    ModuleOutcome,
     OptionPosition,
     Result,
     Seen,
     Trial,
-    Verdict,
     evaluate,
     overall_status,
     summary,
@@ -33,17 +33,24 @@ def trial(seen: Seen | None, place: OptionPosition = OptionPosition.ALL, trouble
 @pytest.mark.parametrize(
     ("seen", "loaded", "verdict", "words"),
     [
-        (RIGHT, True, Verdict.WORKS, ""),
-        (RIGHT, False, Verdict.WORKS, "without the module"),
-        (WRONG, True, Verdict.BROKEN, "sent 198.18.0.1:4711; the application saw 127.0.0.1:40000"),
-        (WRONG, False, Verdict.NOT_LOADED, "saw 127.0.0.1:40000"),
-        (LATE, True, Verdict.BROKEN, "right only after the first data"),
-        (Seen(SENDER, TOLD, TOLD), True, Verdict.BROKEN, "accept() gave 127.0.0.1:40000 and getpeername()"),
-        (Seen(TOLD, TOLD, SENDER), True, Verdict.BROKEN, ""),
-        (None, True, Verdict.UNTRIED, "no answer"),
+        (RIGHT, True, ModuleOutcome.WORKS, ""),
+        (RIGHT, False, ModuleOutcome.WORKS, "without the module"),
+        (WRONG, True, ModuleOutcome.BROKEN, "sent 198.18.0.1:4711; the application saw 127.0.0.1:40000"),
+        (WRONG, False, ModuleOutcome.NOT_LOADED, "saw 127.0.0.1:40000"),
+        (LATE, True, ModuleOutcome.BROKEN, "right only after the first data"),
+        (
+            Seen(SENDER, TOLD, TOLD),
+            True,
+            ModuleOutcome.BROKEN,
+            "accept() gave 127.0.0.1:40000 and getpeername()",
+        ),
+        (Seen(TOLD, TOLD, SENDER), True, ModuleOutcome.BROKEN, ""),
+        (None, True, ModuleOutcome.UNTRIED, "no answer"),
     ],
 )
-def test_what_the_listener_saw_decides(seen: Seen | None, loaded: bool, verdict: Verdict, words: str) -> None:
+def test_what_the_listener_saw_decides(
+    seen: Seen | None, loaded: bool, verdict: ModuleOutcome, words: str
+) -> None:
     result = evaluate([trial(seen, trouble="no answer")], loaded=loaded)
 
     assert result.verdict is verdict
@@ -61,31 +68,31 @@ def test_single_segments_say_what_the_module_looks_at() -> None:
     assert evaluate(trials, loaded=True).read_from == (OptionPosition.ACK,)
 
 
-def results(*verdicts: Verdict, listener: Listener = Listener.V4) -> list[Result]:
+def results(*verdicts: ModuleOutcome, listener: Listener = Listener.V4) -> list[Result]:
     return [Result("toa4", listener, verdict) for verdict in verdicts]
 
 
 @pytest.mark.parametrize(
     ("verdicts", "loaded", "stands", "word"),
     [
-        ([Verdict.WORKS, Verdict.WORKS], True, Tristate.YES, Verdict.WORKS),
-        ([Verdict.WORKS, Verdict.BROKEN], True, Tristate.NO, Verdict.BROKEN),
-        ([Verdict.UNTRIED], True, Tristate.UNKNOWN, Verdict.UNTRIED),
-        ([Verdict.UNTRIED], False, Tristate.NO, Verdict.UNTRIED),
-        ([Verdict.NOT_LOADED], False, Tristate.NO, Verdict.NOT_LOADED),
-        ([], True, Tristate.YES, Verdict.UNTRIED),
-        ([], False, Tristate.NO, Verdict.NOT_LOADED),
+        ([ModuleOutcome.WORKS, ModuleOutcome.WORKS], True, Tristate.YES, ModuleOutcome.WORKS),
+        ([ModuleOutcome.WORKS, ModuleOutcome.BROKEN], True, Tristate.NO, ModuleOutcome.BROKEN),
+        ([ModuleOutcome.UNTRIED], True, Tristate.UNKNOWN, ModuleOutcome.UNTRIED),
+        ([ModuleOutcome.UNTRIED], False, Tristate.NO, ModuleOutcome.UNTRIED),
+        ([ModuleOutcome.NOT_LOADED], False, Tristate.NO, ModuleOutcome.NOT_LOADED),
+        ([], True, Tristate.YES, ModuleOutcome.UNTRIED),
+        ([], False, Tristate.NO, ModuleOutcome.NOT_LOADED),
     ],
 )
 def test_all_layouts_must_work(
-    verdicts: list[Verdict], loaded: bool, stands: Tristate, word: Verdict
+    verdicts: list[ModuleOutcome], loaded: bool, stands: Tristate, word: ModuleOutcome
 ) -> None:
     assert overall_status(results(*verdicts), loaded=loaded) is stands
     assert summary(results(*verdicts), loaded=loaded) is word
 
 
 def test_a_dual_stack_listener_is_shown_and_does_not_decide() -> None:
-    both = results(Verdict.WORKS) + results(Verdict.BROKEN, listener=Listener.DUAL)
+    both = results(ModuleOutcome.WORKS) + results(ModuleOutcome.BROKEN, listener=Listener.DUAL)
 
     assert overall_status(both, loaded=True) is Tristate.YES
-    assert summary(both, loaded=True) is Verdict.WORKS
+    assert summary(both, loaded=True) is ModuleOutcome.WORKS

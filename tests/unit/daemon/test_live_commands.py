@@ -21,7 +21,7 @@ from keepalive_py.client_address.component import ModuleManager
 from keepalive_py.client_address.flavours import wanted
 from keepalive_py.client_address.kernel import LoadedModule
 from keepalive_py.client_address.state import ModuleState
-from keepalive_py.client_address.verdict import Listener, Result, Verdict
+from keepalive_py.client_address.verdict import Listener, ModuleOutcome, Result
 from keepalive_py.config.blocks.toa import ToaModule
 from keepalive_py.control.http.unix_socket import ControlSocket
 from keepalive_py.control.reloads import ReloadRequest
@@ -109,7 +109,7 @@ async def test_a_step_that_the_kernel_refuses(rig: Rig, ask: Ask) -> None:
 
 async def test_a_module_that_does_not_work(rig: Rig, ask: Ask) -> None:
     module = wanted(ToaModule(name="toa"))
-    broken = Result("toa4", Listener.V4, Verdict.BROKEN, "why")
+    broken = Result("toa4", Listener.V4, ModuleOutcome.BROKEN, "why")
     rig.components.get(ModuleManager).states = {
         "toa": ModuleState(module, LoadedModule("toa"), results=(broken,))
     }
