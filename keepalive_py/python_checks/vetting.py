@@ -45,9 +45,9 @@ class CannotRunAnywhere(CannotRun):
 
 
 def vet(loaded: Loaded, running: Config | None = None) -> Loaded:
-    """Return the configuration with `runs_as` and `from_files` set in each Python check, or else `blocker`.
+    """Return the configuration with `runs_as` and `from_files` set in each Python check, or else `obstacle`.
 
-    `blocker` says why the check cannot run. For a retry without a reload, pass the `running` configuration:
+    `obstacle` says why the check cannot run. For a retry without a reload, pass the `running` configuration:
     script security is then enforced for each check that is not running yet.
     """
     config = loaded.config
@@ -136,7 +136,7 @@ class _Vetting:
             summary = f"{check.KIND} cannot run: {error}"
             depends_on_host = not isinstance(error, CannotRunAnywhere)
             self._report(check, Severity.ERROR, "check-cannot-run", summary, depends_on_host)
-            return replace(check, blocker=str(error))
+            return replace(check, obstacle=str(error))
         return replace(check, runs_as=runs_as, from_files=from_files)
 
     def _read_option(self, check: CalledCheck, option: Option) -> Option:

@@ -68,7 +68,7 @@ class CalledCheck(TlsCheckConfig):
     """The configuration of a check that runs in a worker.
 
     `python_checks.vetting` later sets the fields that depend on the host: the account (`runs_as`), the
-    contents of the option files (`from_files`), and the reason why the check cannot run, if any (`blocker`).
+    contents of the option files (`from_files`), and the reason why the check cannot run, if any (`obstacle`).
     """
 
     IN_WORKER: ClassVar[bool] = True
@@ -80,7 +80,7 @@ class CalledCheck(TlsCheckConfig):
     )  # fmt: skip
     runs_as: RunsAs | None = None
     from_files: tuple[Option, ...] = ()
-    blocker: str = ""
+    obstacle: str = ""
 
     def function(self) -> Function:
         raise NotImplementedError
@@ -103,7 +103,7 @@ class CalledCheck(TlsCheckConfig):
 
     def sharing_key(self) -> tuple[object, ...]:
         connection = NetworkCheckConfig.identity(self)
-        return (connection, self.function(), self.all_options(), self.user, self.runs_as, self.blocker)
+        return (connection, self.function(), self.all_options(), self.user, self.runs_as, self.obstacle)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -174,8 +174,8 @@ class DatabaseCheck(LoginCheck):
 
 
 def called_check(config: CalledCheck) -> Probe:
-    if config.blocker:
-        return Unknown(Reason.LOCAL_ERROR, config.blocker)
+    if config.obstacle:
+        return Unknown(Reason.LOCAL_ERROR, config.obstacle)
     verdict: Verdict = yield Call(config)
     return verdict
 
