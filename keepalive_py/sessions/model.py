@@ -145,14 +145,20 @@ SORTS: dict[str, Callable[[Session], object]] = {
     "timeout": _getter("timeout"),
 }
 
-# For each way to count sessions: a function that returns the key by which they are grouped, and a function
-# that formats a session as the label of its group. Formatting is slow, so `count` does it once a group.
-COUNTS: dict[str, tuple[Callable[[Session], object], Callable[[Session], str]]] = {
-    "service": (SORTS["service"], _service),
-    "server": (SORTS["server"], lambda session: show_end(session.server, session.server_port)),
-    "local": (_getter("local"), lambda session: show_address(session.local)),
-    "client": (_getter("client"), lambda session: show_address(session.client)),
-    "state": (SORTS["state"], lambda session: session.state),
+
+class Grouping(NamedTuple):
+    """A way to count sessions. Formatting is slow, so `count` calls `label` only once for each group."""
+
+    key: Callable[[Session], object]
+    label: Callable[[Session], str]
+
+
+COUNTS: dict[str, Grouping] = {
+    "service": Grouping(SORTS["service"], _service),
+    "server": Grouping(SORTS["server"], lambda session: show_end(session.server, session.server_port)),
+    "local": Grouping(_getter("local"), lambda session: show_address(session.local)),
+    "client": Grouping(_getter("client"), lambda session: show_address(session.client)),
+    "state": Grouping(SORTS["state"], lambda session: session.state),
 }
 
 

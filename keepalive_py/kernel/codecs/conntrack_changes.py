@@ -77,7 +77,11 @@ BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
 
 
 # Connections stay packed as bytes on their way from one node's kernel to another's. Objects would double the
-# cost.
+# cost. Each of the four endpoints is an address followed by its port:
+#
+#   field          protocol  client  virtual  local   server  state
+#   IPv4 offsets   0         1..6    7..12    13..18  19..24  25
+#   IPv6 offsets   0         1..18   19..36   37..54  55..72  73
 Record = bytes  # the values of a Flow, and the state of TCP or 0
 Ends = bytes  # protocol, source and destination of a packet; the first half of a Record
 
@@ -96,9 +100,7 @@ def extract_ends(records: Iterable[Record]) -> list[Ends]:
 
 def extract_server_ends(records: Collection[Record]) -> list[Ends]:
     """Return the ends of the servers' packets."""
-    # A record has the protocol, and then the client, the virtual address, the local address and the server,
-    # each with its port: 6 bytes each with IPv4, and 18 with IPv6. A server's packet needs the protocol, the
-    # server and the local address. The offsets are literal, because this runs for each connection.
+    # Protocol, server and local address. The offsets are literal, because this runs for each connection.
     # An IPv4 record has 26 bytes. If there are many and all are IPv4, `rearrange` takes a third of the time.
     if len(records) > 50 and sum(map(len, records)) == 26 * len(records):
         return rearrange(records, 26, expand((0, 1), (19, 6), (13, 6)))
@@ -338,9 +340,8 @@ def _tuple(
 
 def _translation(kind: int, address: _Gap, port: _Gap) -> list[_Part]:
     first = 1 if address.format == "4s" else 4  # CTA_NAT_V4_MINIP, CTA_NAT_V6_MINIP
-    ports = _attribute(
-        _NAT_PROTO | NESTED, *_attribute(_PORT_MIN, port)
-    )  # a range without a maximum has one value
+    # A range without a maximum has one value.
+    ports = _attribute(_NAT_PROTO | NESTED, *_attribute(_PORT_MIN, port))
     return _attribute(kind | NESTED, *_attribute(first, address), *ports)
 
 

@@ -11,7 +11,7 @@ import contextlib
 import hashlib
 import time
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.component import Component
 from keepalive_py.config.blocks.cluster import cluster_of
@@ -28,7 +28,7 @@ from keepalive_py.plan.desired import slots
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import rules
 from keepalive_py.sessions.replication.members import ClusterMembers
-from keepalive_py.sessions.replication.messages import OFF, Settings, Status, Stop
+from keepalive_py.sessions.replication.messages import OFF, PackedService, Settings, Status, Stop
 from keepalive_py.sessions.replication.peer import create_contexts
 from keepalive_py.sources.files import content_of
 from keepalive_py.system import disk, late_imports, log
@@ -42,9 +42,14 @@ MAX_STATUS_AGE: Final = 3.0  # s; the worker sends two a second
 TRANSLATED: Final = frozenset({Forwarding.NAT, Forwarding.FNAT})
 
 
-def _translated_services(config: Config) -> dict[tuple[bytes, int, int], None]:
+class _SettingsResult(NamedTuple):
+    settings: Settings | None  # None: replication has to be off
+    error: str = ""
+
+
+def _translated_services(config: Config) -> dict[PackedService, None]:
     """Return the address, protocol and port of each NAT and FULLNAT service, as an ordered set."""
-    services: dict[tuple[bytes, int, int], None] = {}
+    services: dict[PackedService, None] = {}
     for vs in config.virtual_servers:
         if not _methods_of(vs) & TRANSLATED:
             continue
@@ -283,23 +288,23 @@ class SessionReplicator(Component):
             if not self._condition.problems:
                 await self._wait_for_copies(block.start_timeout)
 
-    async def _find_settings(self, config: Config, block: SessionReplication) -> tuple[Settings | None, str]:
-        """Return the settings to run with, and an error text that is "" on success.
+    async def _find_settings(self, config: Config, block: SessionReplication) -> _SettingsResult:
+        """Return the settings to run with.
 
         If the host's addresses or the certificates cannot be read, the previous settings are returned with
-        the error, so that a running worker goes on. The settings are None if replication has to be off.
+        the error, so that a running worker goes on.
         """
         try:
             own = await asyncio.to_thread(own_address, block)
         except (KeepaliveError, OSError) as error:
-            return self._settings, evidence_of(error)
+            return _SettingsResult(self._settings, evidence_of(error))
         members = {str(member) for member in block.members}
         self.published_address = "" if members or own is None else str(own)
         if own is None:
             named = ", ".join(sorted(members)) or block.member_network
-            return None, f"no member is an address of this node: {named}"
+            return _SettingsResult(None, f"no member is an address of this node: {named}")
         if not members and cluster_of(config.extensions) is None:
-            return None, "`member_network` needs a `cluster` block"
+            return _SettingsResult(None, "`member_network` needs a `cluster` block")
         if not members:
             if self._settings is None:
                 await self._cluster.load()
@@ -308,8 +313,8 @@ class SessionReplicator(Component):
         try:
             digest = await disk.run(settings.certificate, lambda: digest_of_certificates(settings))
         except OSError as error:
-            return self._settings, f"cannot use the certificates: {evidence_of(error)}"
-        return replace(settings, certificates=digest), ""
+            return _SettingsResult(self._settings, f"cannot use the certificates: {evidence_of(error)}")
+        return _SettingsResult(replace(settings, certificates=digest))
 
     async def _wait_for_copies(self, timeout: float) -> None:
         try:

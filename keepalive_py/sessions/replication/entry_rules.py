@@ -222,13 +222,7 @@ def _resolve_conflict(
     competitors = sessions | handshakes
 
     if stamp == UNKNOWN:
-        # Without a stamp, only entries that are finished give way. A half-closed entry must also be silent,
-        # because after a FIN the other side can go on sending for a long time.
-        wins = is_open(record) and all(
-            other[STATE_BYTE] in CLOSED_STATES
-            or (other[STATE_BYTE] in HALF_CLOSED_STATES and entry.last_packet < now - ACK_TIME)
-            for other, entry in competitors.items()
-        )
+        wins = is_open(record) and _are_finished(competitors, now)
     else:
         newer = {other: entry.stamp for other, entry in sessions.items() if entry.stamp > stamp + CLOCK_ERROR}
         if newer:
@@ -236,15 +230,29 @@ def _resolve_conflict(
                 changes.newer |= newer
             return False
         recently = now - TIMEOUT_RESOLUTION - STAMP_DELAY
-        if not is_open(record) and any(
+        may_be_reopened = not is_open(record) and any(
             is_open(other) and entry.last_packet > recently for other, entry in sessions.items()
-        ):
+        )
+        if may_be_reopened:
             return False  # a SYN may have reopened the entry, and its new stamp is still to come
         wins = all(entry.stamp < stamp for entry in competitors.values())
 
     if not wins and is_open(record):
         changes.refused.append(record)
     return wins
+
+
+def _are_finished(entries: Entries, now: float) -> bool:
+    """Return whether all are closed, or half-closed and silent. After a FIN, the other side can go on sending
+    for a long time."""
+    for record, entry in entries.items():
+        state = record[STATE_BYTE]
+        is_finished = state in CLOSED_STATES or (
+            state in HALF_CLOSED_STATES and entry.last_packet < now - ACK_TIME
+        )
+        if not is_finished:
+            return False
+    return True
 
 
 def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:

@@ -36,6 +36,13 @@ class Report(NamedTuple):
     is_own: bool = False  # this node saw the end, and has to tell the members
 
 
+class _Fetch(NamedTuple):
+    """Entries that were fetched from a member together."""
+
+    at: float
+    ends: Collection[Ends]
+
+
 class Latest(Generic[T]):
     """A map from each recently seen 5-tuple to the latest time that was noted for it.
 
@@ -102,7 +109,7 @@ class Journal:
         self._calm_since = -math.inf  # the last rotation, or the last time that a member was away
         self._gap_until = -math.inf  # connections may have begun unnoticed until then
         self._lingering: list[Report] = []
-        self._fetched: deque[tuple[float, Collection[Ends]]] = deque()  # each with the time of the fetch
+        self._fetched: deque[_Fetch] = deque()
 
     def note(self, ends: Collection[Ends], end: End) -> None:
         self._ends.note(ends, end)
@@ -119,17 +126,14 @@ class Journal:
     def note_fetch(self, ends: Collection[Ends], now: float) -> None:
         """Note that these entries were fetched from a member after their packets were dropped. They must not
         be deleted before the retransmits have passed."""
-        self._fetched.append((now, ends))
+        self._fetched.append(_Fetch(now, ends))
 
     def take(self, now: float) -> list[Report]:
         """Remove and return the queued reports whose connections ended at least LINGER_TIME ago."""
         due = [report for report in self._lingering if report.end.latest + LINGER_TIME <= now]
         if due:
             self._lingering = [report for report in self._lingering if report.end.latest + LINGER_TIME > now]
-        while self._fetched:
-            fetched_at, _ = self._fetched[0]
-            if fetched_at + LINGER_TIME > now:
-                break
+        while self._fetched and self._fetched[0].at + LINGER_TIME <= now:
             self._fetched.popleft()
         if due and self._fetched:
             return list(self._postpone_fetched(due))
@@ -138,8 +142,8 @@ class Journal:
     def _postpone_fetched(self, due: list[Report]) -> Iterator[Report]:
         """Yield the reports without the recently fetched connections, which go back into the queue."""
         fetched: set[Ends] = set()
-        for _, batch in self._fetched:
-            fetched.update(batch)
+        for fetch in self._fetched:
+            fetched.update(fetch.ends)
         for report in due:
             waiting = [ends for ends in report.ends if ends in fetched]
             if waiting:

@@ -1,8 +1,11 @@
 """The messages between the nodes, and those between the main process and the worker. Pure.
 
-A message between nodes is a header with its kind, the size of addresses and the length of the rest; then
-come records of a fixed size, all of one protocol. All integers are in network byte order. Times are those
-of the monotonic clock of the node that listens.
+A message between nodes has this layout, in network byte order:
+
+    | kind: 1 byte | address size: 1 byte | length of the body: 4 bytes | body |
+
+The body has records of a fixed size, all of one protocol. Times are those of the monotonic clock of the node
+that listens.
 
 A connection is sent as a packed record. *Ends* are a packed 5-tuple, and a *stamp* is the time at which a
 connection began. A *member* is a node that takes part in the replication, and a *copy* is a conntrack entry
@@ -69,6 +72,8 @@ MAX_BODY: Final = 64_000  # bytes that all releases accept
 TIME: Final = struct.Struct("!d")
 TIMES: Final = struct.Struct("!dd")
 END: Final = struct.Struct("!dd?")  # its earliest and latest time, and whether it is certain
+
+PackedService = tuple[bytes, int, int]  # virtual address, protocol, port (0: all)
 
 
 OFF: Final = Problem(
@@ -199,7 +204,7 @@ class Settings:
     """What the worker needs from the main process.
 
     - `own` and `members` are the replication addresses of this node and of all members.
-    - `services` has the packed virtual address, protocol and port (0: all) of each NAT and FULLNAT service.
+    - `services` are the NAT and FULLNAT services.
     - `local_addresses` are this node's packed FULLNAT source addresses. `local_ranges` are the networks with
       those of all members.
     - `copy_after` is the age at which a connection is copied.
@@ -211,7 +216,7 @@ class Settings:
     certificate: str
     key: str
     authority: str
-    services: tuple[tuple[bytes, int, int], ...]
+    services: tuple[PackedService, ...]
     local_addresses: tuple[bytes, ...]
     local_ranges: tuple[str, ...]
     copy_after: float  # s

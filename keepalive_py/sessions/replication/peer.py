@@ -77,6 +77,12 @@ class Peer:
     - `on_entries` gets the connections and refusals that the member sends: the peer, and the message's kind,
       address size, body and timestamps.
     - `on_change` is called when the member connects or is lost.
+
+    | this node sends | the member answers | effect |
+    |---|---|---|
+    | HELLO | WELCOME | `has_welcomed`, `has_stamps`, and a first `offset` |
+    | SEND_OURS for each family | OURS ..., OURS_COMPLETE | `has_sent_ours`, after the last answer |
+    | PING every second | CLOCK, PONG | a better `offset`; `is_connected`, `confirmed_at`, `delay` |
     """
 
     def __init__(
@@ -163,8 +169,8 @@ class Peer:
                 await self._writer.drain()
 
     async def _run(self) -> None:
-        delay = 0.0
-        logged = ""  # the last TLS error in the log
+        retry_delay = 0.0
+        logged_tls_error = ""
         while True:
             try:
                 await self._connect()
@@ -173,28 +179,36 @@ class Peer:
                 self.error = f"does not answer within {SILENCE_LIMIT:g} s"
             except (OSError, ValueError, struct.error, KeyError) as error:  # ssl.SSLError is an OSError
                 self.error = getattr(error, "strerror", None) or str(error)
-                if isinstance(error, ssl.SSLError) and not self.is_connected and self.error != logged:
-                    logged = self.error
+                if (
+                    isinstance(error, ssl.SSLError)
+                    and not self.is_connected
+                    and self.error != logged_tls_error
+                ):
+                    logged_tls_error = self.error
                     log.condition(
                         "replication_member_lost",
-                        f"Session replication: no TLS with {self.address}: {logged}; check the certificates",
+                        f"Session replication: no TLS with {self.address}: {logged_tls_error}; "
+                        "check the certificates",
                         peer=self.address,
                     )
             self.was_tried = True
             if self.is_connected:
-                self.is_connected = False
-                self.delay = None
-                self.away_since = self.confirmed_at
-                delay = 0.0
-                logged = ""
-                log.condition(
-                    "replication_member_lost",
-                    f"Session replication: lost {self.address} ({self.error}); connecting again",
-                    peer=self.address,
-                )
-                self._on_change(self)
-            delay = min(delay + 0.25, MAX_RETRY_DELAY)
-            await asyncio.sleep(delay)
+                retry_delay = 0.0
+                logged_tls_error = ""
+                self._on_lost()
+            retry_delay = min(retry_delay + 0.25, MAX_RETRY_DELAY)
+            await asyncio.sleep(retry_delay)
+
+    def _on_lost(self) -> None:
+        self.is_connected = False
+        self.delay = None
+        self.away_since = self.confirmed_at
+        log.condition(
+            "replication_member_lost",
+            f"Session replication: lost {self.address} ({self.error}); connecting again",
+            peer=self.address,
+        )
+        self._on_change(self)
 
     async def _connect(self) -> None:
         """Connect, and process answers until the connection ends. Raises OSError, ValueError, struct.error,

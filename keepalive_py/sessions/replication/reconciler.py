@@ -18,7 +18,7 @@ from __future__ import annotations
 import math
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
     Ends,
@@ -47,6 +47,13 @@ from keepalive_py.sessions.replication.table import ConnectionTable
 SYN_RETRY_TIME: Final = 5.0  # s within which a client repeats its SYN
 
 
+class _Vacated(NamedTuple):
+    """Foreign entries that were deleted to make room for their clients' SYNs."""
+
+    syn_at: float
+    records: set[Record]
+
+
 class Reconciler:
     """Creates, prolongs and deletes conntrack entries, and collects the corrections that the replicator has
     to send to the members."""
@@ -69,8 +76,7 @@ class Reconciler:
         self._local = local
         self._pending = pending
         self._counters = counters
-        # Foreign entries that were deleted to make room for a client's SYN, with the time of that SYN.
-        self._vacated: deque[tuple[float, set[Record]]] = deque()
+        self._vacated: deque[_Vacated] = deque()
 
     def set_local_addresses(self, local: Collection[bytes]) -> None:
         self._local = local
@@ -90,10 +96,7 @@ class Reconciler:
         taken, refused = self._create(size, offered)
         created = len(offered) - len(taken) - len(refused)
         if taken:
-            # Other entries have these 5-tuples. Find them by the client's side, or else by the server's.
-            held = self.table.find(size, b"".join(extract_ends(taken)), attempts_too=True)
-            not_held = [record for record in taken if record not in held]
-            held |= self.table.find(size, b"".join(extract_server_ends(not_held)), attempts_too=True)
+            held = self._find_conflicting(size, taken)
             changes = self._merge(size, {record: offered[record] for record in taken}, held, keeps=True)
             still_taken, refused_now = self._create(size, changes.create)
             failed = still_taken + refused_now
@@ -101,6 +104,13 @@ class Reconciler:
             refused += changes.refused + failed
         self._counters["refused"] += len(refused)
         return created, refused
+
+    def _find_conflicting(self, size: int, taken: list[Record]) -> Entries:
+        """Return the entries with these connections' 5-tuples, on the client's side or else the server's."""
+        held = self.table.find(size, b"".join(extract_ends(taken)), attempts_too=True)
+        not_held = [record for record in taken if record not in held]
+        held |= self.table.find(size, b"".join(extract_server_ends(not_held)), attempts_too=True)
+        return held
 
     def compare(self, size: int, offered: Stamped) -> None:
         """Compare a member's connections with this node's entries, without creating copies."""
@@ -134,17 +144,14 @@ class Reconciler:
         back before the client's next SYN."""
         self._expire_vacated()
         current = dict(offered)
-        for deleted_at, records in self._vacated:
+        for syn_at, records in self._vacated:
             for record in records.intersection(current):
-                if current[record] <= deleted_at:
+                if current[record] <= syn_at:
                     del current[record]
         return current
 
     def _expire_vacated(self) -> None:
-        while self._vacated:
-            deleted_at, _ = self._vacated[0]
-            if deleted_at >= self.table.now() - SYN_RETRY_TIME:
-                break
+        while self._vacated and self._vacated[0].syn_at < self.table.now() - SYN_RETRY_TIME:
             self._vacated.popleft()
 
     def _create(self, size: int, copies: Stamped) -> tuple[list[Record], list[Record]]:
@@ -213,7 +220,7 @@ class Reconciler:
         if idle:
             self._delete(extract_server_ends(idle))
             self._expire_vacated()
-            self._vacated.append((at, idle))
+            self._vacated.append(_Vacated(at, idle))
 
     def stamp(self, ends: Iterable[Ends], at: float) -> None:
         """Note that these connections have begun at this time."""
@@ -269,7 +276,10 @@ class Reconciler:
             ours = select_destinations(report.ends, self._local) if self._local else ()
             to_check = self.journal.select_reused(report.ends, end).union(ours)
             self._delete(set(report.ends) - to_check if to_check else report.ends)
+        self._delete_if_ended(to_check, end)
 
+    def _delete_if_ended(self, to_check: Collection[Ends], end: End) -> None:
+        """Read these entries, and delete those that neither began nor had a packet after `end`."""
         held = self._look_up(to_check)
         foreign = self._select_foreign(to_check)
         obsolete = []

@@ -23,7 +23,7 @@ import time
 from collections import Counter, deque
 from collections.abc import Collection, Iterable
 from itertools import chain, islice
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import (
@@ -40,6 +40,7 @@ from keepalive_py.sessions.replication.entry_rules import (
     PROTOCOL_BYTE,
     TIMEOUT_RESOLUTION,
     End,
+    Entries,
     Stamped,
     buddy_of,
     is_open,
@@ -87,10 +88,35 @@ RETRY_INTERVAL: Final = 0.5  # s between two messages with copies that were refu
 RESET_TIME: Final = 1.0
 
 
+class _UnknownResets(NamedTuple):
+    """A batch of TCP resets that wait for their connections to be fetched from a member."""
+
+    received_at: float
+    sequence_numbers: dict[Ends, int]
+
+
+class _Comparison(NamedTuple):
+    """The arguments of one run of `Replicator._send_table`."""
+
+    audience: set[Peer]
+    newest: float
+    copies_too: bool
+
+
 class Replicator:
     """Replicates the connections of this network namespace.
 
     A change of the members or certificates needs a new replicator, which can take over the `journal`.
+
+    The node may stop once its buddy has all copies. `status` derives that from `_full_copy_at`:
+
+    | event | `_needs_full_copy` | `_full_copy_at` |
+    |---|---|---|
+    | a member comes or goes, or events are lost | True | infinite |
+    | a comparison begins, as a full copy | False | infinite |
+    | it ends, and no further full copy is due | False | now |
+
+    The buddy has all copies when it answers a ping that was sent after `_full_copy_at`.
     """
 
     def __init__(self, settings: Settings, table: ConnectionTable, journal: Journal | None = None) -> None:
@@ -108,25 +134,21 @@ class Replicator:
         self._journal = journal or Journal()
         local = frozenset(settings.local_addresses)
         self._reconciler = Reconciler(table, self._journal, self._pending, self.counters, local)
-        self._read_at = table.now()  # when the events were read last
+        self._read_at = table.now()
         self._journal.note_gap(self._read_at)
         self._recover_noted_packets()
-        # Batches of resets for unknown connections: when they came, and their sequence numbers.
-        self._resets: deque[tuple[float, dict[Ends, int]]] = deque()
-        self._compare = asyncio.Event()  # set to request a comparison at once
+        self._resets: deque[_UnknownResets] = deque()
+        self._compare = asyncio.Event()
         self._server = ReplicationServer(
             settings, listening, self._reconciler, self.counters, self._on_compare, self._on_compared
         )
         self._virtual = {address for address, _, _ in settings.services}
-        # When the last full copy to the buddy was finished. It is infinite while such a copy is due, so that
-        # `status` does not report the connections as copied.
         self._copied_at = math.inf
         # When an open TCP entry first vanished since a member last answered; see `waits_for_members`.
         self._lost_at = -math.inf
         self._refused: set[Ends] = set()  # copies that a member should keep, but has refused
-        self._used = 0  # the number of connections that are used here
-        self._copies = 0  # the number of copies for other nodes
-        # The next comparison has to send this node's copies as copies too; see `_send_table`.
+        self._used = 0
+        self._copies = 0
         self._must_copy_all = False
         self._audience: set[Peer] = set()  # the members that the next comparison is for
         self._copying = Condition()
@@ -205,12 +227,15 @@ class Replicator:
 
     def start_over(self) -> None:
         """Compare all connections with the members, since events or members may have been missed."""
-        self._copied_at = math.inf
-        self._must_copy_all = True
-        self._compare.set()
+        self._request_full_copy()
         self._audience.update(self._peers)
         self._journal.note_gap(self._table.now())
         self._sender.broadcast([encode(Kind.COMPARE)])
+
+    def _request_full_copy(self) -> None:
+        self._copied_at = math.inf
+        self._must_copy_all = True
+        self._compare.set()
 
     @property
     def waits_for_members(self) -> bool:
@@ -333,20 +358,8 @@ class Replicator:
         reconciler = self._reconciler
         now = self._table.now()
         self._copy(self._pending.take(now), are_new=True)
-
-        retired = reconciler.retire_flows()
-        if retired:
-            self.counters["ended"] += len(retired.ends)
-            self._sender.report([retired])
-            self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
-
-        if reconciler.ended or reconciler.newer:
-            ended = reconciler.ended
-            newer = reconciler.newer
-            reconciler.ended = {}
-            reconciler.newer = {}
-            self._sender.report(group_reports(ended))
-            self._sender.show(newer, self._peers)
+        self._report_idle_udp_flows()
+        self._send_corrections()
 
         for report in self._journal.take(now):
             self._sender.report_late(report)
@@ -359,6 +372,24 @@ class Replicator:
             reconciler.missing = []
             self._copy_again(missing)
         self._journal.expire(now, is_member_away=not all(peer.is_connected for peer in self._peers))
+
+    def _report_idle_udp_flows(self) -> None:
+        retired = self._reconciler.retire_flows()
+        if retired:
+            self.counters["ended"] += len(retired.ends)
+            self._sender.report([retired])
+            self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
+
+    def _send_corrections(self) -> None:
+        """Tell the members which of their entries the reconciler has found to be obsolete."""
+        reconciler = self._reconciler
+        if reconciler.ended or reconciler.newer:
+            ended = reconciler.ended
+            newer = reconciler.newer
+            reconciler.ended = {}
+            reconciler.newer = {}
+            self._sender.report(group_reports(ended))
+            self._sender.show(newer, self._peers)
 
     def _copy(self, stamped: Stamped, *, are_new: bool = False) -> None:
         self.counters["copied"] += len(stamped)
@@ -390,9 +421,7 @@ class Replicator:
         alive = {peer.address: peer for peer in self._peers if peer.is_connected}
         buddy = buddy_of(self.settings.own, alive)
         self._sender.buddy = None if buddy is None else alive[buddy]
-        self._copied_at = math.inf
-        self._must_copy_all = True
-        self._compare.set()
+        self._request_full_copy()
         if changed.is_connected:
             self._audience.add(changed)
             self._sender.catch_up(changed)
@@ -424,16 +453,7 @@ class Replicator:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(interval, self._table.timeouts.copy / 3)):
                     await self._compare.wait()
-            if self._compare.is_set():  # requested
-                newest = math.inf
-                audience = self._audience
-            else:  # routine
-                newest = self._table.now() - SETTLE_TIME
-                audience = set(self._peers)
-            copies_too = self._must_copy_all
-            self._must_copy_all = False
-            self._audience = set()
-            self._compare.clear()
+            audience, newest, copies_too = self._take_comparison()
             started = time.thread_time()
             try:
                 await self._send_table(audience, newest, copies_too=copies_too)
@@ -450,6 +470,17 @@ class Replicator:
             cost = time.thread_time() - started
             interval = max(small_table.after(cost), large_table.after(cost))
             await self._wait_for_backlog()
+
+    def _take_comparison(self) -> _Comparison:
+        """Return the requested comparison, or else a routine one, and clear the request."""
+        if self._compare.is_set():
+            comparison = _Comparison(self._audience, math.inf, self._must_copy_all)
+        else:
+            comparison = _Comparison(set(self._peers), self._table.now() - SETTLE_TIME, self._must_copy_all)
+        self._must_copy_all = False
+        self._audience = set()
+        self._compare.clear()
+        return comparison
 
     async def _wait_for_backlog(self) -> None:
         """Wait until the members have processed the table, so that tables do not pile up at a slow member."""
@@ -483,15 +514,7 @@ class Replicator:
                 young = [record for record in ours if lasted < held[record].stamp <= newest]
                 due |= self._reconciler.find_open(extract_ends(young))
             self._reconciler.expiries.watch(due)
-            to_copy = dict(self._reconciler.select_current(due))
-            if not copies_too:
-                to_compare = {}
-                for record in list(to_copy):
-                    if due[record].is_copy:
-                        to_compare[record] = to_copy.pop(record)
-                self._sender.show(to_compare, audience)
-            self.counters["copied"] += len(to_copy)
-            self._sender.copy(to_copy, audience, are_new=False)
+            self._send_entries(due, audience, copies_too=copies_too)
             for peer in self._peers:
                 await peer.drain()
         for peer in present:
@@ -501,6 +524,17 @@ class Replicator:
         # If `_must_copy_all` was set again meanwhile, this run does not count as the full copy.
         if copies_too and buddy is not None and not self._must_copy_all:
             self._copied_at = self._table.now()
+
+    def _send_entries(self, due: Entries, audience: set[Peer], *, copies_too: bool) -> None:
+        to_copy = dict(self._reconciler.select_current(due))
+        if not copies_too:
+            to_compare = {}
+            for record in list(to_copy):
+                if due[record].is_copy:
+                    to_compare[record] = to_copy.pop(record)
+            self._sender.show(to_compare, audience)
+        self.counters["copied"] += len(to_copy)
+        self._sender.copy(to_copy, audience, are_new=False)
 
     async def _retry_repeatedly(self) -> None:
         """Send refused copies again, unless they have ended. Retries are slow: the cause may persist."""
@@ -526,11 +560,8 @@ class Replicator:
         """Ask all members for the connections of unknown resets, and keep the resets for RESET_TIME."""
         resets = self._table.read_resets()
         now = self._table.now()
-        self._resets.append((now, resets))
-        while self._resets:
-            came_at, _ = self._resets[0]
-            if came_at >= now - RESET_TIME:
-                break
+        self._resets.append(_UnknownResets(now, resets))
+        while self._resets and self._resets[0].received_at < now - RESET_TIME:
             self._resets.popleft()
         self._sender.broadcast(encode_records(Kind.FIND, resets))
 
@@ -556,14 +587,12 @@ class Replicator:
             if peer is not self._sender.buddy:
                 self._copy({record: stamp for record, stamp in fetched.items() if is_open(record)})
             self._repeat_resets(fetched)
-        elif self._resets:
-            last_reset_at, _ = self._resets[-1]
-            if last_reset_at >= self._table.now() - RESET_TIME:
-                # Nothing was created, perhaps because a copy has arrived between the reset and this answer.
-                # Such a copy still needs the reset. An entry that is in use has rejected the reset already,
-                # and would reject it again.
-                held = self._reconciler.find_open(extract_ends(fetched))
-                self._repeat_resets([record for record in held if held[record].is_copy])
+        elif self._resets and self._resets[-1].received_at >= self._table.now() - RESET_TIME:
+            # Nothing was created, perhaps because a copy has arrived between the reset and this answer.
+            # Such a copy still needs the reset. An entry that is in use has rejected the reset already,
+            # and would reject it again.
+            held = self._reconciler.find_open(extract_ends(fetched))
+            self._repeat_resets([record for record in held if held[record].is_copy])
 
     def _repeat_resets(self, records: Collection[Record]) -> None:
         """Send the recent resets of these connections again, now that conntrack has their entries."""

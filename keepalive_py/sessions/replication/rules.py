@@ -83,48 +83,22 @@ ASKED: Final = {family: f"asked{DIGIT[family]}" for family in Family}  # sets of
 TCP: Final = rule.of_protocol(Protocol.TCP)
 FAMILY: Final = rule.FAMILY._replace(type=rule.TYPE_FAMILY)
 LIMIT: Final = rule.within_rate(MAX_REPORTS)
+IS_REPLY: Final = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
+REPORT_UNKNOWN: Final = LIMIT + rule.log_to(UNKNOWN_GROUP)
+# Switches off conntrack's events for an entry whose end a rule has just reported.
+NO_EVENTS: Final = rule.set_number(rule.EVENTS, 0)
 
 
 def table(settings: Settings) -> Objects:
     """Return the chains and sets of the table."""
     built = Objects()
-    is_reply = rule.load(rule.DIRECTION) + rule.compare(bytes([rule.REPLY]))
-    is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
-    is_proxied = rule.has_number(rule.CONNECTION_MARK, PROXIED)
-    ask = LIMIT + rule.log_to(UNKNOWN_GROUP)
-    # Switches off conntrack's events for an entry whose end a rule has just reported.
-    no_events = rule.set_number(rule.EVENTS, 0)
-    # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
-    cookie_rules = [TCP + is_proxied + ask, is_proxied + ACCEPT] if settings.proxied else []
     rules = {
         "established": _virtual(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
-        "from_server": [
-            _flags(0, FIN | RST) + ACCEPT,
-            *_known(TCP + is_reply, rule.log_to(ENDED_GROUP) + no_events + rule.jump("note_end")),
-            _flags(RST, RST) + is_invalid + rule.jump("unknown_reset"),
-            _flags(FIN, FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
-        ],
-        "from_client": [
-            _flags(0, SYN | RST) + ACCEPT,
-            is_reply + ACCEPT,
-            *_known(_flags(RST, RST), rule.log_to(RESET_GROUP) + no_events + rule.jump("note_reset")),
-            *_known(_flags(SYN, SYN), rule.jump("reopened")),
-        ],
-        "reopened": [
-            rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
-            LIMIT + rule.log_to(SYN_GROUP),
-            *(_add_notes(built, family, name) for family, name in REOPENED.items()),
-            *_drop_foreign(settings),
-        ],
-        "prerouting": [
-            rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
-            _flags(SYN, SYN | ACK) + ACCEPT,
-            _flags(RST, RST) + ACCEPT,
-            _add_heartbeat(built, settings.mark),
-            *cookie_rules,
-            TCP + rule.jump("unknown"),
-        ],
-        "ask": [ask, rule.DROP],
+        "from_server": _from_server_chain(),
+        "from_client": _from_client_chain(),
+        "reopened": _reopened_chain(built, settings),
+        "prerouting": _prerouting_chain(built, settings),
+        "ask": [REPORT_UNKNOWN, rule.DROP],
         "unknown": [],
         "unknown_reset": [],
         "note_reset": [_add_notes(built, family, name) for family, name in RESETS.items()],
@@ -147,6 +121,51 @@ def table(settings: Settings) -> Objects:
         rules[f"unknown{DIGIT[family]}"] = _add_waiting(built, family)
     built.chains = {name: Chain(tuple(chain_rules), HOOKS.get(name)) for name, chain_rules in rules.items()}
     return built
+
+
+def _from_server_chain() -> list[bytes]:
+    """Report the server's FIN or RST. Treat one that conntrack finds invalid as an unknown packet."""
+    is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
+    return [
+        _flags(0, among=FIN | RST) + ACCEPT,
+        *_known(TCP + IS_REPLY, rule.log_to(ENDED_GROUP) + NO_EVENTS + rule.jump("note_end")),
+        _flags(RST, among=RST) + is_invalid + rule.jump("unknown_reset"),
+        _flags(FIN, among=FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
+    ]
+
+
+def _from_client_chain() -> list[bytes]:
+    """Report the client's RST, and a SYN in an established entry."""
+    return [
+        _flags(0, among=SYN | RST) + ACCEPT,
+        IS_REPLY + ACCEPT,
+        *_known(_flags(RST, among=RST), rule.log_to(RESET_GROUP) + NO_EVENTS + rule.jump("note_reset")),
+        *_known(_flags(SYN, among=SYN), rule.jump("reopened")),
+    ]
+
+
+def _reopened_chain(built: Objects, settings: Settings) -> list[bytes]:
+    return [
+        rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
+        LIMIT + rule.log_to(SYN_GROUP),
+        *(_add_notes(built, family, name) for family, name in REOPENED.items()),
+        *_drop_foreign(settings),
+    ]
+
+
+def _prerouting_chain(built: Objects, settings: Settings) -> list[bytes]:
+    """Select the TCP packets that are new to conntrack, although they cannot open a connection."""
+    is_proxied = rule.has_number(rule.CONNECTION_MARK, PROXIED)
+    # An ACK that the SYN proxy tests for a cookie may belong to a connection of another node.
+    cookie_rules = [TCP + is_proxied + REPORT_UNKNOWN, is_proxied + ACCEPT] if settings.proxied else []
+    return [
+        rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
+        _flags(SYN, among=SYN | ACK) + ACCEPT,
+        _flags(RST, among=RST) + ACCEPT,
+        _add_heartbeat(built, settings.mark),
+        *cookie_rules,
+        TCP + rule.jump("unknown"),
+    ]
 
 
 def _flags(value: int, among: int) -> bytes:

@@ -11,14 +11,14 @@ import struct
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.entry_rules import End
+from keepalive_py.sessions.replication.entry_rules import End, Entries, Stamped
 from keepalive_py.sessions.replication.journal import Report
 from keepalive_py.sessions.replication.messages import (
     END,
@@ -43,6 +43,13 @@ from keepalive_py.system.tasks import cancel_and_wait
 IDLE_TIMEOUT: Final = 10.0  # s; members ping every second, and a dead one does not close its connection
 
 
+class _Hello(NamedTuple):
+    """A member's last HELLO, kept so that its digest can be compared again when our pools change."""
+
+    member: str
+    pools_digest: bytes
+
+
 class ReplicationServer:
     """Accepts the connections of members, and answers their requests.
 
@@ -61,10 +68,8 @@ class ReplicationServer:
     ) -> None:
         self._settings = settings
         self._pools = settings.pools
-        # Each connection from a member has its own Condition, which reports the problem that the pools
-        # differ. This maps that Condition to the member's address and the digest of pools from its last
-        # HELLO, so that `set_pools` can compare the digests again.
-        self._greetings: dict[Condition, tuple[str, bytes]] = {}
+        # By the Condition with which each connection reports that the pools differ.
+        self._greetings: dict[Condition, _Hello] = {}
         self._tls = tls
         self._on_compare = on_compare
         self._on_compared = on_compared
@@ -142,7 +147,7 @@ class ReplicationServer:
             text = f"Session replication: {member} has another version of the protocol ({version})"
             log.frequent_condition("replication_member_lost", text, peer=member)
             return False
-        self._greetings[condition] = (member, pools)
+        self._greetings[condition] = _Hello(member, pools)
         self._compare_pools(condition)
         return True
 
@@ -211,15 +216,20 @@ class ReplicationServer:
         try:
             async with self._listing:
                 async for held in table.read_all():
-                    records = {}
-                    for record, entry in held.items():
-                        flow = decode_flow(record)
-                        if len(flow.local) != size:
-                            continue
-                        if flow.local in addresses or flow.protocol == Protocol.UDP:
-                            records[record] = entry.stamp
+                    records = _select_requested(held, addresses, size)
                     writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
                     await writer.drain()
             writer.write(encode(Kind.OURS_COMPLETE))
         except (KeepaliveError, OSError):  # the replicator reads the table too, and logs such errors
             writer.transport.abort()
+
+
+def _select_requested(held: Entries, addresses: set[bytes], size: int) -> Stamped:
+    records = {}
+    for record, entry in held.items():
+        flow = decode_flow(record)
+        if len(flow.local) != size:
+            continue
+        if flow.local in addresses or flow.protocol == Protocol.UDP:
+            records[record] = entry.stamp
+    return records

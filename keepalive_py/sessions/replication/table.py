@@ -275,15 +275,18 @@ class ConnectionTable:
         errors = {index: outcome(message).errno for index, message in answers}
         if self._offsets:
             self._assign_offsets(size, split(records, length), refused=errors)
-        for number in set(errors.values()) - {errno.EEXIST}:
-            remedy = "raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else "see the log"
-            reason = os.strerror(number)
-            problem = Problem("copies_missing", "cannot keep copies", "Session replication", reason, remedy)
-            self._refusals.report(problem, lasts=REFUSAL_TIME)
+        self._report_refusals(set(errors.values()) - {errno.EEXIST})
         failed = {records[index * length : (index + 1) * length]: errors[index] for index in errors}
         taken = [record for record, number in failed.items() if number == errno.EEXIST]
         refused = [record for record, number in failed.items() if number != errno.EEXIST]
         return taken, refused
+
+    def _report_refusals(self, error_numbers: set[int]) -> None:
+        for number in error_numbers:
+            remedy = "raise net.netfilter.nf_conntrack_max" if number == errno.ENOMEM else "see the log"
+            reason = os.strerror(number)
+            problem = Problem("copies_missing", "cannot keep copies", "Session replication", reason, remedy)
+            self._refusals.report(problem, lasts=REFUSAL_TIME)
 
     def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
         """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
@@ -321,23 +324,27 @@ class ConnectionTable:
         """Give these copies their full time again."""
         timeout = self.timeouts.copy
         prolong = partial(changes.prolong, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
-        # `_request` is a generator, so it has to be consumed for the requests to be sent. Errors are ignored.
-        for _ in self._request(prolong, records, RECORDS[size].size, stamps):
-            pass  # an entry that has ended meanwhile, or has no room for labels
+        # This fails for an entry that has ended meanwhile, or has no room for labels.
+        self._request_ignoring_errors(prolong, records, RECORDS[size].size, stamps)
 
     def restamp(self, stamped: Stamped) -> None:
         """Write these stamps into the labels of the entries."""
         for size, records in group_records(stamped):
             restamp = partial(changes.restamp, size=size)
             stamps = [stamped[record] for record in records]
-            for _ in self._request(restamp, b"".join(records), RECORDS[size].size, stamps):
-                pass  # as in `prolong`
+            self._request_ignoring_errors(restamp, b"".join(records), RECORDS[size].size, stamps)
 
     def delete(self, size: int, ends: bytes) -> None:
         """Delete the connections to which packets with these ends belong. Raises ValueError, KeyError if the
         ends are malformed."""
-        for _ in self._request(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size):
-            pass  # an entry that has ended already
+        # This fails for an entry that has ended already.
+        self._request_ignoring_errors(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size)
+
+    def _request_ignoring_errors(
+        self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()
+    ) -> None:
+        for _ in self._request(encode, records, length, stamps):
+            pass  # the generator sends the requests only while it is consumed
 
     def _request(
         self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()

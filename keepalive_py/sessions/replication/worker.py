@@ -89,52 +89,68 @@ async def replicate(
     settings = latest()
     try:
         with contextlib.ExitStack() as stack:
-            kernel = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
-            kernel.keep(rules.table(settings))  # which loads conntrack, too
-            switches = stack.enter_context(contextlib.closing(sysctls.SysctlManager()))
-            # BE_LIBERAL is required. The other two sysctls are set only if this kernel has them.
-            available = filter(sysctls.read, (TIMESTAMPS, TRACKING))
-            switches.switch_on(BE_LIBERAL, *available)
-            for error in switches.errors.values():
-                raise error
-            switches.watch()
+            nft_table = stack.enter_context(contextlib.closing(NamedTable(rules.NAME)))
+            nft_table.keep(rules.table(settings))  # which loads conntrack, too
+            sysctl_manager = stack.enter_context(contextlib.closing(sysctls.SysctlManager()))
+            _enable_sysctls(sysctl_manager)
             table = stack.enter_context(contextlib.closing(ConnectionTable()))
             replicator = Replicator(settings, table, journal)
             heartbeat = stack.enter_context(contextlib.closing(Heartbeat(settings.mark, PORT)))
             try:
                 await replicator.start()
                 on_started()
-                could_ask = False
-                while True:
-                    changed.clear()
-                    wanted = latest()
-                    if wanted != replace(replicator.settings, pools=wanted.pools):  # the pools need no rules
-                        kernel.keep(rules.table(wanted))
-                        replicator.set_services(wanted)
-                    # While this node is cut off from the members, it cannot ask them for unknown connections.
-                    # So it sends no heartbeat, and the rules go on dropping the packets of these connections.
-                    # If the packets passed, their senders would get a RST.
-                    can_ask = not replicator.waits_for_members
-                    if can_ask:
-                        # The rules let a packet pass once it was asked for in vain. Nobody could ask until
-                        # now, so forget those packets and have them asked for again.
-                        if not could_ask:
-                            kernel.transact(list(map(kernel.codec.flush, rules.ASKED.values())))
-                        heartbeat.send()
-                    could_ask = can_ask
-                    replicator.set_pools(latest().pools)
-                    channel.send(replicator.status())
-                    with contextlib.suppress(TimeoutError):
-                        async with asyncio.timeout(STATUS_INTERVAL):
-                            await changed.wait()
-                    if kernel.repair():
-                        log.event("Session replication: another program has changed its rules; repairing")
-                        replicator.start_over()
+                await _supervise(replicator, nft_table, heartbeat, channel, latest, changed)
             finally:
                 await replicator.close()
     except Exception:
         channel.send(Status(is_complete=True))  # the start need not wait for copies
         raise
+
+
+def _enable_sysctls(sysctl_manager: sysctls.SysctlManager) -> None:
+    # BE_LIBERAL is required. The other two sysctls are set only if this kernel has them.
+    available = filter(sysctls.read, (TIMESTAMPS, TRACKING))
+    sysctl_manager.switch_on(BE_LIBERAL, *available)
+    for error in sysctl_manager.errors.values():
+        raise error
+    sysctl_manager.watch()
+
+
+async def _supervise(
+    replicator: Replicator,
+    nft_table: NamedTable,
+    heartbeat: Heartbeat,
+    channel: Channel,
+    latest: Callable[[], Settings],
+    changed: asyncio.Event,
+) -> None:
+    """Every STATUS_INTERVAL: apply new settings, send the heartbeat and the status, and repair the rules."""
+    could_ask = False
+    while True:
+        changed.clear()
+        wanted = latest()
+        if wanted != replace(replicator.settings, pools=wanted.pools):  # the pools need no rules
+            nft_table.keep(rules.table(wanted))
+            replicator.set_services(wanted)
+        # While this node is cut off from the members, it cannot ask them for unknown connections.
+        # So it sends no heartbeat, and the rules go on dropping the packets of these connections.
+        # If the packets passed, their senders would get a RST.
+        can_ask = not replicator.waits_for_members
+        if can_ask:
+            # The rules let a packet pass once it was asked for in vain. Nobody could ask until
+            # now, so forget those packets and have them asked for again.
+            if not could_ask:
+                nft_table.transact(list(map(nft_table.codec.flush, rules.ASKED.values())))
+            heartbeat.send()
+        could_ask = can_ask
+        replicator.set_pools(latest().pools)
+        channel.send(replicator.status())
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(STATUS_INTERVAL):
+                await changed.wait()
+        if nft_table.repair():
+            log.event("Session replication: another program has changed its rules; repairing")
+            replicator.start_over()
 
 
 async def delete_connections(virtual: Collection[bytes]) -> None:
