@@ -114,16 +114,17 @@ class VrrpComponent(Component):
         self._worker: Supervisor | None = None  # None while the configuration needs no VRRP process
         self._launcher = engine.launcher
         self._scripts = messages.SpareScripts()
-        self._fresh_until = 0.0  # until then `refresh` requests no new status
+        self._status_fresh_until = 0.0  # until then `refresh` requests no new status
         self._has_status = asyncio.Event()
         # What the VRRP process has reported: the status of each instance, the state of each sync group, and
         # the names of the masters.
         self._instances: dict[str, Mapping[str, Any]] = {}
         self._groups: Mapping[str, str] = {}
         self._masters: set[str] = set()
-        self._lacks: dict[str, str] = {}  # why this Python cannot run an instance, by its name
+        # Why this Python cannot run an instance, by its name.
+        self._unsupported_by_python: dict[str, str] = {}
         self._has_all_services = True  # every virtual server is at an address of VRRP
-        self._inherited: tuple[str, ...] = ()  # masters that were taken over from keepalived
+        self._masters_from_keepalived: tuple[str, ...] = ()  # masters that were taken over from keepalived
         self._node = node
         self._dump_requests: list[asyncio.Future[messages.Dump]] = []
         self._status_request: asyncio.TimerHandle | None = None
@@ -146,7 +147,7 @@ class VrrpComponent(Component):
         return self._worker is not None
 
     async def prepare(self, config: Config) -> None:
-        self._trackers.hold_services()
+        self._trackers.freeze_services()
 
     async def review_reload(self, config: Config) -> list[Reason]:
         starts_process = self._worker is None and build_settings(config, "").is_used
@@ -158,10 +159,10 @@ class VrrpComponent(Component):
         """Apply a configuration: start the VRRP process, reconfigure it, or stop it if it is not needed."""
         before = self._settings
         self._settings = self._settings_of(config)
-        self._lacks = {}
+        self._unsupported_by_python = {}
         for name, instance in config.vrrp_instances.items():
             if lack := lack_of_instance(instance, config.global_defs):
-                self._lacks[name] = lack
+                self._unsupported_by_python[name] = lack
         self._has_all_services = has_all_services(config)
         self._notifications.configure(config)
         self._scripts = spare_scripts(config, self._launcher)
@@ -208,22 +209,22 @@ class VrrpComponent(Component):
 
     def _configuration(self) -> messages.Configure:
         return messages.Configure(
-            self._settings, yielding=self._yielding(), values=self._trackers.values,
-            unfit=frozenset(self._unfit()),
+            self._settings, yielding=self._yielding_instances(), values=self._trackers.values,
+            unfit=frozenset(self._unfit_instances()),
         )  # fmt: skip
 
     def send_gratuitous(self, name: str) -> None:
         if self._worker is not None:
             self._worker.send(messages.SendGratuitous(name))
 
-    def _rename(self, former: Mapping[str, str]) -> None:
-        """Carry the state of renamed instances over to their new names. `former` maps new to old names."""
-        for name in [new for new, old in former.items() if new != old and old in self._masters]:
+    def _rename(self, old_names: Mapping[str, str]) -> None:
+        """Carry the state of renamed instances over to their new names. `old_names` maps new to old names."""
+        for name in [new for new, old in old_names.items() if new != old and old in self._masters]:
             self._on_role(name, True)
-        names = {old: new for new, old in former.items()}
-        self._masters = {names.get(name, name) for name in self._masters}
+        new_names = {old: new for new, old in old_names.items()}
+        self._masters = {new_names.get(name, name) for name in self._masters}
         self._instances = {
-            names.get(name, name): {**status, "instance": names.get(name, name)}
+            new_names.get(name, name): {**status, "instance": new_names.get(name, name)}
             for name, status in self._instances.items()
         }
 
@@ -231,10 +232,10 @@ class VrrpComponent(Component):
         self._trackers.evaluate_services()
 
     async def refresh(self) -> None:
-        if self._worker is not None and time.monotonic() >= self._fresh_until:
+        if self._worker is not None and time.monotonic() >= self._status_fresh_until:
             self._request_status()
             self._worker.send_heartbeats()
-            self._fresh_until = time.monotonic() + len(self._settings.routers) / INSTANCES_PER_SECOND
+            self._status_fresh_until = time.monotonic() + len(self._settings.routers) / INSTANCES_PER_SECOND
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(STATUS_TIMEOUT):
                     await self._has_status.wait()
@@ -247,7 +248,7 @@ class VrrpComponent(Component):
             "restarts": self._worker.process.restarts,
             "warnings": [str(problem) for problem in self._worker.problems()],
             "drained": str(self._node.drains.of(None, time.time()) or ""),
-            "instances": [self._explained(status) for status in self._instances.values()],
+            "instances": [self._with_script_failures(status) for status in self._instances.values()],
             "has_all_services": self._has_all_services,
             "groups": dict(self._groups),
         }
@@ -289,7 +290,7 @@ class VrrpComponent(Component):
     # ------------------------------------------------------------ as holder of addresses
 
     def addresses(self) -> Iterator[HeldAddress]:
-        unfit = self._unfit()
+        unfit = self._unfit_instances()
         for name, addresses in self._addresses_by_instance().items():
             if name in self._masters:
                 state = AddressState.SERVING
@@ -307,7 +308,9 @@ class VrrpComponent(Component):
 
     def wake(self) -> None:
         if self._worker is not None:
-            self._worker.send(messages.YieldMastership(self._yielding(), frozenset(self._unfit())))
+            self._worker.send(
+                messages.YieldMastership(self._yielding_instances(), frozenset(self._unfit_instances()))
+            )
 
     def problems(self) -> Iterator[Problem]:
         if self._worker is not None:
@@ -315,12 +318,12 @@ class VrrpComponent(Component):
         yield from self._notifications.problems()
 
     def views(self) -> Iterator[InstanceView]:
-        unfit = self._unfit()
+        unfit = self._unfit_instances()
         for name, addresses in self._addresses_by_instance().items():
-            status = self._explained(self._instances.get(name, {}))
+            status = self._with_script_failures(self._instances.get(name, {}))
             yield InstanceView(name, status, self._is_drained(addresses), unfit.get(name, ""))
 
-    def _explained(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
+    def _with_script_failures(self, status: Mapping[str, Any]) -> Mapping[str, Any]:
         """Add to a status why its tracked scripts fail. They run here, so the VRRP process does not know."""
         if not (failed := status.get("failed_trackers")):
             return status
@@ -340,25 +343,25 @@ class VrrpComponent(Component):
         """Tell whether one of the addresses is drained, or the whole node (None)."""
         return any(self._node.drains.of(address, time.time()) for address in (None, *addresses))
 
-    def _yielding(self) -> dict[str, str]:
+    def _yielding_instances(self) -> dict[str, str]:
         """Return the instances that must not be master even on the last node, each with the reason.
 
         They are drained, or their services have no dataplane, or this Python cannot run them.
         """
         tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
-        yielding = dict(self._lacks)
+        yielding = dict(self._unsupported_by_python)
         for name, addresses in self._addresses_by_instance().items():
             reason = self._node.drain_of(addresses) or self._node.blocker_of(tracked.get(name, ()))
             if reason:
                 yielding[name] = reason
         return yielding
 
-    def _unfit(self) -> dict[str, str]:
+    def _unfit_instances(self) -> dict[str, str]:
         """Return the instances that a fit node should take over, each with the reason.
 
         The addresses of a sync group move together. So the group is not unfit, and stays on this node, if any
         of its addresses may still serve clients here. A node without a dataplane has no unfit instances,
-        because `_yielding` covers that case.
+        because `_yielding_instances` covers that case.
         """
         fitness = self._node.fitness
         if not fitness.blockers or fitness.lacks_dataplane:
@@ -379,12 +382,21 @@ class VrrpComponent(Component):
     async def _start_worker(self, config: Config) -> None:
         """Start the VRRP process, with the state that keepalived or our previous process has left."""
         host = self._options.host
-        worker = Supervisor(self._on_message, self._greeting, self._on_tick, self._options.pid_file, host)
-        self._inherited = await asyncio.to_thread(host.find_offered_masters, config.vrrp_instances)
+        worker = Supervisor(
+            self._on_message, self._first_messages, self._on_tick, self._options.pid_file, host
+        )
+        self._masters_from_keepalived = await asyncio.to_thread(
+            host.find_offered_masters, config.vrrp_instances
+        )
         # `keepalive-ctl takeover` can roll back for as long as it still offers its masters (see `handover`).
         # All offers end with that command, so it is enough to test one.
-        self._trackers.is_on_trial = lambda: bool(host.find_offered_masters(self._inherited[:1]))
-        masters = {*self._inherited, *await asyncio.to_thread(load_masters, self._options.state)}
+        self._trackers.can_roll_back = lambda: bool(
+            host.find_offered_masters(self._masters_from_keepalived[:1])
+        )
+        masters = {
+            *self._masters_from_keepalived,
+            *await asyncio.to_thread(load_masters, self._options.state),
+        }
         routers = self._settings.routers
         states = dict.fromkeys(masters, "MASTER")
         # None means that the result of a tracker is not known yet, but that its instance is already master.
@@ -395,7 +407,7 @@ class VrrpComponent(Component):
             for tracker in router.trackers
         }
         # In an upgrade the old VRRP process is still running, and knows all states and results.
-        if saved := await worker.look_at_predecessor():
+        if saved := await worker.read_predecessor_state():
             states = {name: router["state"] for name, router in match_saved(saved, routers).items()}
             values = {(kind, name): value for kind, name, value in saved["values"]}
         self._masters = {name for name, state in states.items() if state == "MASTER"}
@@ -416,7 +428,7 @@ class VrrpComponent(Component):
         self._instances = {}
         self._groups = {}
 
-    def _greeting(self, predecessor: int | None, alarm: int | None) -> Iterator[object]:
+    def _first_messages(self, predecessor: int | None, alarm: int | None) -> Iterator[object]:
         """Yield the first messages for a new VRRP process.
 
         If it replaces one that has crashed, the addresses are still on the host, and `masters` lets their
@@ -426,12 +438,12 @@ class VrrpComponent(Component):
             self._settings,
             masters=tuple(sorted(self._masters)),
             state_directory=self._options.state.path,
-            yielding=self._yielding(),
-            inherited=self._inherited,
+            yielding=self._yielding_instances(),
+            inherited=self._masters_from_keepalived,
             values=self._trackers.values,
             predecessor=predecessor,
             alarm=alarm,
-            unfit=frozenset(self._unfit()),
+            unfit=frozenset(self._unfit_instances()),
         )
         yield self._scripts
         yield messages.RequestStatus()

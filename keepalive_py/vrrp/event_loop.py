@@ -31,7 +31,7 @@ MAX_SLEEP: Final = 4.0  # s
 # then gets MAX_GRACE, or twice the length of the sleep if that is more.
 MIN_GRACE: Final = 0.5
 MAX_GRACE: Final = 3.0
-TIMES: Final = struct.Struct("4l")  # struct itimerspec: the interval, then the first expiry
+ITIMERSPEC: Final = struct.Struct("4l")  # struct itimerspec: the interval, then the first expiry
 TFD_TIMER_ABSTIME: Final = 1
 LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
@@ -94,7 +94,7 @@ class _Selector(selectors.EpollSelector):
     def _set_alarm(self, when: float) -> None:
         self._alarm_at = when
         if self.alarm is not None:
-            times = TIMES.pack(int(MAX_GRACE), 0, int(when), int(when % 1 * 1e9))
+            times = ITIMERSPEC.pack(int(MAX_GRACE), 0, int(when), int(when % 1 * 1e9))
             LIBC.timerfd_settime(self.alarm, TFD_TIMER_ABSTIME, times, None)
 
     def close(self) -> None:
@@ -109,15 +109,15 @@ class VrrpLoop(asyncio.SelectorEventLoop):
     """
 
     def __init__(self) -> None:
-        self._waits = _Selector()
-        self.shortcuts = self._waits.shortcuts
-        self.deadlines = self._waits.deadlines
-        super().__init__(self._waits)
+        self._vrrp_selector = _Selector()
+        self.shortcuts = self._vrrp_selector.shortcuts
+        self.deadlines = self._vrrp_selector.deadlines
+        super().__init__(self._vrrp_selector)
 
     def use_alarm(self, descriptor: int) -> None:
         """Use the timer of `open_alarm` as the watchdog: this loop keeps postponing it while it works."""
         os.set_inheritable(descriptor, False)
-        self._waits.alarm = descriptor
+        self._vrrp_selector.alarm = descriptor
 
 
 class MovableTimer:

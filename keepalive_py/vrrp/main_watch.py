@@ -56,7 +56,7 @@ class MainWatch:
         self._on_change = on_change
         self._used_time = used_time
         self._ticks = self._idle_ticks = 0
-        self._time: int | None = None  # the result of `used_time` at the last tick
+        self._last_cpu_time: int | None = None  # the result of `used_time` at the last tick
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self.start()
@@ -66,7 +66,7 @@ class MainWatch:
         if self._timer is None:
             self._ticks = 0
             self._idle_ticks = 0
-            self._time = None
+            self._last_cpu_time = None
             self._timer = self._loop.call_later(2 * TICK, self._tick)
 
     def on_message(self) -> None:
@@ -82,10 +82,10 @@ class MainWatch:
         if not (self.is_upgrading or self._is_needed()):
             self._timer = None
             return
-        before = self._time
-        self._time = self._used_time()
+        before = self._last_cpu_time
+        self._last_cpu_time = self._used_time()
         self._ticks += 1
-        self._idle_ticks = self._idle_ticks + 1 if before in (None, self._time) else 0
+        self._idle_ticks = self._idle_ticks + 1 if before in (None, self._last_cpu_time) else 0
         if self.is_upgrading:
             self.is_silent = self._ticks >= MAX_UPGRADE_TICKS
         else:

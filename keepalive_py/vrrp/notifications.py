@@ -48,8 +48,8 @@ class ScriptQueue:
     """The queue of notify scripts of one instance or group.
 
     - `waiting`: one list of scripts for each state change. `current` is the rest of the list that is running.
-    - `of_state`: the scripts of the present state. Callbacks compare it by identity to see if the state has
-      changed.
+    - `state_scripts`: the scripts of the present state. Callbacks compare it by identity to see if the state
+      has changed.
     - `failures`: the scripts of the present state whose last run has failed, with the reason. They run again
       after `retry` seconds (`notify_retry`), unless that is None.
     - `on_other_result` gets every result that does not go into `failures`: successes, and failures of scripts
@@ -65,10 +65,10 @@ class ScriptQueue:
     is_master: bool = False
     timer: asyncio.TimerHandle | None = None
     max_wait: float = MAX_WAIT
-    started: int = 0  # the number of scripts started so far, which identifies the latest
+    start_count: int = 0  # the number of scripts started so far, which identifies the latest
     started_at: float = 0.0
     latest: Running | None = None  # the script that was started last
-    of_state: tuple[Script, ...] = ()
+    state_scripts: tuple[Script, ...] = ()
     failures: dict[Script, str] = field(default_factory=dict)
     retry: float | None = None
     retry_timer: asyncio.TimerHandle | None = None
@@ -88,7 +88,7 @@ class ScriptQueue:
             # in any state, so that failure is passed on.
             if version_of(script.argv[0]) is None:
                 self.on_other_result(script, failure)
-        self.of_state = tuple(scripts)
+        self.state_scripts = tuple(scripts)
         self.failures = {}
         self.add(scripts)
 
@@ -132,20 +132,20 @@ class ScriptQueue:
             self._start(self.current.pop(0))
 
     def _start(self, script: Script) -> None:
-        self.started += 1
-        number = self.started
+        self.start_count += 1
+        number = self.start_count
         self.started_at = asyncio.get_running_loop().time()
-        of_state = self.of_state
+        state_scripts = self.state_scripts
         # `on_exit` reads this variable, which gets its value only when `launch` has returned.
         running = None
 
         def on_exit() -> None:
-            if of_state is self.of_state:
+            if state_scripts is self.state_scripts:
                 self._note_result(script, "" if running is None else running.failure)
                 if running is not None and running.failure and running.was_held_up:
-                    self._repeat_held_up(script)
+                    self._retry_after_disk_stall(script)
             # If a later script has been started beside this one, the end of that script continues the queue.
-            if number == self.started:
+            if number == self.start_count:
                 self._run_next()
 
         try:
@@ -159,22 +159,22 @@ class ScriptQueue:
             if self.is_running:
                 self._set_timer()
 
-    def _repeat_held_up(self, script: Script) -> None:
+    def _retry_after_disk_stall(self, script: Script) -> None:
         """Retry a script that could not start because its disk stalled, unless the state changes before.
 
         With `notify_retry`, the timer of `plan_retry` does that already.
         """
 
         def repeat() -> None:
-            if of_state is self.of_state and script in self.failures:
+            if state_scripts is self.state_scripts and script in self.failures:
                 self.add([script])
 
-        of_state = self.of_state
+        state_scripts = self.state_scripts
         if self.retry is None:
             asyncio.get_running_loop().call_later(HELD_UP_RETRY, repeat)
 
     def _note_result(self, script: Script, failure: str) -> None:
-        if failure and script in self.of_state:
+        if failure and script in self.state_scripts:
             self.failures[script] = failure
             self.plan_retry()
         else:
@@ -186,10 +186,11 @@ class ScriptQueue:
         if self.retry_timer is not None:
             self.retry_timer.cancel()
         if self.retry is not None and self.failures:
-            of_state = self.of_state
+            state_scripts = self.state_scripts
             loop = asyncio.get_running_loop()
             self.retry_timer = loop.call_later(
-                self.retry, lambda: self.add(list(self.failures) if of_state is self.of_state else [])
+                self.retry,
+                lambda: self.add(list(self.failures) if state_scripts is self.state_scripts else []),
             )
 
 
@@ -199,10 +200,12 @@ class Notifications:
     def __init__(self, notifier: Notifier) -> None:
         self.notifier = notifier
         self.config = Config()
-        self._former: Mapping[str, StateKeywords] = {}  # the instances of the previous configuration
+        # The instances of the previous configuration.
+        self._previous_instances: Mapping[str, StateKeywords] = {}
         # The key of both is "INSTANCE" or "GROUP" with a name.
         self._queues: dict[tuple[str, str], ScriptQueue] = {}
-        self._mailed: dict[tuple[str, str], str] = {}  # the last state, so that it is not mailed twice
+        # The last state, so that it is not mailed twice.
+        self._last_mailed_state: dict[tuple[str, str], str] = {}
 
     def configure(self, config: Config) -> None:
         """Use the scripts of `config`.
@@ -210,7 +213,7 @@ class Notifications:
         The previous instances are remembered, because a removed instance reports DELETED only after this
         call, and its scripts have to run then.
         """
-        self._former = dict(self.config.vrrp_instances)
+        self._previous_instances = dict(self.config.vrrp_instances)
         self.config = config
         self._forget_removed()
         for (kind, name), queue in self._queues.items():
@@ -222,12 +225,12 @@ class Notifications:
 
     def _forget_removed(self) -> None:
         """Drop the entries of names that an earlier reload has removed, once their scripts have ended."""
-        for kind, name in {*self._queues, *self._mailed}:
+        for kind, name in {*self._queues, *self._last_mailed_state}:
             queue = self._queues.get((kind, name))
             is_busy = queue is not None and (queue.is_running or queue.retry is not None)
-            if self._block(kind, name) is None and name not in self._former and not is_busy:
+            if self._block(kind, name) is None and name not in self._previous_instances and not is_busy:
                 self._queues.pop((kind, name), None)
-                self._mailed.pop((kind, name), None)
+                self._last_mailed_state.pop((kind, name), None)
 
     def _block(self, kind: str, name: str) -> StateKeywords | None:
         return (self.config.vrrp_instances if kind == "INSTANCE" else self.config.vrrp_groups).get(name)
@@ -247,11 +250,11 @@ class Notifications:
         """Write the states to the FIFO after a reload. As in keepalived, masters are left out."""
         for name, status in instances.items():
             if status["state"] in ("BACKUP", "FAULT") and name in self.config.vrrp_instances:
-                self._write("INSTANCE", name, status["state"], status.get("effective_priority", 0))
+                self._write_fifo("INSTANCE", name, status["state"], status.get("effective_priority", 0))
 
     def on_state(self, change: messages.StateChanged) -> None:
         instances = self.config.vrrp_instances
-        block = instances.get(change.instance) or self._former.get(change.instance)
+        block = instances.get(change.instance) or self._previous_instances.get(change.instance)
         if block is not None:
             self._notify("INSTANCE", change.instance, block, change.state, change.priority)
 
@@ -262,7 +265,7 @@ class Notifications:
 
     def on_lower_priority(self, event: messages.LowerPriorityReceived) -> None:
         instance = self.config.vrrp_instances.get(event.instance)
-        self._write("INSTANCE", event.instance, "MASTER_RX_LOWER_PRI", event.priority)
+        self._write_fifo("INSTANCE", event.instance, "MASTER_RX_LOWER_PRI", event.priority)
         if instance is not None and instance.notify_master_rx_lower_pri is not None:
             self._queue("INSTANCE", event.instance).add([instance.notify_master_rx_lower_pri])
 
@@ -274,10 +277,10 @@ class Notifications:
         choices = (block.notify_priority_changes for block in (instance, *groups))
         if first_set(*choices, self.config.global_defs.vrrp_notify_priority_changes):
             word = "MASTER_PRIORITY" if change.state == "MASTER" else "BACKUP_PRIORITY"
-            self._write("INSTANCE", change.instance, word, change.priority)
+            self._write_fifo("INSTANCE", change.instance, word, change.priority)
 
     def _notify(self, kind: str, name: str, block: StateKeywords, state: str, priority: int) -> None:
-        self._write(kind, name, state, priority)
+        self._write_fifo(kind, name, state, priority)
         scripts = list(scripts_for(block, kind, name, state, priority))
         queue = self._queue(kind, name)
         queue.retry = None if state in ("STOP", "DELETED") else block.notify_retry
@@ -292,15 +295,15 @@ class Notifications:
             )
         return self._queues[key]
 
-    def _write(self, kind: str, name: str, state: str, priority: int) -> None:
+    def _write_fifo(self, kind: str, name: str, state: str, priority: int) -> None:
         self.notifier.write_vrrp_line(f'{kind} "{name}" {state} {priority}')
 
     def _send_mail(self, kind: str, name: str, block: StateKeywords, state: str) -> None:
         """Send one mail for each change, and none for the same state twice in a row."""
         defs = self.config.global_defs
         wanted = first_set(block.smtp_alert, defs.smtp_alert_vrrp, defs.smtp_alert, False)
-        is_new = self._mailed.get((kind, name)) != state
-        self._mailed[kind, name] = state
+        is_new = self._last_mailed_state.get((kind, name)) != state
+        self._last_mailed_state[kind, name] = state
         if not wanted or not is_new or (state == "FAULT" and defs.no_email_faults):
             return
         title = TITLES[kind]
@@ -312,10 +315,10 @@ class Notifications:
 
 def scripts_for(block: StateKeywords, kind: str, name: str, state: str, priority: int) -> list[Script]:
     """Return the scripts of a state: its own one, then `notify` with its arguments."""
-    own: Script | None = getattr(block, f"notify_{state.lower()}", None)
-    if own is None and state == "DELETED":
-        own = block.notify_fault
-    scripts = [] if own is None else [own]
+    state_script: Script | None = getattr(block, f"notify_{state.lower()}", None)
+    if state_script is None and state == "DELETED":
+        state_script = block.notify_fault
+    scripts = [] if state_script is None else [state_script]
     if block.notify is not None:
         arguments = (kind, name, state, str(priority))
         scripts.append(replace(block.notify, argv=(*block.notify.argv, *arguments)))

@@ -44,18 +44,18 @@ REPORT_TIME: Final = 600.0  # s for which the replacement of a process is shown 
 class Supervisor:
     """The main process's handle of the VRRP process.
 
-    `greeting` returns the first messages for each new process; it gets `Configure.predecessor` and `alarm`.
-    `on_tick` returns whether the process needs further heartbeats. If `pid_file` is "", no pid file is
-    written.
+    `first_messages` returns the first messages for each new process; it gets `Configure.predecessor` and
+    `alarm`. `on_tick` returns whether the process needs further heartbeats. If `pid_file` is "", no pid file
+    is written.
 
-    The owner calls `look_at_predecessor`, then `start`, and in the end either `stop` or, for an upgrade,
+    The owner calls `read_predecessor_state`, then `start`, and in the end either `stop` or, for an upgrade,
     `leave_running`.
     """
 
     def __init__(
         self,
         on_message: Callable[[object], None],
-        greeting: Callable[[int | None, int | None], Iterable[object]],
+        first_messages: Callable[[int | None, int | None], Iterable[object]],
         on_tick: Callable[[], bool],
         pid_file: str,
         host: VrrpHost,
@@ -63,21 +63,21 @@ class Supervisor:
         self.process = host.create_vrrp_process(TITLE, MODULE, self._receive, self._on_start)
         self.process.words = identity.command_line()
         self._on_message = on_message
-        self._greeting = greeting
+        self._first_messages = first_messages
         self._on_tick = on_tick
         self._pid_file = pid_file
         self._written_pid: int | None = None
         self._pid_condition = Condition()
         self._predecessor = succession.find(TITLE)
-        self._handled = 0  # changes of state received from the process; heartbeats confirm them
+        self._handled_changes = 0  # changes of state received from the process; heartbeats confirm them
         self._silent_ticks = 0
-        self._max_ticks = START_TICKS
+        self._max_silent_ticks = START_TICKS
         self._replaced_at: float | None = None
         self._answered = asyncio.Event()
         self._stopped = asyncio.Event()
         self._timer: asyncio.TimerHandle | None = None
         self._alarm: int | None = None
-        self._is_due = False  # a heartbeat has to be sent, or its answer is outstanding
+        self._needs_heartbeat = False  # a heartbeat has to be sent, or its answer is outstanding
 
     def send(self, message: object) -> None:
         self.process.send(message)
@@ -103,7 +103,7 @@ class Supervisor:
         if predecessor is not None:
             predecessor.dismiss(cleans_up=True)
 
-    async def look_at_predecessor(self) -> Json:
+    async def read_predecessor_state(self) -> Json:
         """Return the state of the process that the previous program has left running, or {}."""
         if self._predecessor is None:
             return {}
@@ -142,11 +142,11 @@ class Supervisor:
         # The start needs no higher priority while a predecessor is still sending the adverts.
         if self.process.pid is not None and self._predecessor is None:
             hasten_start(self.process.pid)
-        self._handled = 0
+        self._handled_changes = 0
         self._silent_ticks = 0
-        self._max_ticks = START_TICKS
+        self._max_silent_ticks = START_TICKS
         predecessor = None if self._predecessor is None else self._predecessor.end.fileno()
-        for message in (*self._greeting(predecessor, self._alarm), messages.Heartbeat(0)):
+        for message in (*self._first_messages(predecessor, self._alarm), messages.Heartbeat(0)):
             self.send(message)
         self.send_heartbeats()
         if self._predecessor is None:
@@ -164,9 +164,9 @@ class Supervisor:
     def _receive(self, message: object) -> None:
         self._silent_ticks = 0
         if isinstance(message, messages.Heartbeat):
-            self._max_ticks = HUNG_TICKS
+            self._max_silent_ticks = HUNG_TICKS
             # The heartbeat is our own, echoed. If more changes were handled since, another must confirm them.
-            self._is_due = message.handled != self._handled
+            self._needs_heartbeat = message.handled != self._handled_changes
             self._answered.set()
             # The first answer comes after the configuration, in which the new process has taken the state of
             # the predecessor.
@@ -177,13 +177,13 @@ class Supervisor:
             self._stopped.set()
         else:
             if isinstance(message, messages.StateChanged | messages.GroupChanged):
-                self._handled += 1
+                self._handled_changes += 1
                 self.send_heartbeats()
             self._on_message(message)
 
     def send_heartbeats(self) -> None:
         """Send a heartbeat at each tick, until the process has answered and needs no more."""
-        self._is_due = True
+        self._needs_heartbeat = True
         if self._timer is None and not self.process.is_stopping:
             self._timer = asyncio.get_running_loop().call_later(TICK, self._tick)
 
@@ -195,31 +195,31 @@ class Supervisor:
             if self._timer is None:
                 # The process has been stuck for some time already, so it counts as late at the next tick.
                 self._silent_ticks = LATE_TICKS - 1
-                self.send(messages.Heartbeat(self._handled))
+                self.send(messages.Heartbeat(self._handled_changes))
                 self.send_heartbeats()
 
     def _tick(self) -> None:
         self._timer = None
-        if not (self._on_tick() or self._is_due or self._alarm is None):
+        if not (self._on_tick() or self._needs_heartbeat or self._alarm is None):
             return
         self.send_heartbeats()
         self._silent_ticks += 1
-        if self._silent_ticks == self._max_ticks and self.process.is_connected:
-            text = f"The VRRP process has not answered for {self._max_ticks * TICK:g} s: replacing it"
+        if self._silent_ticks == self._max_silent_ticks and self.process.is_connected:
+            text = f"The VRRP process has not answered for {self._max_silent_ticks * TICK:g} s: replacing it"
             log.condition("vrrp_process_replaced", text, kind="worker", is_error=True)
             self._replaced_at = time.monotonic()
             self.process.kill()
-        self.send(messages.Heartbeat(self._handled))
+        self.send(messages.Heartbeat(self._handled_changes))
 
     async def wait_for_answer(self) -> bool:
         """Send a heartbeat, and return whether the process answers it in time."""
         self._answered.clear()
-        self.send(messages.Heartbeat(self._handled))
+        self.send(messages.Heartbeat(self._handled_changes))
         return await self._wait(self._answered)
 
     async def _wait(self, event: asyncio.Event) -> bool:
         """Wait for the event, but give up if the process hangs or ends. Return whether it is set."""
-        for _ in range(self._max_ticks):
+        for _ in range(self._max_silent_ticks):
             if event.is_set() or not self.process.is_connected:
                 break
             with contextlib.suppress(TimeoutError):

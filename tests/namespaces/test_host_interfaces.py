@@ -70,7 +70,7 @@ def test_a_thousand_addresses_leave_the_event_loop_free(host: Host) -> None:
     async def measure() -> None:
         host.interfaces.add_instance_state(master)
         before = time.monotonic()
-        while len(host.interfaces.writer.addresses.held) < 1000:
+        while len(host.interfaces.writer.addresses.owned) < 1000:
             await asyncio.sleep(0)
             gaps.append(time.monotonic() - before)
             before = time.monotonic()

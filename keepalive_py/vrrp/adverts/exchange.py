@@ -32,9 +32,9 @@ from keepalive_py.wire.vrrp_hmac import TRAILER_LENGTH
 __all__ = ["AdvertExchange"]
 
 MANY_ROUTERS: Final = 32  # from this number on one endpoint, adverts are read in batches
-READ_SHARE: Final = 0.02  # the time between two batches, as a fraction of the advert interval
+BATCH_INTERVAL_SHARE: Final = 0.02  # the time between two batches, as a fraction of the advert interval
 DEFAULT_MTU: Final = 1500  # for unicast without an interface
-LATE: Final = 0.005  # s; a timer that fires later than this reads all sockets first
+MAX_TIMER_DELAY: Final = 0.005  # s; a timer that fires later than this reads all sockets first
 LOG_INTERVAL: Final = 60.0  # s between equal log lines about adverts of one instance
 
 
@@ -80,7 +80,9 @@ class AdvertExchange:
                 for ports_of_vrid in routers.values()
                 for port in ports_of_vrid
             )
-            self._transport.set_pace(endpoint, interval * READ_SHARE if len(routers) >= MANY_ROUTERS else 0.0)
+            self._transport.set_pace(
+                endpoint, interval * BATCH_INTERVAL_SHARE if len(routers) >= MANY_ROUTERS else 0.0
+            )
 
     def read_before_timer(self, state: RouterState, late: float) -> None:
         """Read pending adverts before a timer is handled.
@@ -91,7 +93,7 @@ class AdvertExchange:
         - A master whose socket is read in batches could advertise, although the advert of a better master is
           waiting.
         """
-        if state is RouterState.MASTER or late > LATE:
+        if state is RouterState.MASTER or late > MAX_TIMER_DELAY:
             self._transport.read_all(only_waiting=state is RouterState.MASTER)
 
     def send(self, port: Port, priority: int) -> None:
@@ -150,10 +152,14 @@ class AdvertExchange:
                 text = f"Unknown VRID {router_id} in advert from {packet.source} on {endpoint.interface}"
                 log.info(text, peer=str(packet.source), interface=endpoint.interface)
             return None
-        port = ports[0] if len(ports) == 1 else max(ports, key=lambda candidate: _likeness(candidate, packet))
+        port = (
+            ports[0]
+            if len(ports) == 1
+            else max(ports, key=lambda candidate: _match_with_router(candidate, packet))
+        )
         if port.router.state in (RouterState.FAULT, RouterState.INIT):
             start = AH_LENGTH if endpoint.protocol == PROTOCOL_AH else 0
-            _note_master(port, packet.content[start:], now)
+            _record_other_master(port, packet.content[start:], now)
             return None
         accepted = self._read_advert(port, packet)
         if accepted is not None:
@@ -201,7 +207,7 @@ class AdvertExchange:
                 counters = router.statistics
                 setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
             port.refused_monotonic = time.monotonic()
-            _, has_our_address = _likeness(port, packet)
+            _, has_our_address = _match_with_router(port, packet)
             port.refused = {
                 "address": str(packet.source),
                 "reason": str(refused),
@@ -227,7 +233,7 @@ class AdvertExchange:
             }
         elif port.foreign_advert.get("address") == str(packet.source):
             port.foreign_advert = {}
-        for note in port.reader.remarks:
+        for note in port.reader.notes:
             if self._logged.is_new((router.settings.name, note)):
                 router.host.log(router, note)
         # The reader has detected a peer with the checksum of old keepalived releases, so send that form too.
@@ -239,18 +245,18 @@ class AdvertExchange:
         return Accepted(port, advert.priority, packet.source, interval)
 
 
-def _note_master(port: Port, content: bytes, now: float) -> None:
+def _record_other_master(port: Port, content: bytes, now: float) -> None:
     """For a router in FAULT or INIT, only record whether another node advertises its addresses."""
-    own = port.router.settings.addresses
+    own_addresses = port.router.settings.addresses
     with contextlib.suppress(WireError):
         advert = decode(content, 4 if port.router.settings.family is Family.INET else 6)
-        if advert.priority and not (own and set(own).isdisjoint(advert.addresses)):
+        if advert.priority and not (own_addresses and set(own_addresses).isdisjoint(advert.addresses)):
             port.heard_until = now + port.master_timeout(
                 advert.interval / (1 if advert.version == 2 else 100)
             )
 
 
-def _likeness(port: Port, packet: Packet) -> tuple[bool, bool]:
+def _match_with_router(port: Port, packet: Packet) -> tuple[bool, bool]:
     """Return whether a packet is from a peer of the router, and whether it has one of its addresses.
 
     This ranks the routers that share a VRID as receivers of the packet.

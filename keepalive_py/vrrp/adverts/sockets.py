@@ -29,7 +29,7 @@ IPV6_FREEBIND: Final = 78  # linux/in6.h
 IPV6_CHECKSUM: Final = 7
 CHECKSUM_OFFSET: Final = 6  # in the VRRP header
 INTERNETWORK_CONTROL: Final = 0xC0  # traffic class
-BUFFER: Final = 65536
+BUFFER_SIZE: Final = 65536
 MAX_PACKETS: Final = 64  # read in one wakeup; further ones wait, so that our own adverts leave in time
 
 MAX_ACCEPTED: Final = 1024  # entries in the cache of accepted packets
@@ -204,13 +204,13 @@ class Receiver:
         return MAX_PACKETS
 
     def _read_ipv4(self) -> bool:
-        data = self._socket.recv(BUFFER)
+        data = self._socket.recv(BUFFER_SIZE)
         # The cache key is the packet without the IP identification and header checksum, which differ each
         # time. It has TTL and protocol (bytes 8 and 9), and everything from the source address on.
         key = data[8:10] + data[12:]
-        known = self.accepted.get(key)
-        if known is not None:
-            self.is_unchanged = self.on_repeated(known, self.arrived_at)
+        cached = self.accepted.get(key)
+        if cached is not None:
+            self.is_unchanged = self.on_repeated(cached, self.arrived_at)
             return True
         header_length = (data[0] & 0x0F) * 4 if data else 0
         vrrp_start = header_length + (AH_LENGTH if self.endpoint.protocol != PROTOCOL_VRRP else 0)
@@ -232,15 +232,15 @@ class Receiver:
             self.accepted[key] = accepted
 
     def _read_ipv6(self) -> bool:
-        data, ancillary, _flags, sender = self._socket.recvmsg(BUFFER, 64)
+        data, ancillary, _flags, sender = self._socket.recvmsg(BUFFER_SIZE, 64)
         hops = 255
         for level, kind, value in ancillary:
             if level == socket.IPPROTO_IPV6 and kind == socket.IPV6_HOPLIMIT:
                 (hops,) = struct.unpack("=i", value)
         key = b"%d %s " % (hops, sender[0].encode()) + data
-        known = self.accepted.get(key)
-        if known is not None:
-            self.is_unchanged = self.on_repeated(known, self.arrived_at)
+        cached = self.accepted.get(key)
+        if cached is not None:
+            self.is_unchanged = self.on_repeated(cached, self.arrived_at)
             return True
         destination = self.endpoint.group or self.endpoint.source or IPv6Address(0)
         if len(data) > 1:

@@ -64,7 +64,7 @@ def _titled(title: str, lines: Iterable[str], indent: str = "     ") -> Lines:
         yield indent + line
 
 
-def _moment(seconds: float) -> str:
+def _timestamp(seconds: float) -> str:
     date = time.strftime(f"%a %b %d %H:%M:%S.{int(seconds % 1 * 1e6):06} %Y", time.localtime(seconds))
     return f"{seconds:.6f} ({date})"
 
@@ -114,24 +114,26 @@ def _state(instance: Instance) -> Lines:
     yield f"Wantstate = {status['state']}"
     yield f"Number of interface and track script faults = {len(status['faults'])}"
     yield f"Number of track scripts init = {status['awaited']}"
-    yield f"Last transition = {_moment(status['changed_at'])}"
+    yield f"Last transition = {_timestamp(status['changed_at'])}"
     timer = status["next_timer_seconds"]
-    yield f"Read timeout = {'DISABLED' if timer is None else _moment(time.time() + timer)}"
+    yield f"Read timeout = {'DISABLED' if timer is None else _timestamp(time.time() + timer)}"
     yield f"Master down timer = {int(status['master_down_seconds'] * 1e6)} usecs"
 
 
 def _link(instance: Instance, state: State) -> Lines:
     block = instance.block
-    own = instance.status["own_interface"]
-    if own == block.interface:
-        yield f"Interface = {own}"
+    interface = instance.status["own_interface"]
+    if interface == block.interface:
+        yield f"Interface = {interface}"
     else:
         if block.virtual_mac:
-            has_link_up = any(link["name"] == own and link["flags"] & IFF_UP for link in state.dump.links)
+            has_link_up = any(
+                link["name"] == interface and link["flags"] & IFF_UP for link in state.dump.links
+            )
             is_up = _choose(has_link_up, "true", "false")
             from_base = _choose(block.transmit_from_base, "true", "false")
-            yield f"Use VMAC, i/f name {own}, is_up = {is_up}, xmit_base = {from_base}"
-        yield f"Interface = {own}, {_choose(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
+            yield f"Use VMAC, i/f name {interface}, is_up = {is_up}, xmit_base = {from_base}"
+        yield f"Interface = {interface}, {_choose(block.virtual_mac, 'vmac', 'ipvlan')} on {block.interface}"
     yield f"Using src_ip = {instance.status['source'] or '0.0.0.0'}"
     if instance.router.group is not None:
         yield f"Multicast address {instance.router.group}"
@@ -198,8 +200,8 @@ def _groups(state: State, all_instances: list[Instance]) -> Lines:
         yield f"   Num member fault {faults}, num member init {waiting}"
         yield from _titled("   VRRP member instances :", group.members)
         defs = state.config.global_defs
-        own = state.config.vrrp_groups[group.name].smtp_alert
-        sends_mail = first_set(own, defs.smtp_alert_vrrp, defs.smtp_alert, False)
+        group_setting = state.config.vrrp_groups[group.name].smtp_alert
+        sends_mail = first_set(group_setting, defs.smtp_alert_vrrp, defs.smtp_alert, False)
         yield f"   Using smtp notification = {_choose(sends_mail, 'yes', 'no')}"
 
 

@@ -1,7 +1,7 @@
 """Add and remove the virtual and static addresses, and send their gratuitous ARP. `Writer` calls it.
 
 An address is identified by an `AddressKey`: the index of its link, its packed form and its prefix length.
-`table.places` has all addresses of the host by that key. An address is *marked* if the kernel has stored
+`table.keys` has all addresses of the host by that key. An address is *marked* if the kernel has stored
 VRRP's protocol number with it, and *claimed* if we have recorded that we may have added it (`wanted.Claims`).
 
 In one pass, `Writer` calls `take_missing`, `remove`, `add` and `announce`, and sometimes `retry_refused`.
@@ -30,10 +30,10 @@ def is_up(link: LinkEntry | None) -> bool:
     return link is not None and link.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
 
 
-def _subnets(places: Collection[AddressKey]) -> set[tuple[int, int, int]]:
+def _subnets(keys: Collection[AddressKey]) -> set[tuple[int, int, int]]:
     """Return link, network and length of each IPv4 subnet."""
     subnets = set()
-    for index, packed, length in places:
+    for index, packed, length in keys:
         if len(packed) == 4 and length < 32:
             subnets.add((index, int.from_bytes(packed) >> (32 - length), length))
     return subnets
@@ -42,25 +42,26 @@ def _subnets(places: Collection[AddressKey]) -> set[tuple[int, int, int]]:
 class AddressWriter:
     """The record of which addresses are ours, and the steps that change them.
 
-    - `held`: our addresses on the host, with their options (None: unknown).
+    - `owned`: our addresses on the host, with their options (None: unknown).
     - `refused`: the errno of each address that cannot be added.
-    - `stuck`: the addresses that cannot be removed.
-    - `requests`: the requested rounds of gratuitous ARP, by instance.
+    - `unremovable`: the addresses that cannot be removed.
+    - `garp_requests`: the requested rounds of gratuitous ARP, by instance.
     """
 
     def __init__(self, kernel: Kernel) -> None:
-        self.held: dict[AddressKey, AddressOptions | None] = {}
+        self.owned: dict[AddressKey, AddressOptions | None] = {}
         self.refused: dict[AddressKey, int] = {}
-        self.stuck: set[AddressKey] = set()
-        self.requests: dict[str, int] = {}
+        self.unremovable: set[AddressKey] = set()
+        self.garp_requests: dict[str, int] = {}
         self._kernel = kernel
-        self._announced: dict[AddressKey, bytes] = {}  # with the MAC address that the neighbours were told
+        # With the MAC address that the neighbours were told.
+        self._announced_macs: dict[AddressKey, bytes] = {}
 
     def take_missing(self) -> list[AddressKey]:
         """Forget the addresses that the kernel does not have any more, and return them."""
-        missing = sorted(self.held.keys() - self._kernel.table.places.keys())
+        missing = sorted(self.owned.keys() - self._kernel.table.places.keys())
         for key in missing:
-            del self.held[key]
+            del self.owned[key]
         return missing
 
     def is_ours(self, key: AddressKey, layout: Layout, claimed: Collection[AddressKey]) -> bool:
@@ -71,7 +72,7 @@ class AddressWriter:
         """
         entry = self._kernel.table.places[key]
         is_marked = entry.proto == VRRP_MARK.proto or not self._kernel.has_marks
-        return key in self.held or (is_marked and key in claimed) or layout.is_virtual(key, entry)
+        return key in self.owned or (is_marked and key in claimed) or layout.is_virtual(key, entry)
 
     async def remove(self, wanted: Addresses, layout: Layout, claimed: Collection[AddressKey]) -> bool:
         """Remove our addresses that are not wanted, or are wanted with other options.
@@ -79,11 +80,11 @@ class AddressWriter:
         Return whether any removal was attempted.
         """
         table = self._kernel.table
-        held = self.held
+        owned = self.owned
         entries = []
         for key, entry in table.places.items():
             desired = wanted.get(key)
-            options = held.get(key)
+            options = owned.get(key)
             if desired is not None and options == desired.options:
                 continue
             if not self.is_ours(key, layout, claimed):
@@ -91,10 +92,10 @@ class AddressWriter:
             # A wanted address whose options are unknown, such as one from a previous process, is adopted as
             # it is. Removing and adding it would interrupt its traffic.
             if desired is not None and options is None:
-                held[key] = desired.options
+                owned[key] = desired.options
                 continue
             entries.append(entry)
-            if key not in held and key not in self.stuck:
+            if key not in owned and key not in self.unremovable:
                 name = table.names.get(entry.ifindex)
                 log.info(
                     f"Removing {entry.address}/{entry.length} on {name}: no master has it",
@@ -102,7 +103,7 @@ class AddressWriter:
                     interface=name,
                 )
         if not entries:
-            self.stuck = set()
+            self.unremovable = set()
             return False
         # The kernel deletes the secondary IPv4 addresses of a subnet together with the primary one. So on
         # each link where a subnet also has addresses that stay, it is told to promote those instead.
@@ -110,15 +111,15 @@ class AddressWriter:
         staying = wanted.keys() & (table.places.keys() - leaving)
         shared = _subnets(leaving) & _subnets(staying)
         errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
-        stuck = {key for key, error_number in errors.items() if error_number not in ABSENT}
-        for key in stuck - self.stuck:
+        unremovable = {key for key, error_number in errors.items() if error_number not in ABSENT}
+        for key in unremovable - self.unremovable:
             address = str(ip_address(key[KEY_ADDRESS]))
             log.condition(
                 "vrrp_host_refused",
                 f"Cannot remove {address}: {os.strerror(errors[key])}; retrying",
                 address=address,
             )
-        self.stuck = stuck
+        self.unremovable = unremovable
         await self._kernel.refresh()
         self.take_missing()
         return True
@@ -130,8 +131,8 @@ class AddressWriter:
         for key, desired in missing.items():
             error_number = errors.get(key)
             if error_number is None:
-                self.held[key] = desired.options
-                self._announced.pop(key, None)
+                self.owned[key] = desired.options
+                self._announced_macs.pop(key, None)
             elif error_number != self.refused.get(key):
                 log.condition(
                     "vrrp_host_refused",
@@ -149,8 +150,8 @@ class AddressWriter:
         Becoming master just to try would take the addresses from a healthy node.
         """
         present = self._kernel.table.places
-        idle = self.refused.keys() - wanted.keys()
-        tried = {key: configured[key] for key in sorted(idle) if key in configured and key not in present}
+        unwanted = self.refused.keys() - wanted.keys()
+        tried = {key: configured[key] for key in sorted(unwanted) if key in configured and key not in present}
         errors = await self._kernel.try_addresses(tried) if tried else {}
         self.refused = {
             key: error_number for key, error_number in self.refused.items() if key in wanted
@@ -191,15 +192,15 @@ class AddressWriter:
         macs = {link.ifindex: link.hardware_address for link in table.links.values() if is_up(link)}
         announced: dict[AddressKey, bytes] = {}
         for owner in (STATIC, *owners):
-            requested = self.requests.pop(owner, 0)
+            requested = self.garp_requests.pop(owner, 0)
             due: dict[str, list[Address]] = {}
             for key, desired in layout.resources.get(owner, NOTHING).addresses.items():
                 mac = macs.get(key[KEY_IFINDEX])
-                if mac is not None and (key in self.held or key in table.places):
+                if mac is not None and (key in self.owned or key in table.places):
                     announced[key] = mac
-                    if requested or self._announced.get(key) != mac:
+                    if requested or self._announced_macs.get(key) != mac:
                         due.setdefault(desired.interface, []).append(desired.value.address)
             for interface, addresses in due.items():
                 rounds = requested or repeats.get(owner, 1)
                 self._kernel.send_gratuitous(owner, interface, addresses * rounds)
-        self._announced = announced
+        self._announced_macs = announced

@@ -24,7 +24,7 @@ class ExtraGratuitous:
 
     def follow(self, name: str) -> None:
         """Start the timer of a master. A running timer is only shortened, to fit a new interval."""
-        instance = self._host.active.get(name)
+        instance = self._host.masters.get(name)
         extra = None if instance is None else instance.garp_extra
         if extra is None or not extra.interval:
             return
@@ -42,7 +42,7 @@ class ExtraGratuitous:
     def _send(self, name: str) -> None:
         del self._timers[name]
         writer = self._host.writer
-        instance = self._host.active.get(name)
+        instance = self._host.masters.get(name)
         if instance is None or instance.garp_extra is None or not instance.garp_extra.interval:
             return
         own = writer.plan.interface_of(instance)

@@ -51,7 +51,7 @@ class Firewall:
         self._condition = Condition()
         # The tables that have only the rules of `no_accept`, because the kernel refused those for VMACs.
         # Their problem stays, although writing the reduced table has succeeded.
-        self._reduced: set[tuple[str, Family]] = set()
+        self._without_vmac_rules: set[tuple[str, Family]] = set()
 
     def close(self) -> None:
         while self.tables:
@@ -63,16 +63,16 @@ class Firewall:
             no_accept = _no_accept_table(family, filters)
             vmacs = filters.vmacs if family is Family.INET else filters.vmacs6
             is_needed = any(no_accept.elements.values())
-            self._reduced.discard((name, family))
+            self._without_vmac_rules.discard((name, family))
             if vmacs:
                 complete = _table_with_vmac_rules(family, filters)
-                if self._keep(name, family, complete, "switches may learn a VMAC"):
+                if self._write_table(name, family, complete, "switches may learn a VMAC"):
                     continue
-                self._reduced.add((name, family))  # go on with the rules of `no_accept` alone
+                self._without_vmac_rules.add((name, family))  # go on with the rules of `no_accept` alone
             if is_needed:
-                self._keep(name, family, no_accept, "no_accept has no effect")
+                self._write_table(name, family, no_accept, "no_accept has no effect")
             else:
-                self._keep(name, family, Objects(), "a table may stay")  # no objects: remove the table
+                self._write_table(name, family, Objects(), "a table may stay")  # no objects: remove the table
 
     def remove_stale(self, name: str, addresses: Collection[bytes]) -> None:
         """Remove a table that we do not need but that drops one of our addresses.
@@ -93,7 +93,7 @@ class Firewall:
                     for key in table.elements(set_name)
                 }
                 if not dropped.isdisjoint(addresses):
-                    self._keep(name, family, Objects(), "a table may stay")
+                    self._write_table(name, family, Objects(), "a table may stay")
 
     def repair(self) -> None:
         """Write again what another program has changed."""
@@ -104,9 +104,9 @@ class Firewall:
                 if all(problem.where != _title(*key) for problem in self._condition.problems):
                     self._report(*key, error, "its filters are not repaired")
             else:
-                self._clear(*key)
+                self._clear_problem(*key)
 
-    def _keep(self, name: str, family: Family, wanted: Objects, effect: str) -> bool:
+    def _write_table(self, name: str, family: Family, wanted: Objects, effect: str) -> bool:
         """Write a table, or remove it if `wanted` is empty. Return whether that succeeded.
 
         An error is reported with `effect` as its consequence. It is no error that a kernel without nf_tables
@@ -127,7 +127,7 @@ class Firewall:
         finally:
             if not wanted.chains and (name, family) in self.tables:
                 self.tables.pop((name, family)).close()
-        self._clear(name, family)
+        self._clear_problem(name, family)
         return True
 
     def _report(self, name: str, family: Family, error: Exception, effect: str) -> None:
@@ -137,8 +137,8 @@ class Firewall:
         problem = Problem("vrrp_filter_missing", effect, _title(name, family), str(error), remedy)
         self._condition.report(problem, f"VRRP: {error}: {effect}")
 
-    def _clear(self, name: str, family: Family) -> None:
-        if (name, family) not in self._reduced:
+    def _clear_problem(self, name: str, family: Family) -> None:
+        if (name, family) not in self._without_vmac_rules:
             self._condition.clear(_title(name, family))
 
 

@@ -52,21 +52,21 @@ class HostInterfaces:
         self.loop = asyncio.get_running_loop()
         self.writer = Writer(kernel, on_event, self.source_address)
         # The masters by name. This is the writer's own dictionary, so it must only be changed in place.
-        self.active = self.writer.masters
+        self.masters = self.writer.masters
         self.is_prepared = False  # a pass has finished with the latest settings
         self._extra_gratuitous = ExtraGratuitous(self)
         # The configured virtual, static and source addresses, packed.
         self._virtual: set[bytes] = set()
         self._static: set[bytes] = set()
         self._sources: set[bytes] = set()
-        self._reported: dict[str, object] = {}  # the state of each link at its last `LinkChanged`
+        self._reported_link_states: dict[str, object] = {}  # the state of each link at its last `LinkChanged`
         self._failed_masters: set[str] = set()  # masters whose last pass has raised an exception
         self._task: asyncio.Task[None] | None = None  # the running pass
-        self._delay: asyncio.TimerHandle | None = None  # starts a pass after EVENT_DELAY
-        self._retry: asyncio.TimerHandle | None = None  # starts a pass after RETRY_INTERVAL
+        self._delay_timer: asyncio.TimerHandle | None = None  # starts a pass after EVENT_DELAY
+        self._retry_timer: asyncio.TimerHandle | None = None  # starts a pass after RETRY_INTERVAL
         self._is_running = False  # between the first `configure` and `close`
-        self._is_due = False  # another pass is needed
-        self._retries = False  # the next pass also repeats failed steps
+        self._needs_pass = False  # another pass is needed
+        self._next_pass_retries = False  # the next pass also repeats failed steps
         self.writer.inherit(kernel.open(self._on_change, self._on_route_deleted))
 
     # ------------------------------------------------------------ what is wanted
@@ -79,13 +79,15 @@ class HostInterfaces:
     ) -> None:
         writer = self.writer
         instances = settings.instances
-        names = {*masters, *(renamed.get(name, name) for name in self.active)}
-        self.active.clear()
-        self.active.update((instance.name, instance) for instance in instances if instance.name in names)
+        names = {*masters, *(renamed.get(name, name) for name in self.masters)}
+        self.masters.clear()
+        self.masters.update((instance.name, instance) for instance in instances if instance.name in names)
         writer.faults = {renamed.get(name, name): text for name, text in writer.faults.items()}
         writer.incomplete = frozenset(renamed.get(name, name) for name in writer.incomplete)
-        requests = writer.addresses.requests
-        writer.addresses.requests = {renamed.get(name, name): rounds for name, rounds in requests.items()}
+        garp_requests = writer.addresses.garp_requests
+        writer.addresses.garp_requests = {
+            renamed.get(name, name): rounds for name, rounds in garp_requests.items()
+        }
         self._virtual = {
             value.address.packed
             for instance in instances
@@ -93,31 +95,31 @@ class HostInterfaces:
         }
         self._static = {value.address.packed for value in settings.static_addresses}
         self._sources = {instance.source.packed for instance in instances if instance.source is not None}
-        self._reported.clear()
+        self._reported_link_states.clear()
         self._failed_masters.intersection_update(instance.name for instance in instances)
         self.is_prepared = False
         self._is_running = True
         self.kernel.configure(settings)
         writer.configure(settings)
-        for name in self.active:
+        for name in self.masters:
             self._extra_gratuitous.follow(name)
-        self._wake()
+        self._start_pass()
 
     def add_instance_state(self, instance: VrrpInstance) -> None:
-        self.active[instance.name] = instance
+        self.masters[instance.name] = instance
         self._extra_gratuitous.follow(instance.name)
-        self._wake()
+        self._start_pass()
 
     def remove_instance_state(self, instance: VrrpInstance) -> None:
-        self.active.pop(instance.name, None)
-        self.writer.addresses.requests.pop(instance.name, None)
+        self.masters.pop(instance.name, None)
+        self.writer.addresses.garp_requests.pop(instance.name, None)
         self.kernel.cancel_gratuitous(instance.name)
-        self._wake()
+        self._start_pass()
 
     def send_gratuitous(self, instance: VrrpInstance, repeat: int) -> None:
-        requests = self.writer.addresses.requests
-        requests[instance.name] = max(repeat, requests.get(instance.name, 0))
-        self._wake_later()
+        garp_requests = self.writer.addresses.garp_requests
+        garp_requests[instance.name] = max(repeat, garp_requests.get(instance.name, 0))
+        self._start_pass_soon()
 
     def send_gratuitous_for(self, interface: str, addresses: Sequence[Address]) -> None:
         self.kernel.send_gratuitous(STATIC, interface, addresses)
@@ -138,13 +140,13 @@ class HostInterfaces:
 
     def source_address(self, interface: str, family: Family) -> Address | None:
         length = PACKED_LENGTH[family]
-        held = self.writer.addresses.held
+        owned = self.writer.addresses.owned
         for key, entry in self.kernel.table.on_interface(interface).items():
             if len(key[KEY_ADDRESS]) != length or key[KEY_ADDRESS] in self._virtual:
                 continue
             # An address that we have set, and that the new configuration has neither as virtual nor as
             # static, is about to be removed. It must not become the source of adverts meanwhile.
-            is_leaving = key in held and key[KEY_ADDRESS] not in self._static and not self.is_prepared
+            is_leaving = key in owned and key[KEY_ADDRESS] not in self._static and not self.is_prepared
             if not is_leaving and (family is Family.INET or entry.address.is_link_local):
                 return entry.address
         return None
@@ -152,24 +154,24 @@ class HostInterfaces:
     def has_address(self, interface: str, address: Address) -> bool:
         table = self.kernel.table
         packed = address.packed
-        places = table.on_interface(interface) if interface else table.places
-        return any(key[KEY_ADDRESS] == packed for key in places)
+        keys = table.on_interface(interface) if interface else table.places
+        return any(key[KEY_ADDRESS] == packed for key in keys)
 
     def transmit_interface(self, instance: VrrpInstance) -> str:
         if not instance.interface:
             return instance.vrf or ""
         if instance.transmit_from_base or instance.unicast_peers:
             return instance.interface
-        own = self.writer.plan.interface_of(instance)
+        virtual_link = self.writer.plan.interface_of(instance)
         # While the writer creates or repairs the instance's VMAC, adverts use the underlying interface.
-        return own if is_up(self.kernel.table.links.get(own)) else instance.interface
+        return virtual_link if is_up(self.kernel.table.links.get(virtual_link)) else instance.interface
 
     def _on_change(self, changes: Changes) -> None:
         """Report changed links to the state machines. Virtual addresses that come and go are not reported."""
         if not self._is_running:
             return
         self.writer.on_change(changes)
-        self._wake_later()
+        self._start_pass_soon()
         for name in sorted(changes.links):
             link = self.link(name)
             sources = [
@@ -181,10 +183,10 @@ class HostInterfaces:
                 self.source_address(name, Family.INET),
                 self.source_address(name, Family.INET6),
             )
-            if self._reported.pop(name, None) != link_state:
+            if self._reported_link_states.pop(name, None) != link_state:
                 self.on_event(LinkChanged(name))
             if link is not None:
-                self._reported[name] = link_state
+                self._reported_link_states[name] = link_state
 
     def _on_announcements(self, announcements: set[Announcement]) -> None:
         """Report `AddressClaimed` for each master if another host has announced one of its addresses."""
@@ -195,7 +197,7 @@ class HostInterfaces:
                 foreign_macs[ifindex, address] = mac
         if not any(address in self._virtual for _, address in foreign_macs):
             return
-        for name in list(self.active):
+        for name in list(self.masters):
             addresses = self.writer.layout.resources.get(name, NOTHING).addresses
             for (ifindex, address, _), wanted in addresses.items():
                 if (ifindex, address) in foreign_macs:
@@ -205,37 +207,37 @@ class HostInterfaces:
 
     def _on_route_deleted(self) -> None:
         self.writer.routes.on_deleted()
-        self._wake_later()
+        self._start_pass_soon()
 
     # ------------------------------------------------------------ passes of the writer
 
-    def _wake(self) -> None:
-        self._is_due = True
+    def _start_pass(self) -> None:
+        self._needs_pass = True
         if self._task is None and self._is_running:
-            self._task = self.loop.create_task(self._write(), name="VRRP interfaces")
+            self._task = self.loop.create_task(self._run_pass(), name="VRRP interfaces")
 
-    def _wake_later(self) -> None:
-        if self._delay is None and not self._is_due:
-            self._delay = self.loop.call_later(EVENT_DELAY, self._wake)
+    def _start_pass_soon(self) -> None:
+        if self._delay_timer is None and not self._needs_pass:
+            self._delay_timer = self.loop.call_later(EVENT_DELAY, self._start_pass)
 
     def _on_retry(self) -> None:
-        self._retry = None
-        self._retries = True
-        self._wake()
+        self._retry_timer = None
+        self._next_pass_retries = True
+        self._start_pass()
 
-    async def _write(self) -> None:
+    async def _run_pass(self) -> None:
         """Make one pass, schedule the next if one is needed, and report changed faults."""
-        if self._delay is not None:
-            self._delay.cancel()
-        retries = self._retries
+        if self._delay_timer is not None:
+            self._delay_timer.cancel()
+        retries = self._next_pass_retries
         settings = self.writer.settings
-        faults = self.writer.faults
-        self._delay = None
-        self._is_due = False
-        self._retries = False
-        incomplete = self.writer.incomplete
+        faults_before = self.writer.faults
+        self._delay_timer = None
+        self._needs_pass = False
+        self._next_pass_retries = False
+        incomplete_before = self.writer.incomplete
         has_failures = True
-        masters = set(self.active)
+        masters = set(self.masters)
         try:
             await self.writer.reconcile(retries=retries)
         except Exception as error:
@@ -246,17 +248,17 @@ class HostInterfaces:
             if not self._failed_masters:
                 log.end_failure(LOG_LOCATION)
         self._task = None
-        if self.active:
+        if self.masters:
             self.kernel.watch_announcements(self._on_announcements)
-        if has_failures and self._retry is None:
-            self._retry = self.loop.call_later(RETRY_INTERVAL, self._on_retry)
-        if self._is_due:
-            self._wake()
-        has_changed = faults != self.writer.faults or incomplete != self.writer.incomplete
+        if has_failures and self._retry_timer is None:
+            self._retry_timer = self.loop.call_later(RETRY_INTERVAL, self._on_retry)
+        if self._needs_pass:
+            self._start_pass()
+        has_changed = faults_before != self.writer.faults or incomplete_before != self.writer.incomplete
         # After a `configure` during the pass, its results are outdated. The next pass reports instead.
         if settings is self.writer.settings and (not self.is_prepared or has_changed):
             self.is_prepared = True
-            self._reported.clear()
+            self._reported_link_states.clear()
             self.on_event(HostChanged())
 
     def _on_exception(self, error: Exception) -> None:
@@ -266,7 +268,7 @@ class HostInterfaces:
         addresses keeps them.
         """
         log.hold_failure(LOG_LOCATION, error)
-        self._failed_masters.update(self.active)
+        self._failed_masters.update(self.masters)
         present = {key[KEY_ADDRESS] for key in self.kernel.table.places}
         self.writer.faults = {
             instance.name: "its addresses cannot be set: internal error"
@@ -282,17 +284,17 @@ class HostInterfaces:
 
     def export(self) -> dict[str, Any]:
         """Return what is ours on the host, as JSON values."""
-        held = self.writer.addresses.held
+        owned = self.writer.addresses.owned
         refused = self.writer.addresses.refused
         return {
             **self.writer.claims.export(),
-            "held": export_address_keys(held),
+            "held": export_address_keys(owned),
             "refused": export_address_keys(refused),
         }
 
-    def adopt(self, places: Collection[AddressKey]) -> None:
+    def adopt(self, keys: Collection[AddressKey]) -> None:
         """Treat these addresses as ours, even if they do not carry VRRP's protocol number."""
-        self.writer.addresses.held.update(dict.fromkeys(places))
+        self.writer.addresses.owned.update(dict.fromkeys(keys))
 
     def resume(self, saved: Mapping[str, Any]) -> None:
         """Continue with the result of `export`."""

@@ -62,7 +62,7 @@ IPVLAN_FLAGS: Final = {"bridge": 0, "private": 1, "vepa": 2}  # linux/if_link.h
 REPAIR_INTERVAL: Final = 0.5  # s between two looks for changes of the filters by other programs
 # A request that tests for CAP_NET_ADMIN: it removes an address from no link, and the kernel checks the
 # permission first.
-NO_CHANGE: Final = encode_change(AddressChange(IPv4Address(0), 0), sequence=0)
+PERMISSION_TEST: Final = encode_change(AddressChange(IPv4Address(0), 0), sequence=0)
 
 
 class LinuxKernel:
@@ -75,16 +75,17 @@ class LinuxKernel:
         self.gratuitous = GratuitousSender(self.table)
         self._thread = Rtnetlink()
         self._firewall = Firewall()
-        self._keeping: dict[str, asyncio.Task[None]] = {}  # the tasks of `_repair_periodically`, by name
+        self._repair_tasks: dict[str, asyncio.Task[None]] = {}  # the tasks of `_repair_periodically`, by name
         self._unchecked_table = ""  # the table to search for stale filters, once for each configuration
         self._channel = NetlinkSocket(NETLINK_ROUTE)
-        self._routes: NetlinkSocket | None = None
+        self._route_events: NetlinkSocket | None = None
         self._announcements: AnnouncementReader | None = None
-        self._protocols: set[object] = set()  # the protocol numbers of our routes, to ignore other deletions
+        # The protocol numbers of our routes, to ignore other deletions.
+        self._route_protocols: set[object] = set()
         self._on_route_deleted: Callable[[], None] = lambda: None
-        self._additions: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
+        self._add_requests: dict[AddressKey, tuple[AddressOptions, bytes]] = {}  # cache of encoded requests
         self.has_marks = self._thread.marks
-        is_refused = self._execute([NO_CHANGE]).get(0) == errno.EPERM
+        is_refused = self._execute([PERMISSION_TEST]).get(0) == errno.EPERM
         self.blocker = "cannot add addresses without CAP_NET_ADMIN" if is_refused else ""
 
     def open(self, on_change: Callable[[Changes], None], on_route_deleted: Callable[[], None]) -> Claims:
@@ -103,18 +104,18 @@ class LinuxKernel:
             *settings.static_routes,
             *(route for instance in settings.instances for route in instance.virtual_routes),
         )
-        self._protocols = {dict(route.attributes).get("proto") for route in routes}
-        if self._routes is None and has_routes(settings):
-            self._routes = NetlinkSocket(NETLINK_ROUTE, groups=ROUTE_GROUPS)
-            asyncio.get_running_loop().add_reader(self._routes, self._read_routes, self._routes)
+        self._route_protocols = {dict(route.attributes).get("proto") for route in routes}
+        if self._route_events is None and has_routes(settings):
+            self._route_events = NetlinkSocket(NETLINK_ROUTE, groups=ROUTE_GROUPS)
+            asyncio.get_running_loop().add_reader(self._route_events, self._read_routes, self._route_events)
 
     def close(self) -> None:
-        for task in self._keeping.values():
+        for task in self._repair_tasks.values():
             task.cancel()
-        if self._routes is not None:
-            asyncio.get_running_loop().remove_reader(self._routes)
-            self._routes.close()
-            self._routes = None
+        if self._route_events is not None:
+            asyncio.get_running_loop().remove_reader(self._route_events)
+            self._route_events.close()
+            self._route_events = None
         if self._announcements is not None:
             self._announcements.close()
         for part in (self.gratuitous, self.table, self._channel, self._firewall, self._thread):
@@ -127,7 +128,7 @@ class LinuxKernel:
     async def save(self, claims: Claims) -> None:
         self.record.claims = claims
         await self._thread.run(self.record.save)
-        self._keep_record()
+        self._maintain_record()
 
     async def write_filters(self, table: str, filters: Filters) -> None:
         await self._thread.run(self._firewall.write, table, filters)
@@ -135,7 +136,7 @@ class LinuxKernel:
             "filters", self._firewall.repair, REPAIR_INTERVAL, lambda: not self._firewall.tables
         )
 
-    def _keep_record(self) -> None:
+    def _maintain_record(self) -> None:
         """Keep restoring our sysctls, and retrying a failed save of the record, while either is needed."""
 
         def is_idle() -> bool:
@@ -144,18 +145,18 @@ class LinuxKernel:
         self._repair_periodically("sysctls", self.record.repair, sysctls.CHECK_INTERVAL, is_idle)
 
     def _repair_periodically(
-        self, name: str, repair: Callable[[], None], every: float, is_idle: Callable[[], bool]
+        self, name: str, repair: Callable[[], None], interval: float, is_idle: Callable[[], bool]
     ) -> None:
         """Call `repair` in the thread every so many seconds, until `is_idle` says that nothing is left."""
 
         async def repeat() -> None:
             while not is_idle():
-                await asyncio.sleep(every)
+                await asyncio.sleep(interval)
                 with log.attempt(f"the {name} of VRRP"):
                     await self._thread.run(repair)
 
-        if not is_idle() and (name not in self._keeping or self._keeping[name].done()):
-            self._keeping[name] = asyncio.get_running_loop().create_task(repeat(), name=name)
+        if not is_idle() and (name not in self._repair_tasks or self._repair_tasks[name].done()):
+            self._repair_tasks[name] = asyncio.get_running_loop().create_task(repeat(), name=name)
 
     def send_gratuitous(self, owner: str, interface: str, addresses: Sequence[Address]) -> None:
         self.gratuitous.send(owner, interface, addresses)
@@ -176,9 +177,9 @@ class LinuxKernel:
             await self._thread.run(
                 self._firewall.remove_stale, table, {key[KEY_ADDRESS] for key in addresses}
             )
-        self._additions = {key: known for key, known in self._additions.items() if key in addresses}
+        self._add_requests = {key: known for key, known in self._add_requests.items() if key in addresses}
         for number, (key, wanted) in enumerate(addresses.items(), 1):
-            self._addition(key, wanted)
+            self._add_request(key, wanted)
             if number % BATCH == 0:
                 await asyncio.sleep(0)
 
@@ -192,13 +193,13 @@ class LinuxKernel:
         # Decoding the notifications of our own additions would delay the remaining additions.
         if len(addresses) > BATCH:
             self.table.delay_reading(MAX_DELAY)
-        steps = ((key, self._addition(key, wanted)) for key, wanted in addresses.items())
-        return await self._send(steps, on_result)
+        requests = ((key, self._add_request(key, wanted)) for key, wanted in addresses.items())
+        return await self._send(requests, on_result)
 
     async def try_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         errors = {}
         for key, wanted in addresses.items():
-            failed = self._execute([self._addition(key, wanted), _removal(_entry(key, wanted))])
+            failed = self._execute([self._add_request(key, wanted), _remove_request(_entry(key, wanted))])
             if error_number := failed.get(0):  # of the addition
                 errors[key] = error_number
             await asyncio.sleep(0)
@@ -213,26 +214,26 @@ class LinuxKernel:
 
         with promoting_secondaries([self.table.names.get(index, "") for index in promoting]):
             return await self._send(
-                ((address_key_of(entry), _removal(entry)) for entry in entries), on_result
+                ((address_key_of(entry), _remove_request(entry)) for entry in entries), on_result
             )
 
-    def _addition(self, key: AddressKey, wanted: WantedAddress) -> bytes:
+    def _add_request(self, key: AddressKey, wanted: WantedAddress) -> bytes:
         """Return the netlink request that adds an address."""
-        if key in self._additions:
-            options, request = self._additions[key]
+        if key in self._add_requests:
+            options, request = self._add_requests[key]
             if options == wanted.options:
                 return request
         change = AddressChange(wanted.value.address, key[KEY_IFINDEX], VRRP_MARK, wanted.options)
         request = encode_change(change, sequence=0)
-        self._additions[key] = wanted.options, request
+        self._add_requests[key] = wanted.options, request
         return request
 
     async def _send(
-        self, steps: Iterator[tuple[AddressKey, bytes]], on_result: Callable[[AddressKey, int], None]
+        self, requests: Iterator[tuple[AddressKey, bytes]], on_result: Callable[[AddressKey, int], None]
     ) -> dict[AddressKey, int]:
         """Send requests in batches, with a turn of the event loop between them. Return the errors."""
         errors: dict[AddressKey, int] = {}
-        while batch := list(islice(steps, BATCH)):
+        while batch := list(islice(requests, BATCH)):
             failed = self._execute([message for _, message in batch])
             errors.update((batch[position][0], error_number) for position, error_number in failed.items())
             for position, (key, _) in enumerate(batch):
@@ -264,7 +265,9 @@ class LinuxKernel:
             if (
                 message is None
                 or message.type == RTM_DELRULE
-                or (message.type == RTM_DELROUTE and message.payload[PROTOCOL_OFFSET] in self._protocols)
+                or (
+                    message.type == RTM_DELROUTE and message.payload[PROTOCOL_OFFSET] in self._route_protocols
+                )
             ):
                 self._on_route_deleted()
 
@@ -275,7 +278,7 @@ class LinuxKernel:
         if not any(changes) and not self.record.originals and self.record.sysctls.is_idle:
             return {}
         errors = await self._thread.run(self._change_links, changes)
-        self._keep_record()
+        self._maintain_record()
         return errors
 
     def _change_links(self, changes: LinkChanges) -> dict[str, int]:
@@ -303,7 +306,7 @@ def _entry(key: AddressKey, wanted: WantedAddress) -> AddressEntry:
     )
 
 
-def _removal(entry: AddressEntry) -> bytes:
+def _remove_request(entry: AddressEntry) -> bytes:
     options = AddressOptions(length=entry.length, peer=entry.peer)
     return encode_change(AddressChange(entry.address, entry.ifindex, None, options), sequence=0)
 

@@ -76,7 +76,7 @@ class LinkPlan:
     def __init__(self, settings: InterfaceSettings, links: Links, claimed: Collection[str]) -> None:
         self.settings = settings
         self.by_attachment: dict[tuple[str, str, Family], VirtualLink] = {}
-        self._ours = {name for name in claimed if name in links and links[name].kind in KINDS}
+        self._owned_names = {name for name in claimed if name in links and links[name].kind in KINDS}
         needed: list[tuple[VrrpInstance, VirtualLink]] = []
         for instance in settings.instances:
             for base, family in _attachments(instance):
@@ -97,45 +97,53 @@ class LinkPlan:
             if entry.kind == "macvlan"
         }
         # For each needed link: the name of an existing VMAC with the same base and MAC address, or "".
-        present = [vmacs.get((link.lower_index(links), link.hardware_address), "") for _, link in needed]
-        self._ours.update(filter(None, present))
-        self._ours.update(
+        existing_names = [
+            vmacs.get((link.lower_index(links), link.hardware_address), "") for _, link in needed
+        ]
+        self._owned_names.update(filter(None, existing_names))
+        self._owned_names.update(
             link.name for _, link in needed if link.name in links and link.matches(links[link.name], links)
         )
         # A link that serves as a base must never be deleted or replaced.
-        self._ours -= {link.base for _, link in needed}
-        taken = links.keys() - self._ours
+        self._owned_names -= {link.base for _, link in needed}
+        taken = links.keys() - self._owned_names
 
         def rank(index: int) -> tuple[bool, bool]:
             """Names from the configuration are assigned first, then those in use, then new ones."""
             _, link = needed[index]
-            return not link.name, not present[index]
+            return not link.name, not existing_names[index]
 
         for index in sorted(range(len(needed)), key=rank):
             instance, link = needed[index]
-            name = next(name for name in self._names(instance, link, present[index]) if name not in taken)
+            name = next(
+                name
+                for name in self._candidate_names(instance, link, existing_names[index])
+                if name not in taken
+            )
             taken.add(name)
             self.by_attachment[instance.name, link.base, link.family] = link._replace(name=name)
 
-    def _names(self, instance: VrrpInstance, link: VirtualLink, present: str) -> Iterator[str]:
+    def _candidate_names(
+        self, instance: VrrpInstance, link: VirtualLink, existing_name: str
+    ) -> Iterator[str]:
         """Yield the possible names of a link, the best first. For the prefix `vrrp` and VRID 51 they are:
 
         1. the name in the configuration;
-        2. `present`, the name of the existing VMAC, if it has the form of the following names;
+        2. `existing_name`, the name of the existing VMAC, if it has the form of the following names;
         3. vrrp.51, then for IPv6 vrrp6.51, then vrrp1.51, vrrp2.51 and so on.
         """
         settings = self.settings
-        number = instance.virtual_router_id
-        is_own = (link.base, link.family) == _attachment_of(instance)
-        prefix = settings.vmac_prefix if is_own else settings.vmac_address_prefix
+        vrid = instance.virtual_router_id
+        is_primary = (link.base, link.family) == _attachment_of(instance)
+        prefix = settings.vmac_prefix if is_primary else settings.vmac_address_prefix
         if link.name:
             yield link.name
-        if present.startswith(prefix) and re.fullmatch(r"\d*\.\d+", present.removeprefix(prefix)):
-            yield present
-        yield f"{prefix}.{number}"
+        if existing_name.startswith(prefix) and re.fullmatch(r"\d*\.\d+", existing_name.removeprefix(prefix)):
+            yield existing_name
+        yield f"{prefix}.{vrid}"
         if link.family is Family.INET6:
-            yield f"{prefix}6.{number}"
-        yield from (f"{prefix}{count}.{number}" for count in itertools.count(1))
+            yield f"{prefix}6.{vrid}"
+        yield from (f"{prefix}{count}.{vrid}" for count in itertools.count(1))
 
     def changes(self, links: Links) -> LinkChanges:
         """Return what makes the links of the host those of the plan."""
@@ -154,7 +162,7 @@ class LinkPlan:
                 set_up.append((link.name, vrf if changes_vrf else None))
         groups = {name: self.by_name[name].group for name in correct}
         return LinkChanges(
-            deleted=[links[name] for name in sorted(self._ours - correct) if name in links],
+            deleted=[links[name] for name in sorted(self._owned_names - correct) if name in links],
             created=[(link, links[link.base].ifindex) for link in with_base if link.name not in correct],
             sysctls=dict(_sysctls(with_base, self.settings)),
             set_up=set_up,
@@ -165,7 +173,7 @@ class LinkPlan:
         """Return the interface of an address, or that of the instance (None)."""
         base, family = _attachment_of(instance, address)
         link = self.by_attachment.get((instance.name, base, family))
-        if link is None or not _has_link(instance, address):
+        if link is None or not _is_on_virtual_link(instance, address):
             return base
         # An ipvlan interface has the MAC address of its base, and would not get the replies to its own ARP.
         # So virtual addresses stay on the base, and only a VMAC carries them itself.
@@ -181,12 +189,12 @@ class LinkPlan:
         """
         for attachment in _attachments(instance):
             link = self.by_attachment[instance.name, *attachment]
-            is_own = attachment == _attachment_of(instance)
+            is_primary = attachment == _attachment_of(instance)
             if link.hardware_address and link.family is Family.INET6:
-                address = (instance.source if is_own else None) or link_locals.get(link.base)
-                if address and not (is_own and instance.transmit_from_base):
+                address = (instance.source if is_primary else None) or link_locals.get(link.base)
+                if address and not (is_primary and instance.transmit_from_base):
                     yield link.name, VirtualAddress(address=address, prefix_length=64, preferred_lifetime=0)
-            elif is_own and instance.ipvlan is not None and instance.ipvlan.address:
+            elif is_primary and instance.ipvlan is not None and instance.ipvlan.address:
                 address = instance.ipvlan.address
                 length = instance.ipvlan.prefix_length or address.max_prefixlen
                 yield link.name, VirtualAddress(address=address, prefix_length=length)
@@ -207,7 +215,7 @@ def _attachment_of(instance: VrrpInstance, address: VirtualAddress | None = None
     return address.interface or instance.interface, family_of(address.address)
 
 
-def _has_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
+def _is_on_virtual_link(instance: VrrpInstance, address: VirtualAddress | None) -> bool:
     """Tell whether an address, or the instance (None), is on an interface above its base."""
     if address is None or _attachment_of(instance, address) == _attachment_of(instance):
         return bool(instance.virtual_mac or instance.ipvlan)
@@ -220,7 +228,7 @@ def _attachments(instance: VrrpInstance) -> Collection[tuple[str, Family]]:
     # None stands for the instance itself. The result is a dictionary only to have an ordered set.
     users = (None, *(address for address in addresses if address.use_vmac or instance.use_vmac_addr))
     return dict.fromkeys(
-        _attachment_of(instance, address) for address in users if _has_link(instance, address)
+        _attachment_of(instance, address) for address in users if _is_on_virtual_link(instance, address)
     )
 
 
@@ -228,17 +236,17 @@ def _virtual_link(instance: VrrpInstance, base: str, family: Family) -> VirtualL
     """Return the link for one attachment. Its name is "" unless the configuration names it."""
     vmac = instance.virtual_mac or VirtualMac()
     ipvlan = instance.ipvlan
-    is_own = (base, family) == _attachment_of(instance)
-    if is_own and instance.virtual_mac is None and ipvlan is not None:
+    is_primary = (base, family) == _attachment_of(instance)
+    if is_primary and instance.virtual_mac is None and ipvlan is not None:
         return VirtualLink(ipvlan.interface or "", base, family, "", ipvlan.mode, ipvlan.group or 0)
     # A base accepts each MAC address only once. So the link for the other family on the instance's own base
     # does not get the configured MAC address, but the standard one of its family.
-    written = vmac.address if is_own or base != instance.interface else None
-    parts = [int(part, 16) for part in (written or MAC_PREFIX[family]).split(":")]
+    configured_mac = vmac.address if is_primary or base != instance.interface else None
+    parts = [int(part, 16) for part in (configured_mac or MAC_PREFIX[family]).split(":")]
     # Five bytes are a prefix, which the VRID completes.
     address = bytes(parts if len(parts) == 6 else [*parts, instance.virtual_router_id]).hex(":")
     link = VirtualLink("", base, family, address)
-    return link._replace(name=vmac.interface or "", group=vmac.group or 0) if is_own else link
+    return link._replace(name=vmac.interface or "", group=vmac.group or 0) if is_primary else link
 
 
 def _sysctls(links: Collection[VirtualLink], settings: InterfaceSettings) -> Iterator[tuple[str, int]]:

@@ -85,8 +85,8 @@ class Claims(NamedTuple):
         }
 
 
-def export_address_keys(places: Iterable[AddressKey]) -> list[tuple[int, str, int]]:
-    return sorted((index, packed.hex(), length) for index, packed, length in places)
+def export_address_keys(keys: Iterable[AddressKey]) -> list[tuple[int, str, int]]:
+    return sorted((index, packed.hex(), length) for index, packed, length in keys)
 
 
 def parse_address_keys(saved: Iterable[Any]) -> frozenset[AddressKey]:
@@ -125,27 +125,27 @@ class Layout:
         link_addresses: list[tuple[str, VirtualAddress]] = []
         for instance in settings.instances:
             link_addresses += plan.own_addresses(instance, link_locals)
-        self._add(LINKS, link_addresses, ())
+        self._add_owner(LINKS, link_addresses, ())
         static = (
             (value.interface or settings.default_interface, value) for value in settings.static_addresses
         )
-        self._add(STATIC, static, (*settings.static_routes, *settings.static_rules))
+        self._add_owner(STATIC, static, (*settings.static_routes, *settings.static_rules))
         for instance in settings.instances:
             values = (*instance.virtual_addresses, *instance.excluded_addresses)
             addresses = ((plan.interface_of(instance, value), value) for value in values)
-            self._add(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
+            self._add_owner(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
         self.everything = self.wanted(self.resources)
         sources = {instance.source.packed for instance in settings.instances if instance.source is not None}
-        self._virtual: set[tuple[int, bytes]] = set()  # link and address; see `is_virtual`
+        self._master_only: set[tuple[int, bytes]] = set()  # link and address; see `is_virtual`
         for (ifindex, packed, _), wanted in self.everything.addresses.items():
             if wanted.owner not in (STATIC, LINKS) and packed not in sources:
-                self._virtual.add((ifindex, packed))
+                self._master_only.add((ifindex, packed))
         # The instances with `no_accept`, whose addresses are filtered while they are masters.
-        self._refusing = [instance.name for instance in settings.instances if not instance.accept]
+        self._no_accept_instances = [instance.name for instance in settings.instances if not instance.accept]
         vmacs = plan.vmac_indexes(indexes, Family.INET)
         vmacs6 = plan.vmac_indexes(indexes, Family.INET6)
         # The filters that keep the VMACs from sending on their own. They apply in every state.
-        self._silence = Filters(
+        self._vmac_filters = Filters(
             vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
             vmacs6=frozenset(vmacs6.items()),
             copies=frozenset(key for key in self.resources[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
@@ -154,10 +154,14 @@ class Layout:
             frozenset(plan.by_name),
             frozenset(self.everything.addresses),
             frozenset(self.everything.routes),
-            frozenset([settings.nftables_table] if self._refusing or any(self._silence) else ()),
+            frozenset(
+                [settings.nftables_table] if self._no_accept_instances or any(self._vmac_filters) else ()
+            ),
         )
 
-    def _add(self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]) -> None:
+    def _add_owner(
+        self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]
+    ) -> None:
         owned = self.resources[owner] = Resources({}, {})
         for name, value in values:
             if name in self._indexes:
@@ -183,8 +187,10 @@ class Layout:
         return total
 
     def filters(self, masters: Collection[str]) -> Filters:
-        refusing = (self.resources[name] for name in self._refusing if name in masters)
-        return self._silence._replace(dropped=frozenset(key for part in refusing for key in part.addresses))
+        no_accept = (self.resources[name] for name in self._no_accept_instances if name in masters)
+        return self._vmac_filters._replace(
+            dropped=frozenset(key for part in no_accept for key in part.addresses)
+        )
 
     def is_virtual(self, key: AddressKey, entry: AddressEntry) -> bool:
         """Tell whether only a master may have this address, whichever program has set it.
@@ -198,7 +204,7 @@ class Layout:
           it would take that subnet from the host.
         """
         ifindex, packed, _ = key
-        if (ifindex, packed) not in self._virtual or entry.proto in (VIRTUAL.proto, LOCAL.proto):
+        if (ifindex, packed) not in self._master_only or entry.proto in (VIRTUAL.proto, LOCAL.proto):
             return False
         has_own_subnet = entry.address.version == 4 and entry.length < 32 and entry.proto != VRRP_MARK.proto
         return key in self.everything.addresses or not has_own_subnet

@@ -55,15 +55,16 @@ class Writer:
         self.addresses = AddressWriter(kernel)
         self.routes = RouteWriter(kernel)
         # The claims that are on disk. `claims` can have more, which the previous process has handed over.
-        self._saved = Claims()
+        self._saved_claims = Claims()
         self._on_event = on_event
         self._source_address = source_address
-        self._laid_out_for: object = None  # the inputs of `layout`
-        self._encoded: Layout | None = None  # the layout whose netlink requests the kernel has prepared
-        self._checks_links = True  # the next pass has to compare the links
+        self._layout_inputs: object = None  # the inputs of `layout`
+        # The layout whose netlink requests the kernel has prepared.
+        self._prepared_layout: Layout | None = None
+        self._links_are_stale = True  # the next pass has to compare the links
         self._link_errors: dict[str, int] = {}
-        self._filters = Filters()  # as they were written last
-        self._checks_filters = True  # the next pass has to write the filters even if they are unchanged
+        self._written_filters = Filters()  # as they were written last
+        self._filters_are_stale = True  # the next pass has to write the filters even if they are unchanged
         self._registry = registry.current()
 
     def inherit(self, claims: Claims) -> None:
@@ -74,18 +75,20 @@ class Writer:
     def configure(self, settings: InterfaceSettings) -> None:
         self.settings = settings
         self.plan = LinkPlan(settings, self.kernel.table.links, self.claims.links)
-        self._checks_links = self._checks_filters = True
+        self._links_are_stale = self._filters_are_stale = True
         self.routes.check_again()
 
     def on_change(self, changes: Changes) -> None:
         if changes.has_link_events:
-            self._checks_links = self._checks_filters = True
+            self._links_are_stale = self._filters_are_stale = True
         if changes.has_link_events or changes.deleted:
             self.routes.check_again()
 
     @property
     def has_failures(self) -> bool:
-        return bool(self._link_errors or self.addresses.refused or self.addresses.stuck or self.routes.failed)
+        return bool(
+            self._link_errors or self.addresses.refused or self.addresses.unremovable or self.routes.failed
+        )
 
     async def reconcile(self, *, retries: bool) -> None:
         """Make one pass: links, filters, removals, addresses, gratuitous ARP, and last the routes.
@@ -99,9 +102,9 @@ class Writer:
         settings = self.settings
         await self.kernel.refresh()
         self._report_lost_addresses()
-        if self._checks_links or (retries and self._link_errors):
+        if self._links_are_stale or (retries and self._link_errors):
             await self._write_links()
-        layout = await self._lay_out()
+        layout = await self._update_layout()
         if settings is not self.settings:
             return
         masters = dict(self.masters)
@@ -113,7 +116,9 @@ class Writer:
 
         # An address of `no_accept` must be filtered for as long as it exists. So the filters first cover both
         # the old and the new addresses, and the old ones are dropped from them after the removal.
-        await self._write_filters(layout, filters._replace(dropped=filters.dropped | self._filters.dropped))
+        await self._write_filters(
+            layout, filters._replace(dropped=filters.dropped | self._written_filters.dropped)
+        )
         await self.routes.remove(wanted.routes)
         if await self.addresses.remove(wanted.addresses, layout, self.claims.addresses):
             self.routes.check_again()
@@ -125,27 +130,29 @@ class Writer:
         self.addresses.announce(layout, owners, dict(settings.garp_repeats))
         await self._write_filters(layout, filters)
         for route in await self.routes.add(wanted.routes, is_outdated):
-            for owner, owned in layout.resources.items():
-                if route in owned.routes:
-                    self._report_lost(owner, owned.routes[route], describe(owned.routes[route]))
-        if retries or self._encoded is not layout:
+            for owner, resources in layout.resources.items():
+                if route in resources.routes:
+                    self._report_lost(owner, resources.routes[route], describe(resources.routes[route]))
+        if retries or self._prepared_layout is not layout:
             await self.addresses.retry_refused(wanted.addresses, layout.everything.addresses)
         await self._finish(layout)
 
     async def _finish(self, layout: Layout) -> None:
         """End a pass: drop the claims on objects that are gone, and update the faults and problems."""
-        if self._encoded is not layout:
-            self._encoded = layout
+        if self._prepared_layout is not layout:
+            self._prepared_layout = layout
             await self.kernel.prepare(layout.everything.addresses)
         if self.claims != layout.claims:
-            addresses = (self.claims.addresses & layout.claims.addresses) | self.addresses.stuck
+            addresses = (self.claims.addresses & layout.claims.addresses) | self.addresses.unremovable
             links = layout.claims.links.union(self._link_errors)
             routes = layout.claims.routes.union(self.routes.possible)
-            await self._save(Claims(links, addresses, routes, layout.claims.tables))
+            await self._save_claims(Claims(links, addresses, routes, layout.claims.tables))
         if layout.settings is self.settings:
             self.faults = self._find_faults(layout)
             self.incomplete = frozenset(
-                name for name, owned in layout.resources.items() if self.addresses.refusal_of(owned.addresses)
+                name
+                for name, resources in layout.resources.items()
+                if self.addresses.refusal_of(resources.addresses)
             )
             self._registry.hold(self, merged(self._find_problems(layout)))
 
@@ -154,14 +161,15 @@ class Writer:
 
         What puts an instance into FAULT is left out: it is reported as the fault of that instance.
         """
-        own = {instance.interface for instance in self.settings.instances}.union(self.plan.by_name)
-        for name in sorted(layout.missing - own):
+        instance_links = {instance.interface for instance in self.settings.instances}.union(self.plan.by_name)
+        for name in sorted(layout.missing - instance_links):
             what = "its addresses and routes are not set"
             remedy = "create the interface, or correct its name"
             yield Problem("vrrp_interface_missing", what, name, "there is no such interface", remedy)
         failures = list(self.routes.failures())
         failures += (
-            (f"cannot remove {ip_address(key[KEY_ADDRESS])}", "") for key in sorted(self.addresses.stuck)
+            (f"cannot remove {ip_address(key[KEY_ADDRESS])}", "")
+            for key in sorted(self.addresses.unremovable)
         )
         for key, error_number in self.addresses.refused.items():
             desired = layout.everything.addresses.get(key)
@@ -169,23 +177,23 @@ class Writer:
                 is_ipv6_off = error_number == errno.EACCES and desired.value.address.version == 6
                 cause = f": `disable_ipv6` is set for {desired.interface}" if is_ipv6_off else ""
                 failures.append((f"cannot add {desired}", os.strerror(error_number) + cause))
-        for name in sorted(self._link_errors.keys() - own):
+        for name in sorted(self._link_errors.keys() - instance_links):
             failures.append((f"cannot remove the interface {name}", os.strerror(self._link_errors[name])))
         for what, reason in failures:
             yield Problem("vrrp_host_refused", what, "", reason, "correct the line, or the host's network")
 
-    async def _save(self, claims: Claims) -> None:
+    async def _save_claims(self, claims: Claims) -> None:
         self.claims = claims
-        if claims != self._saved:
-            self._saved = claims
+        if claims != self._saved_claims:
+            self._saved_claims = claims
             await self.kernel.save(claims)
 
     async def _write_links(self) -> None:
-        self._checks_links = False
+        self._links_are_stale = False
         links = self.kernel.table.links
         self.plan = LinkPlan(self.settings, links, self.claims.links)
         changes = self.plan.changes(links)
-        await self._save(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
+        await self._save_claims(self.claims._replace(links=self.claims.links.union(self.plan.by_name)))
         errors = await self._change_links(changes)
         for name, error_number in errors.items() - self._link_errors.items():
             log.condition(
@@ -207,11 +215,11 @@ class Writer:
             return await self.kernel.change_links(changes)
         errors = await self.kernel.change_links(changes._replace(set_up=[]))
         await self.kernel.refresh()
-        layout = await self._lay_out()
-        await self._write_filters(layout, layout.filters(())._replace(dropped=self._filters.dropped))
+        layout = await self._update_layout()
+        await self._write_filters(layout, layout.filters(())._replace(dropped=self._written_filters.dropped))
         return await self.kernel.change_links(changes._replace(deleted=[], created=[])) | errors
 
-    async def _lay_out(self) -> Layout:
+    async def _update_layout(self) -> Layout:
         """Return the layout for the present links, after saving its claims."""
         table = self.kernel.table
         plan = self.plan
@@ -219,7 +227,7 @@ class Writer:
         bases = {link.base for link in plan.by_name.values() if link.family is Family.INET6}
         link_locals = {base: self._source_address(base, Family.INET6) for base in bases}
         inputs = plan.by_attachment, indexes, link_locals
-        if plan.settings is self.layout.settings and inputs == self._laid_out_for:
+        if plan.settings is self.layout.settings and inputs == self._layout_inputs:
             return self.layout
         layout = Layout(plan, indexes, link_locals)
         for name in layout.missing - self.layout.missing:
@@ -230,20 +238,24 @@ class Writer:
             )
         self.routes.sweep(layout.claims.routes - self.claims.routes)
         self.layout = layout
-        self._laid_out_for = inputs
+        self._layout_inputs = inputs
         # An address that another program has set, and that is not a virtual one, is not claimed.
         present = layout.claims.addresses & table.places.keys()
         foreign = {key for key in present if table.places[key].proto != VRRP_MARK.proto}
         foreign = {key for key in foreign if not layout.is_virtual(key, table.places[key])}
-        await self._save(
+        await self._save_claims(
             self.claims.join(layout.claims._replace(addresses=layout.claims.addresses - foreign))
         )
         return layout
 
     async def _write_filters(self, layout: Layout, filters: Filters) -> None:
-        if self._checks_filters or filters != self._filters or self.claims.tables != layout.claims.tables:
-            self._checks_filters = False
-            self._filters = filters
+        if (
+            self._filters_are_stale
+            or filters != self._written_filters
+            or self.claims.tables != layout.claims.tables
+        ):
+            self._filters_are_stale = False
+            self._written_filters = filters
             for table in self.claims.tables:
                 await self.kernel.write_filters(
                     table, filters if table in layout.claims.tables else Filters()
@@ -253,9 +265,9 @@ class Writer:
         if not (self.kernel.blocker or self.addresses.refused or self._link_errors):
             return {}
         faults = {
-            name: self.kernel.blocker or self.addresses.fault_of(owned.addresses)
-            for name, owned in layout.resources.items()
-            if owned.addresses or owned.routes
+            name: self.kernel.blocker or self.addresses.fault_of(resources.addresses)
+            for name, resources in layout.resources.items()
+            if resources.addresses or resources.routes
         }
         for (name, *_), link in self.plan.by_attachment.items():
             if error_number := self._link_errors.get(link.name):
@@ -269,8 +281,8 @@ class Writer:
         table = self.kernel.table
         for key in self.addresses.take_missing():
             if is_up(table.links.get(table.names.get(key[KEY_IFINDEX], ""))):
-                for owner, owned in self.layout.resources.items():
-                    if (desired := owned.addresses.get(key)) is not None:
+                for owner, resources in self.layout.resources.items():
+                    if (desired := resources.addresses.get(key)) is not None:
                         self._report_lost(
                             owner, desired.value, f"IP {desired.value.address}", desired.interface
                         )

@@ -38,8 +38,8 @@ class BackupRole:
         # For the fast path, `on_repeated_advert`: our priority when the last advert was accepted, and the
         # cached `master_down_time`. The path applies only while our priority is still the same. No router has
         # the priority 0, so that value turns the path off.
-        self._repeated_priority = 0
-        self._repeated_time = 0.0
+        self._fast_path_priority = 0
+        self._fast_path_down_time = 0.0
 
     @property
     def skew_time(self) -> float:
@@ -62,13 +62,13 @@ class BackupRole:
         """Forget what this backup was waiting for."""
         self.wants_master = self._outranks_master = False
         self._preempt_at = NEVER
-        self._repeated_priority = 0
+        self._fast_path_priority = 0
 
     def configure(self, now: float, former_down_time: float, former_preempt_delay: float) -> None:
         """Use changed settings. The timer goes on: frequent reloads must not prevent a takeover."""
         if self.router.settings.version == 2:
             self._master_interval = self.router.settings.advert_interval
-        self._repeated_priority = 0
+        self._fast_path_priority = 0
         self._preempt_at += self.router.settings.preempt_delay - former_preempt_delay
         if self.master_down_time != former_down_time:
             self.router.deadline = now + self.master_down_time
@@ -93,23 +93,23 @@ class BackupRole:
 
     def on_repeated_advert(self, now: float) -> bool:
         """Handle an advert that is equal to the last one. Return False if `on_advert` has to decide."""
-        if self._repeated_priority != self.router.priority:
+        if self._fast_path_priority != self.router.priority:
             return False
         self.router.statistics.advert_rcvd += 1
-        self.router.deadline = now + self._repeated_time
+        self.router.deadline = now + self._fast_path_down_time
         return True
 
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
         router = self.router
-        self._repeated_priority = 0
+        self._fast_path_priority = 0
         if priority == 0:
             router.host.log(router, "Backup received priority 0 advertisement", detail=True)
-            router.deadline = now + self._time_to_accept()
+            router.deadline = now + self._delay_after_priority_zero()
         elif priority >= router.priority:
             self._preempt_at = NEVER
             self.follow(priority, source, interval, now)
-            self._repeated_priority = router.priority
-            self._repeated_time = self.master_down_time
+            self._fast_path_priority = router.priority
+            self._fast_path_down_time = self.master_down_time
         elif not router.settings.preempt or self._is_preemption_delayed(now):
             self.follow(priority, source, interval, now)
         elif router.is_unfit:
@@ -118,7 +118,7 @@ class BackupRole:
         else:
             router.host.log(router, f"received lower priority ({priority}) advert from {source} - discarding")
 
-    def _time_to_accept(self) -> float:
+    def _delay_after_priority_zero(self) -> float:
         """Return the time from an advert with priority 0 to the takeover.
 
         A fit router waits for its skew time, as in the RFC. An unfit router waits longer, in steps of a
@@ -155,7 +155,7 @@ class BackupRole:
     def on_master_down(self, now: float) -> None:
         """Take over, unless this host was late itself or the sync group is not ready."""
         router = self.router
-        self._repeated_priority = 0
+        self._fast_path_priority = 0
         late = now - router.deadline
         if late > LATE_SHARE * self._master_interval and self.master is not None and not self._was_late:
             # Adverts may have been lost or delayed by the same cause, such as a paused virtual machine.

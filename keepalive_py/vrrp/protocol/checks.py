@@ -47,7 +47,7 @@ class Packet:
 class AdvertReader:
     """The validator of the adverts for one router.
 
-    `remarks` has notes on the last accepted advert, for the log. `uses_old_checksum` becomes true once a peer
+    `notes` has notes on the last accepted advert, for the log. `uses_old_checksum` becomes true once a peer
     is seen to use the checksum of keepalived up to 1.3.6.
     """
 
@@ -56,7 +56,7 @@ class AdvertReader:
         self.sequence = 0  # of the last packet with an authentication header
         self.sequences: dict[Address, int] = {}  # of the last trailer, by sender
         self.uses_old_checksum = bool(settings.old_unicast_checksum)
-        self.remarks: tuple[str, ...] = ()
+        self.notes: tuple[str, ...] = ()
 
     def read(self, packet: Packet, clock: float) -> Advert:
         """Return the advert; raise RefusedAdvert. `clock` is the time of day."""
@@ -84,7 +84,7 @@ class AdvertReader:
             raise RefusedAdvert(text, "invalid_type_rcvd")
         self._check_checksum(packet, advert, content)
         self._check_source(packet, has_trailer=bool(trailer))
-        self.remarks = (*clock_error, *self._find_remarks(packet, advert))
+        self.notes = (*clock_error, *self._tolerated_differences(packet, advert))
         return advert
 
     def _check_authentication_header(self, packet: Packet) -> bytes:
@@ -207,27 +207,27 @@ class AdvertReader:
                 text = f"TTL {packet.ttl} of {source} is not in {peers[0].min_ttl}..{peers[0].max_ttl}"
                 raise RefusedAdvert(text, "ip_ttl_err")
 
-    def _find_remarks(self, packet: Packet, advert: Advert) -> tuple[str, ...]:
+    def _tolerated_differences(self, packet: Packet, advert: Advert) -> tuple[str, ...]:
         """Return notes on differences from our settings for which the advert is not refused.
 
         Keepalived 2.2.7 does refuse adverts with other addresses: then both nodes are masters.
         """
         settings = self.settings
         source = packet.source
-        remarks = []
+        notes = []
         interval = round(settings.advert_interval * 100)
         if advert.version == 3 and advert.interval != interval:
-            remarks.append(
+            notes.append(
                 f"advertisement interval mismatch ours = {interval} centi-sec "
                 f"rcv'd={advert.interval} centi-sec from {source}"
             )
         count = len(advert.addresses)
         if count != len(settings.addresses):
-            remarks.append(f"expected {len(settings.addresses)} VIPs but received {count} from {source}")
+            notes.append(f"expected {len(settings.addresses)} VIPs but received {count} from {source}")
         missing = set(settings.addresses).difference(advert.addresses)
-        remarks += [
+        notes += [
             f"ip address associated with VRID {settings.virtual_router_id} not present in advert "
             f"from {source}: {address}"
             for address in sorted(missing, key=int)
         ]
-        return tuple(remarks)
+        return tuple(notes)

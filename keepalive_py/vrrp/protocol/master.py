@@ -35,7 +35,8 @@ class MasterRole:
         self.rival = Rival()
         self.gratuitous_at = NEVER
         self.missed_at = NEVER
-        self._second_burst: int | None = None  # rounds of the pending burst of ARP; None: a refresh is next
+        # Rounds of the pending burst of ARP; None: a refresh is next.
+        self._pending_burst_rounds: int | None = None
         self._is_offering = False
         self._claimed_at = -NEVER  # when we last scheduled an answer to a claim
         self._claim_delay = FIRST_CLAIM_DELAY
@@ -184,13 +185,15 @@ class MasterRole:
         evidence = f"{mac} claims {address} again and again, and no advert of it arrives"
         self.rival.note(evidence, now, settings.advert_interval, CLAIM_ROUND, is_heard=False)
         # A burst that is already scheduled soon enough serves as the answer.
-        is_due = self._second_burst is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
-        if is_due or not settings.garp_lower_prio_repeat:
+        has_burst_soon = (
+            self._pending_burst_rounds is not None and self.gratuitous_at <= now + MAX_CLAIM_DELAY
+        )
+        if has_burst_soon or not settings.garp_lower_prio_repeat:
             return
         is_repeated = now < self._claimed_at + 3 * MAX_CLAIM_DELAY
         self._claim_delay = min(2 * self._claim_delay, MAX_CLAIM_DELAY) if is_repeated else FIRST_CLAIM_DELAY
         self._claimed_at = now
-        self._second_burst = settings.garp_lower_prio_repeat
+        self._pending_burst_rounds = settings.garp_lower_prio_repeat
         self.gratuitous_at = min(self.gratuitous_at, now + self._claim_delay)
         self.router.host.log(self.router, f"{mac} has claimed {address}: repeating the gratuitous ARP")
 
@@ -200,7 +203,9 @@ class MasterRole:
 
     def repeat_gratuitous(self, now: float) -> None:
         repeat = (
-            self.router.settings.garp_refresh_repeat if self._second_burst is None else self._second_burst
+            self.router.settings.garp_refresh_repeat
+            if self._pending_burst_rounds is None
+            else self._pending_burst_rounds
         )
         self.router.host.send_gratuitous(self.router, repeat)
         self._schedule_gratuitous(now, 0.0, 0)
@@ -211,7 +216,7 @@ class MasterRole:
         The timer is only ever shortened, not restarted, so that frequent reloads cannot prevent a refresh.
         """
         settings = self.router.settings
-        if self._second_burst is not None:
+        if self._pending_burst_rounds is not None:
             longest = max(settings.garp_delay, settings.garp_lower_prio_delay)
             self.gratuitous_at = min(self.gratuitous_at, now + longest)
         elif settings.garp_refresh:
@@ -222,6 +227,6 @@ class MasterRole:
     def _schedule_gratuitous(self, now: float, delay: float, repeat: int) -> None:
         """Repeat gratuitous ARP after `delay`, then at the refresh interval."""
         refresh = self.router.settings.garp_refresh
-        self._second_burst = repeat if delay else None
+        self._pending_burst_rounds = repeat if delay else None
         wait = delay or refresh
         self.gratuitous_at = now + wait if wait else NEVER

@@ -122,37 +122,37 @@ class RouterSettings:
 
     @property
     def identity(self) -> Identity:
-        number = f"{int(self.family)} {self.virtual_router_id} {self.interface}"
-        return Identity(self.name, number, str(self.group or self.source))
+        key = f"{int(self.family)} {self.virtual_router_id} {self.interface}"
+        return Identity(self.name, key, str(self.group or self.source))
 
 
 class Identity(NamedTuple):
-    """The key by which a reload or an upgrade recognises a router.
+    """What a reload or an upgrade recognises a router by.
 
-    `number` has family, VRID and interface: if it changes, this is another router. `name` and `place` (the
-    multicast group or the unicast source) can change, and only tell apart routers with the same `number`.
+    `key` has family, VRID and interface: if it changes, this is another router. `name` and `address` (the
+    multicast group or the unicast source) can change, and only tell apart routers with the same `key`.
     """
 
     name: str
-    number: str
-    place: str
+    key: str
+    address: str
 
 
 def match_identities(before: Iterable[Identity], after: Sequence[Identity]) -> dict[str, str]:
     """Match the routers of two configurations, and return the former name of each by its present name.
 
-    Only routers with the same `number` can match. Among them, pairs with the same name and `place` are
-    matched first, then those with the same `place`, then those with the same name, and then any. A new router
-    is not in the result.
+    Only routers with the same `key` can match. Among them, pairs with the same name and `address` are
+    matched first, then those with the same `address`, then those with the same name, and then any. A new
+    router is not in the result.
     """
     unmatched = {identity.name: identity for identity in before}
     former: dict[str, str] = {}
-    for fields in (("name", "place"), ("place",), ("name",), ()):  # from the strictest match to the loosest
-        key = attrgetter("number", *fields)
-        candidates = {key(identity): name for name, identity in unmatched.items()}
+    for fields in (("name", "address"), ("address",), ("name",), ()):
+        compared = attrgetter("key", *fields)
+        candidates = {compared(identity): name for name, identity in unmatched.items()}
         for identity in after:
-            if identity.name not in former and key(identity) in candidates:
-                former_name = candidates.pop(key(identity))
+            if identity.name not in former and compared(identity) in candidates:
+                former_name = candidates.pop(compared(identity))
                 del unmatched[former_name]
                 former[identity.name] = former_name
     return former

@@ -41,8 +41,8 @@ __all__ = ["STATES", "Speaker"]
 # The prefixes of those keys of `VirtualRouter.faults` that depend on the host's interfaces.
 HOST_FAULTS: Final = ("interface", "address", "socket", "host")
 # The keys of the faults with which the router cannot receive adverts.
-DEAF_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))
-LAST_PRIORITY: Final = 1  # the lowest priority, for a router whose tracker results are stale
+RECEIVE_FAULTS: Final = frozenset(("interface", "address", "socket", "peers"))
+LOWEST_PRIORITY: Final = 1  # the lowest priority, for a router whose tracker results are stale
 SOCKET_RETRY_INTERVAL: Final = 1.0  # s
 STATES: Final = "the states of VRRP"  # names this code in the report of an internal error
 
@@ -96,12 +96,12 @@ class Speaker:
         self.links.configure(settings.link_delays)
         self.adverts.logs_unknown_routers = settings.logs_unknown_routers
         self._host.logs_details = settings.logs_details
-        former = match_routers(self.settings.routers, settings.routers)
+        old_names = match_routers(self.settings.routers, settings.routers)
         self.settings = settings
         instances = {instance.name: instance for instance in settings.interfaces.instances}
-        for name in self.ports.keys() - former.values():
+        for name in self.ports.keys() - old_names.values():
             self._remove(name, is_deleted=name not in instances)
-        renamed = {old: new for new, old in former.items() if old != new}
+        renamed = {old: new for new, old in old_names.items() if old != new}
         if is_first:
             delay = max((router.startup_delay for router in settings.routers), default=0.0)
             since_boot = self._uptime()
@@ -111,10 +111,10 @@ class Speaker:
         self.yielding = message.yielding
         self.unfit = message.unfit
         self.values = dict(message.values)
-        kept = {new: self.ports[old] for new, old in former.items()}
+        kept = {new: self.ports[old] for new, old in old_names.items()}
         self.ports.clear()  # the status has them in the order of the configuration
         for new in settings.routers:
-            self._use(new, instances[new.name], kept.get(new.name))
+            self._configure_port(new, instances[new.name], kept.get(new.name))
         if saved:
             for name, state in match_saved(saved, settings.routers).items():
                 resume_port(self.ports[name], state, now)
@@ -127,7 +127,7 @@ class Speaker:
         self._join_groups(is_first=is_first)
         self._evaluate_all()
 
-    def _use(self, settings: RouterSettings, instance: VrrpInstance, port: Port | None) -> None:
+    def _configure_port(self, settings: RouterSettings, instance: VrrpInstance, port: Port | None) -> None:
         if port is None:
             self.ports[settings.name] = Port(
                 settings, instance, self._host, self.adverts.read_before_timer, self._reset_timers
@@ -280,12 +280,12 @@ class Speaker:
         for port, effect in effects:
             port.router.faults = self._faults(port, effect)
             port.failed_trackers = effect.failed
-            port.listens_since = min(port.listens_since, now) if self._can_hear(port) else NEVER
+            port.listens_since = min(port.listens_since, now) if self._can_receive(port) else NEVER
             port.router.set_unfit(self._is_unfit(port), now)
         for port, effect in effects:
             port.router.follow_faults(now)
             port.router.set_priority(
-                LAST_PRIORITY if self._tracks_stale_values(port) else effect.priority, now
+                LOWEST_PRIORITY if self._tracks_stale_values(port) else effect.priority, now
             )
             port.schedule()
             if port.socket_problem:
@@ -309,14 +309,16 @@ class Speaker:
         names = [name] if group is None else [member.settings.name for member in group.members()]
         return any(self.interfaces.lacks_address(self.ports[member].instance) for member in names)
 
-    def _can_hear(self, port: Port) -> bool:
+    def _can_receive(self, port: Port) -> bool:
         interface = port.router.settings.interface
-        return DEAF_FAULTS.isdisjoint(port.router.faults) and (not interface or self.links.is_up(interface))
+        return RECEIVE_FAULTS.isdisjoint(port.router.faults) and (
+            not interface or self.links.is_up(interface)
+        )
 
     def _faults(self, port: Port, effect: Effect) -> dict[str, str]:
         faults = {
             **effect.faults,
-            **self._own_faults(port),
+            **self._interface_faults(port),
             "socket": port.socket_problem,
             "host": self.interfaces.fault_of(port.instance),
             "yield": self.yielding.get(port.router.settings.name, ""),
@@ -328,7 +330,7 @@ class Speaker:
             faults |= {key: text for key, text in port.router.faults.items() if key.startswith(HOST_FAULTS)}
         return {key: text for key, text in faults.items() if text}
 
-    def _own_faults(self, port: Port) -> dict[str, str]:
+    def _interface_faults(self, port: Port) -> dict[str, str]:
         """Return what is wrong with the interface of a router."""
         settings = port.router.settings
         interface = settings.interface

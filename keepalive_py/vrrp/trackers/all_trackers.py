@@ -45,9 +45,10 @@ class AllTrackers:
         self._on_values = on_values
         self._services: Callable[[], Iterable[ServiceState]] = tuple  # returns no services until `connect`
         self._tracked_services: frozenset[str] = frozenset()
-        self._unchecked: dict[str, float] = {}  # services whose first checks are awaited, and until when
+        # Services whose first checks are awaited, and until when.
+        self._first_check_deadlines: dict[str, float] = {}
         # Whether instances may already be masters: after the first configuration, and after an upgrade.
-        self._is_running = upgrade.IS_SUCCESSOR
+        self._may_have_masters = upgrade.IS_SUCCESSOR
         self._bfd: BfdChecks | None = None
         self._scripts = ScriptTrackers(
             engine.launcher,
@@ -59,10 +60,10 @@ class AllTrackers:
         )
         self._loop = loop
         self._files: Watch | None = None  # created when the first file is tracked
-        # `is_on_trial` returns whether `keepalive-ctl takeover` can still roll back to keepalived. During
+        # `can_roll_back` returns whether `keepalive-ctl takeover` can still roll back to keepalived. During
         # that time a script that fails only under this daemon must not move an address. So if the first
         # result of a script is a failure, it waits in `withheld`, and `on_tick` reports it afterwards.
-        self.is_on_trial: Callable[[], bool] = lambda: False
+        self.can_roll_back: Callable[[], bool] = lambda: False
         self.withheld: dict[TrackedObject, int] = {}
 
     def connect(self, bfd: BfdChecks, services: Callable[[], Iterable[ServiceState]]) -> None:
@@ -85,28 +86,32 @@ class AllTrackers:
         `inherited` has the results of the previous program, None for unknown ones. They count until there are
         new results.
         """
-        names = names_of(settings)
-        before = inherited or {}
-        known = {**before, **self.values}
-        self.values = {key: value for key, value in known.items() if key in names and value is not None}
-        self.withheld = {key: value for key, value in self.withheld.items() if key in names}
-        self._scripts.configure(_select(config.vrrp_scripts, names, "script"), _of_kind(before, "script"))
-        self._processes.configure(
-            _select(config.vrrp_processes, names, "process"), _of_kind(before, "process")
+        tracked = names_of(settings)
+        inherited_values = inherited or {}
+        known = {**inherited_values, **self.values}
+        self.values = {key: value for key, value in known.items() if key in tracked and value is not None}
+        self.withheld = {key: value for key, value in self.withheld.items() if key in tracked}
+        self._scripts.configure(
+            _tracked_blocks(config.vrrp_scripts, tracked, "script"),
+            _values_of_kind(inherited_values, "script"),
         )
-        services = frozenset(name for kind, name in names if kind == "service")
+        self._processes.configure(
+            _tracked_blocks(config.vrrp_processes, tracked, "process"),
+            _values_of_kind(inherited_values, "process"),
+        )
+        services = frozenset(name for kind, name in tracked if kind == "service")
         # A service that is newly tracked while masters may exist gets time for its first checks.
-        awaited = set(_of_kind(before, "service"))
-        if self._is_running:
+        awaited = set(_values_of_kind(inherited_values, "service"))
+        if self._may_have_masters:
             awaited |= services - self._tracked_services
-        self._unchecked.update(dict.fromkeys(awaited, time.monotonic() + MAX_CHECK_WAIT))
-        self._watch_files(_select(config.track_files, names, "file"))
-        for kind, name in names:
+        self._first_check_deadlines.update(dict.fromkeys(awaited, time.monotonic() + MAX_CHECK_WAIT))
+        self._watch_files(_tracked_blocks(config.track_files, tracked, "file"))
+        for kind, name in tracked:
             verdict = self._bfd.speaker.verdict(name) if kind == "bfd" and self._bfd else None
             if verdict is not None:
                 self._on_session(name, verdict)
         self._tracked_services = services
-        self._is_running = True
+        self._may_have_masters = True
         self.evaluate_services()
 
     def _watch_files(self, files: Mapping[str, TrackFile]) -> None:
@@ -126,7 +131,7 @@ class AllTrackers:
             if value is not None:
                 self._set("file", name, value)
 
-    def hold_services(self) -> None:
+    def freeze_services(self) -> None:
         """Freeze the results of the virtual servers during a reload, until the next `configure`."""
         self._tracked_services = frozenset()
 
@@ -138,8 +143,8 @@ class AllTrackers:
         if not self._tracked_services:
             return
         is_up: dict[str, bool] = {}
-        deadlines = {name: end for name, end in self._unchecked.items() if time.monotonic() < end}
-        self._unchecked = {}
+        deadlines = {name: end for name, end in self._first_check_deadlines.items() if time.monotonic() < end}
+        self._first_check_deadlines = {}
         for service in self._services():
             name = tracked_name(service.vs)
             if name not in self._tracked_services:
@@ -149,8 +154,8 @@ class AllTrackers:
             # reported as up, but not as down. This wait ends at the deadline.
             may_wait = name in deadlines and (("service", name) in self.values or not service.is_up)
             if may_wait and not service.has_first_verdicts:
-                self._unchecked[name] = deadlines[name]
-        for name in self._tracked_services - self._unchecked.keys():
+                self._first_check_deadlines[name] = deadlines[name]
+        for name in self._tracked_services - self._first_check_deadlines.keys():
             self._set("service", name, int(is_up.get(name, False)))
 
     def running_scripts(self) -> frozenset[str]:
@@ -164,7 +169,7 @@ class AllTrackers:
 
     def on_tick(self) -> None:
         """Poll for what causes no event: the end of the wait for first checks, and the end of a takeover."""
-        if self._unchecked:
+        if self._first_check_deadlines:
             self.evaluate_services()
         for (kind, name), value in list(self.withheld.items()):
             self._set(kind, name, value)
@@ -182,7 +187,7 @@ class AllTrackers:
     def _set(self, kind: str, name: str, value: int) -> None:
         key = kind, name
         self.withheld.pop(key, None)
-        if kind == "script" and not value and key not in self.values and self.is_on_trial():
+        if kind == "script" and not value and key not in self.values and self.can_roll_back():
             self.withheld[key] = value
         elif self.values.get(key) != value:
             self.values[key] = value
@@ -199,9 +204,9 @@ def names_of(settings: VrrpSettings) -> frozenset[TrackedObject]:
     )
 
 
-def _of_kind(values: Mapping[TrackedObject, T], kind: str) -> dict[str, T]:
+def _values_of_kind(values: Mapping[TrackedObject, T], kind: str) -> dict[str, T]:
     return {name: value for (object_kind, name), value in values.items() if object_kind == kind}
 
 
-def _select(blocks: Mapping[str, T], names: Iterable[TrackedObject], kind: str) -> dict[str, T]:
+def _tracked_blocks(blocks: Mapping[str, T], names: Iterable[TrackedObject], kind: str) -> dict[str, T]:
     return {name: blocks[name] for object_kind, name in names if object_kind == kind and name in blocks}

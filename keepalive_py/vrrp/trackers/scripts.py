@@ -44,8 +44,8 @@ class ScriptRun:
         self.result = ""  # the text that was logged last
         self.failure = ""  # why its last failed run has failed
         self._has_result = False
-        self._streak = 0  # the results in a row that contradict `value`
-        self._status = 0  # the last exit status, to log its changes
+        self._contrary_results = 0  # the results in a row that contradict `value`
+        self._last_exit_status = 0  # the last exit status, to log its changes
         self._started_at = 0.0
         self._paused_failures = 0  # the failures in a row that coincided with a pause of this host
         self._condition = Condition()
@@ -138,11 +138,11 @@ class ScriptRun:
         self._condition.clear()
         if isinstance(verdict, Failed):
             self.failure = ": ".join(filter(None, (target, verdict.reason.value, verdict.detail)))
-            self._count(False, f"failed ({target}: {verdict.reason.value})")
+            self._count_result(False, f"failed ({target}: {verdict.reason.value})")
         elif verdict.partial:  # HTTP_GET has more URLs to fetch, at once; all of them make one result
             return 0.0
         else:
-            self._count(True, "succeeded")
+            self._count_result(True, "succeeded")
         return max(self.script.interval - (ended - started), 0.0)
 
     def _on_exit(self, outcome: Outcome) -> None:
@@ -166,15 +166,19 @@ class ScriptRun:
             )
         if isinstance(outcome, LocalProbeError):
             return  # the script did not run: this says nothing about what it tests
-        if isinstance(outcome, Exit) and not outcome.timed_out and outcome.status not in (None, self._status):
-            self._status = outcome.status or 0
+        if (
+            isinstance(outcome, Exit)
+            and not outcome.timed_out
+            and outcome.status not in (None, self._last_exit_status)
+        ):
+            self._last_exit_status = outcome.status or 0
             log.info(f"Script `{self.script.name}` now returning {outcome.status}")
         is_good, text = describe(outcome)
         if not is_good:
             self.failure = text.removeprefix("failed (").removesuffix(")").replace("timed_out", "timed out")
-        self._count(is_good, text)
+        self._count_result(is_good, text)
 
-    def _count(self, is_good: bool, text: str) -> None:
+    def _count_result(self, is_good: bool, text: str) -> None:
         """Count a result. The first one after the start decides alone."""
         value = GOOD if is_good else BAD
         is_first = not self._has_result
@@ -183,12 +187,12 @@ class ScriptRun:
             log.info(f"VRRP_Script({self.script.name}) {text}")
             self.result = text
         if value == self.value:
-            self._streak = 0
+            self._contrary_results = 0
             return
-        self._streak += 1
-        if is_first or self._streak >= (self.script.rise if is_good else self.script.fall):
+        self._contrary_results += 1
+        if is_first or self._contrary_results >= (self.script.rise if is_good else self.script.fall):
             self.value = value
-            self._streak = 0
+            self._contrary_results = 0
             self.on_value(self.script.name, value)
 
 

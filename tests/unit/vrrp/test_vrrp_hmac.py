@@ -143,7 +143,7 @@ def test_a_sender_whose_clock_was_set_back_is_accepted_again() -> None:
 def test_a_clock_that_drifts_is_a_remark_before_adverts_are_refused() -> None:
     reader = AdvertReader(VERSION_2)
     reader.read(packet(*RECORDED[0]), SENT_AT + 4)
-    assert reader.remarks == ("clock of 10.0.0.1 differs by 4 s; above 5 s its adverts are refused",)
+    assert reader.notes == ("clock of 10.0.0.1 differs by 4 s; above 5 s its adverts are refused",)
 
 
 def test_adverts_without_hmac_count_only_during_a_migration() -> None:

@@ -236,4 +236,4 @@ async def test_nothing_is_kept_of_removed_instances(notifier):
     made.on_state(state("MASTER"))
     for _ in range(2):
         made.configure(Config())
-    assert (made._queues, made._mailed) == ({}, {})
+    assert (made._queues, made._last_mailed_state) == ({}, {})

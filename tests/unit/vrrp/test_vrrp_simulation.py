@@ -73,8 +73,8 @@ def takeover_during_a_reload_uses_the_old_instance(monkeypatch):
 
 
 def change_during_a_pass_is_lost(monkeypatch):
-    wake = HostInterfaces._wake
-    monkeypatch.setattr(HostInterfaces, "_wake", lambda host: host._task or wake(host))
+    wake = HostInterfaces._start_pass
+    monkeypatch.setattr(HostInterfaces, "_start_pass", lambda host: host._task or wake(host))
 
 
 def record_of_routes_is_trusted(monkeypatch):
