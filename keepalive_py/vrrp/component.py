@@ -348,7 +348,9 @@ class VrrpComponent(Component):
 
         They are drained, or their services have no dataplane, or this Python cannot run them.
         """
-        tracked = self._addresses_by_instance(only_tracked=True) if self._node.fitness.lacks_dataplane else {}
+        tracked: dict[str, list[Address]] = {}
+        if self._node.fitness.lacks_dataplane:
+            tracked = self._addresses_by_instance(only_tracked=True)
         yielding = dict(self._unsupported_by_python)
         for name, addresses in self._addresses_by_instance().items():
             reason = self._node.drain_of(addresses) or self._node.blocker_of(tracked.get(name, ()))
@@ -373,7 +375,10 @@ class VrrpComponent(Component):
         # An instance without a sync group counts as a group of its own.
         for members in dict.fromkeys(groups.get(name, (name,)) for name in addresses_of):
             reason = self._node.blocker_of([address for name in members for address in tracked[name]])
-            if reason and all(fitness.in_use.isdisjoint(addresses_of[name]) for name in members):
+            if not reason:
+                continue
+            still_serves = any(not fitness.in_use.isdisjoint(addresses_of[name]) for name in members)
+            if not still_serves:
                 unfit.update(dict.fromkeys(members, reason))
         return unfit
 
@@ -468,29 +473,40 @@ class VrrpComponent(Component):
             self._notifications.on_priority(message)
             self._request_status_soon()
         elif isinstance(message, messages.AdvertRefused):
-            also = ": both nodes may be masters" if message.is_master else ""
-            self._event_log.record(
-                "vrrp_advert_refused",
-                f"VRRP instance {message.instance}: {message.reason}{also}",
-                reason="refused", instance=message.instance, address=message.address,
-            )  # fmt: skip
+            self._on_refused_advert(message)
         elif isinstance(message, messages.Dump):
-            for request in self._dump_requests:
-                if not request.done():
-                    request.set_result(message)
-                    break
+            self._answer_oldest_dump_request(message)
         elif isinstance(message, messages.Status):
-            # Instances that continue from a previous process send no `StateChanged`, so the node has to learn
-            # of them from the first status.
-            is_first = not self._instances
-            self._instances = dict(message.instances)
-            self._groups = message.groups
-            self._has_status.set()
-            if is_first and self._instances:
-                self._node.on_change()
+            self._on_status(message)
         for observer in self.observers:
             with log.guard("an observer of VRRP"):
                 observer(message)
+
+    def _on_refused_advert(self, refusal: messages.AdvertRefused) -> None:
+        consequence = ": both nodes may be masters" if refusal.is_master else ""
+        self._event_log.record(
+            "vrrp_advert_refused",
+            f"VRRP instance {refusal.instance}: {refusal.reason}{consequence}",
+            reason="refused",
+            instance=refusal.instance,
+            address=refusal.address,
+        )
+
+    def _answer_oldest_dump_request(self, dump: messages.Dump) -> None:
+        for request in self._dump_requests:
+            if not request.done():
+                request.set_result(dump)
+                return
+
+    def _on_status(self, status: messages.Status) -> None:
+        is_first = not self._instances
+        self._instances = dict(status.instances)
+        self._groups = status.groups
+        self._has_status.set()
+        # Instances that continue from a previous process send no `StateChanged`, so the node has to learn of
+        # them from the first status.
+        if is_first and self._instances:
+            self._node.on_change()
 
     def _on_state(self, change: messages.StateChanged) -> None:
         name = change.instance
@@ -506,9 +522,11 @@ class VrrpComponent(Component):
             reason=change.reason, instance=name, state=state, priority=change.priority,
         )  # fmt: skip
         self._notifications.on_state(change)
-        if (state == "MASTER") != (name in self._masters) or state in ("BACKUP", "FAULT"):
-            self._on_role(name, state == "MASTER")
-        if state == "MASTER":
+        is_master = state == "MASTER"
+        was_master = name in self._masters
+        if is_master != was_master or state in ("BACKUP", "FAULT"):
+            self._on_role(name, is_master)
+        if is_master:
             self._masters.add(name)
         else:
             self._masters.discard(name)

@@ -86,15 +86,17 @@ class _Selector(selectors.EpollSelector):
         if self.deadlines and min(self.deadlines.values()) <= now:
             for timer in [timer for timer, when in self.deadlines.items() if when <= now]:
                 timer.become_due()
-        # An empty list: the last poll has timed out, so no descriptor is ready. None: there was no poll.
-        if events == []:
+        has_poll_timed_out = events is not None and not events
+        if has_poll_timed_out:  # no descriptor is ready, so another system call would be wasted
             return []
         return super().select(0)
 
     def _set_alarm(self, when: float) -> None:
         self._alarm_at = when
         if self.alarm is not None:
-            times = ITIMERSPEC.pack(int(MAX_GRACE), 0, int(when), int(when % 1 * 1e9))
+            seconds = int(when)
+            nanoseconds = int(when % 1 * 1e9)
+            times = ITIMERSPEC.pack(int(MAX_GRACE), 0, seconds, nanoseconds)
             LIBC.timerfd_settime(self.alarm, TFD_TIMER_ABSTIME, times, None)
 
     def close(self) -> None:

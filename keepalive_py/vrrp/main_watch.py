@@ -10,7 +10,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.system import log, subprocesses
 from keepalive_py.system.atomic_write import read_setting
@@ -85,7 +85,8 @@ class MainWatch:
         before = self._last_cpu_time
         self._last_cpu_time = self._used_time()
         self._ticks += 1
-        self._idle_ticks = self._idle_ticks + 1 if before in (None, self._last_cpu_time) else 0
+        has_computed = before is not None and before != self._last_cpu_time
+        self._idle_ticks = 0 if has_computed else self._idle_ticks + 1
         if self.is_upgrading:
             self.is_silent = self._ticks >= MAX_UPGRADE_TICKS
         else:
@@ -97,31 +98,38 @@ class MainWatch:
             self._timer = self._loop.call_later(TICK, self._tick)
 
 
+class Transition(NamedTuple):
+    serial: int
+    state: str
+    priority: int
+
+
 class SpareNotifier:
     """The fallback that runs notify scripts in the VRRP process while the main process is silent.
 
-    `unhandled` has the last change of each instance and group that the main process has not confirmed: its
-    serial number, state and priority. Both processes count the changes, and each heartbeat of the main
-    process says how many it has handled.
+    `unhandled` has the last change of each instance and group that the main process has not confirmed. Both
+    processes count the changes, and each heartbeat of the main process says how many it has handled.
     """
 
     def __init__(self) -> None:
         self.scripts = messages.SpareScripts()
-        self.unhandled: dict[tuple[str, str], tuple[int, str, int]] = {}
+        self.unhandled: dict[tuple[str, str], Transition] = {}
         self._count = 0
         self._children: list[subprocesses.Process] = []
 
     def note(self, message: object) -> None:
         if isinstance(message, messages.StateChanged):
             self._count += 1
-            self.unhandled["INSTANCE", message.instance] = self._count, message.state, message.priority
+            self.unhandled["INSTANCE", message.instance] = Transition(
+                self._count, message.state, message.priority
+            )
         elif isinstance(message, messages.GroupChanged):
             self._count += 1
-            self.unhandled["GROUP", message.group] = self._count, message.state, 0
+            self.unhandled["GROUP", message.group] = Transition(self._count, message.state, priority=0)
 
     def confirm(self, count: int) -> None:
         """Forget the first `count` changes, which are handled, and reap the scripts that have ended."""
-        self.unhandled = {key: change for key, change in self.unhandled.items() if change[0] > count}
+        self.unhandled = {key: change for key, change in self.unhandled.items() if change.serial > count}
         self._children = [child for child in self._children if child.poll() is None]
 
     def run(self) -> None:

@@ -21,6 +21,7 @@ from keepalive_py.system.atomic_write import write_setting
 from keepalive_py.system.conditions import Condition
 from keepalive_py.system.worker import Channel, run_worker
 from keepalive_py.vrrp import messages
+from keepalive_py.vrrp.actions import InterfaceSettings
 from keepalive_py.vrrp.core import VrrpCore
 from keepalive_py.vrrp.event_loop import VrrpLoop
 from keepalive_py.vrrp.interface.linux import LinuxKernel, has_routes
@@ -72,13 +73,10 @@ class VrrpProcess(VrrpCore):
         os.umask(process.umask)
         with contextlib.suppress(OSError):
             write_setting(NAME_FILE, process.name)
-        # pyroute2 is slow to import. If it will be needed, import it at the first configuration, before any
-        # router runs. Skip that if there are masters for which no old process sends adverts meanwhile.
-        has_time = self._scheduled is None and (message.predecessor is not None or not message.masters)
-        has_links = any(instance.has_own_links for instance in interfaces.instances)
-        if has_time and (has_links or has_routes(interfaces)):
-            with contextlib.suppress(ImportError):  # the main process reports it
-                importlib.import_module("pyroute2")
+        is_first = self._scheduled is None
+        adverts_are_waiting = message.masters and message.predecessor is None
+        if is_first and not adverts_are_waiting:
+            _preload_pyroute2(interfaces)
         gc.collect()
         gc.freeze()
         if process != self._scheduled:
@@ -161,6 +159,14 @@ class VrrpProcess(VrrpCore):
             }
             if succession.answer(connection, state) and request == succession.TAKE:
                 os._exit(0)  # no further advert, and no further change of the host
+
+
+def _preload_pyroute2(interfaces: InterfaceSettings) -> None:
+    """Import pyroute2 if it will be needed. That is slow, and so is best done before any router runs."""
+    has_links = any(instance.has_own_links for instance in interfaces.instances)
+    if has_links or has_routes(interfaces):
+        with contextlib.suppress(ImportError):  # the main process reports it
+            importlib.import_module("pyroute2")
 
 
 async def serve(channel: Channel, received: asyncio.Queue[Any]) -> None:

@@ -200,7 +200,9 @@ class Supervisor:
 
     def _tick(self) -> None:
         self._timer = None
-        if not (self._on_tick() or self._needs_heartbeat or self._alarm is None):
+        has_watchdog = self._alarm is not None
+        process_depends_on_us = self._on_tick()
+        if has_watchdog and not process_depends_on_us and not self._needs_heartbeat:
             return
         self.send_heartbeats()
         self._silent_ticks += 1

@@ -2,6 +2,11 @@
 
 A `Port` is one virtual router with its timer and sockets. An `Endpoint` identifies the sockets that routers
 with the same interface, protocol and destination share.
+
+A received packet takes one of two paths:
+
+    new packet:             _on_packet -> _read_advert -> _on_accepted -> the router's state machine
+    same as a cached one:   _on_repeated -> only postpones the backup's timer, or else _on_accepted
 """
 
 from __future__ import annotations
@@ -192,37 +197,14 @@ class AdvertExchange:
             advert.port.heard_until = now + advert.port.master_timeout(advert.interval)
 
     def _read_advert(self, port: Port, packet: Packet) -> Accepted | None:
-        """Validate a packet, and return its advert, or None if it is refused.
-
-        A backup ignores refused adverts and takes over, which can make two masters. So the reason for a
-        refusal is logged, kept for the status, and sent to the main process.
-        """
+        """Validate a packet, and return its advert, or None if it is refused."""
         router = port.router
         try:
             advert = port.reader.read(packet, time.time())
         except RefusedAdvert as refused:
-            self.errors[refused.error] += 1
-            port.last_error = refused.error
-            if refused.counter:
-                counters = router.statistics
-                setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
-            port.refused_monotonic = time.monotonic()
-            _, has_our_address = _match_with_router(port, packet)
-            port.refused = {
-                "address": str(packet.source),
-                "reason": str(refused),
-                "at": round(time.time(), 3),
-                "has_our_address": has_our_address,
-            }
-            if self._logged.is_new((router.settings.name, str(refused))):
-                router.host.log(router, str(refused))
-                is_master = router.state is RouterState.MASTER
-                self._notify(
-                    messages.AdvertRefused(
-                        router.settings.name, str(packet.source), str(refused), is_master, refused.error
-                    )
-                )
+            self._report_refusal(port, packet, refused)
             return None
+        # An advert with our VRID but none of our addresses is from a foreign cluster.
         own_addresses = router.settings.addresses
         if own_addresses and advert.addresses and set(own_addresses).isdisjoint(advert.addresses):
             first = str(advert.addresses[0])
@@ -243,6 +225,33 @@ class AdvertExchange:
             port.writer.uses_old_checksum = port.reader.uses_old_checksum
         interval = advert.interval / (1 if advert.version == 2 else 100)  # version 3 has centiseconds
         return Accepted(port, advert.priority, packet.source, interval)
+
+    def _report_refusal(self, port: Port, packet: Packet, refused: RefusedAdvert) -> None:
+        """Count a refused advert, keep it for the status, log it, and tell the main process.
+
+        A backup ignores refused adverts and takes over, which can make two masters.
+        """
+        router = port.router
+        self.errors[refused.error] += 1
+        port.last_error = refused.error
+        if refused.counter:
+            counters = router.statistics
+            setattr(counters, refused.counter, getattr(counters, refused.counter) + 1)
+        port.refused_monotonic = time.monotonic()
+        _, has_our_address = _match_with_router(port, packet)
+        source = str(packet.source)
+        reason = str(refused)
+        port.refused = {
+            "address": source,
+            "reason": reason,
+            "at": round(time.time(), 3),
+            "has_our_address": has_our_address,
+        }
+        name = router.settings.name
+        if self._logged.is_new((name, reason)):
+            router.host.log(router, reason)
+            is_master = router.state is RouterState.MASTER
+            self._notify(messages.AdvertRefused(name, source, reason, is_master, refused.error))
 
 
 def _record_other_master(port: Port, content: bytes, now: float) -> None:

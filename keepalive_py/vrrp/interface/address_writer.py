@@ -13,9 +13,9 @@ import errno
 import os
 from collections.abc import Collection, Mapping
 from ipaddress import ip_address
-from typing import Final
+from typing import Final, NamedTuple
 
-from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressOptions, LinkEntry
+from keepalive_py.kernel.codecs.rtnetlink import IFF_RUNNING, IFF_UP, AddressEntry, AddressOptions, LinkEntry
 from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, AddressKey, address_key_of
 from keepalive_py.net import Address
 from keepalive_py.system import log
@@ -30,12 +30,17 @@ def is_up(link: LinkEntry | None) -> bool:
     return link is not None and link.flags & (IFF_UP | IFF_RUNNING) == IFF_UP | IFF_RUNNING
 
 
-def _subnets(keys: Collection[AddressKey]) -> set[tuple[int, int, int]]:
-    """Return link, network and length of each IPv4 subnet."""
+class Subnet(NamedTuple):
+    ifindex: int
+    network_bits: int
+    length: int
+
+
+def _ipv4_subnets(keys: Collection[AddressKey]) -> set[Subnet]:
     subnets = set()
     for index, packed, length in keys:
         if len(packed) == 4 and length < 32:
-            subnets.add((index, int.from_bytes(packed) >> (32 - length), length))
+            subnets.add(Subnet(index, int.from_bytes(packed) >> (32 - length), length))
     return subnets
 
 
@@ -79,6 +84,20 @@ class AddressWriter:
 
         Return whether any removal was attempted.
         """
+        entries = self._adopt_or_reject(wanted, layout, claimed)
+        if not entries:
+            self.unremovable = set()
+            return False
+        errors = await self._kernel.remove_addresses(entries[::-1], self._links_to_promote(entries, wanted))
+        self._record_removal_errors(errors)
+        await self._kernel.refresh()
+        self.take_missing()
+        return True
+
+    def _adopt_or_reject(
+        self, wanted: Addresses, layout: Layout, claimed: Collection[AddressKey]
+    ) -> list[AddressEntry]:
+        """Go through our addresses on the host: adopt the wanted ones, and return those to remove."""
         table = self._kernel.table
         owned = self.owned
         entries = []
@@ -102,15 +121,19 @@ class AddressWriter:
                     address=str(entry.address),
                     interface=name,
                 )
-        if not entries:
-            self.unremovable = set()
-            return False
-        # The kernel deletes the secondary IPv4 addresses of a subnet together with the primary one. So on
-        # each link where a subnet also has addresses that stay, it is told to promote those instead.
-        leaving = set(map(address_key_of, entries))
-        staying = wanted.keys() & (table.places.keys() - leaving)
-        shared = _subnets(leaving) & _subnets(staying)
-        errors = await self._kernel.remove_addresses(entries[::-1], {index for index, _, _ in shared})
+        return entries
+
+    def _links_to_promote(self, removed: list[AddressEntry], wanted: Addresses) -> set[int]:
+        """Return the indexes of the links on which a subnet loses some of its addresses and keeps others.
+
+        They need `promote_secondaries`, or the kernel deletes a subnet's secondary IPv4 addresses together
+        with the primary one.
+        """
+        leaving = set(map(address_key_of, removed))
+        staying = wanted.keys() & (self._kernel.table.places.keys() - leaving)
+        return {subnet.ifindex for subnet in _ipv4_subnets(leaving) & _ipv4_subnets(staying)}
+
+    def _record_removal_errors(self, errors: Mapping[AddressKey, int]) -> None:
         unremovable = {key for key, error_number in errors.items() if error_number not in ABSENT}
         for key in unremovable - self.unremovable:
             address = str(ip_address(key[KEY_ADDRESS]))
@@ -120,9 +143,6 @@ class AddressWriter:
                 address=address,
             )
         self.unremovable = unremovable
-        await self._kernel.refresh()
-        self.take_missing()
-        return True
 
     async def add(self, wanted: Addresses) -> None:
         present = self._kernel.table.places
@@ -153,9 +173,8 @@ class AddressWriter:
         unwanted = self.refused.keys() - wanted.keys()
         tried = {key: configured[key] for key in sorted(unwanted) if key in configured and key not in present}
         errors = await self._kernel.try_addresses(tried) if tried else {}
-        self.refused = {
-            key: error_number for key, error_number in self.refused.items() if key in wanted
-        } | errors
+        still_wanted = {key: code for key, code in self.refused.items() if key in wanted}
+        self.refused = still_wanted | errors
 
     def fault_of(self, addresses: Addresses) -> str:
         """Return why an instance cannot be master if the kernel refuses all of its `addresses`, else ""."""

@@ -2,6 +2,14 @@
 
 Its methods only record what is wanted, and schedule a *pass*: one run of `Writer.reconcile`, which makes the
 host match. Changes in the kernel schedule a pass too, and a pass with failures is repeated every second.
+
+| trigger | the pass starts |
+|---|---|
+| new settings, or a change of mastership | at once (`_start_pass`) |
+| a kernel event, or a request for gratuitous ARP | after EVENT_DELAY (`_start_pass_soon`) |
+| a pass with failures | after RETRY_INTERVAL (`_on_retry`) |
+
+Only one pass runs at a time. One that becomes due meanwhile is noted in `_needs_pass`, and follows it.
 """
 
 from __future__ import annotations
@@ -82,12 +90,7 @@ class HostInterfaces:
         names = {*masters, *(renamed.get(name, name) for name in self.masters)}
         self.masters.clear()
         self.masters.update((instance.name, instance) for instance in instances if instance.name in names)
-        writer.faults = {renamed.get(name, name): text for name, text in writer.faults.items()}
-        writer.incomplete = frozenset(renamed.get(name, name) for name in writer.incomplete)
-        garp_requests = writer.addresses.garp_requests
-        writer.addresses.garp_requests = {
-            renamed.get(name, name): rounds for name, rounds in garp_requests.items()
-        }
+        writer.rename_instances(renamed)
         self._virtual = {
             value.address.packed
             for instance in instances

@@ -50,8 +50,11 @@ from keepalive_py.vrrp.interface.wanted import VRRP_MARK, Claims, Filters, Wante
 
 BATCH: Final = 16  # addresses of one turn of the event loop; the kernel needs up to 0.1 ms for each
 MAX_DELAY: Final = 0.1  # s by which changes of links may be noticed later while many addresses are added
-# Notifications about IPv4 routes, IPv4 rules, IPv6 routes and IPv6 rules.
-ROUTE_GROUPS: Final = 0x40 | 0x80 | 0x400 | (1 << 18)
+RTMGRP_IPV4_ROUTE: Final = 0x40  # linux/rtnetlink.h
+RTMGRP_IPV4_RULE: Final = 0x80
+RTMGRP_IPV6_ROUTE: Final = 0x400
+RTMGRP_IPV6_RULE: Final = 1 << 18  # the bit of RTNLGRP_IPV6_RULE
+ROUTE_GROUPS: Final = RTMGRP_IPV4_ROUTE | RTMGRP_IPV4_RULE | RTMGRP_IPV6_ROUTE | RTMGRP_IPV6_RULE
 RTM_NEWROUTE = 24
 RTM_DELROUTE = 25
 RTM_DELRULE = 33
@@ -185,9 +188,9 @@ class LinuxKernel:
 
     async def add_addresses(self, addresses: Addresses) -> dict[AddressKey, int]:
         def on_result(key: AddressKey, error_number: int) -> None:
-            # The kernel's notification of an IPv6 address (more than 4 bytes) comes late, so the address is
-            # entered into the table here.
-            if error_number == 0 and len(key[KEY_ADDRESS]) > 4:
+            # The kernel's notification of an IPv6 address comes late, so the address is entered here.
+            is_ipv6 = len(key[KEY_ADDRESS]) > 4
+            if error_number == 0 and is_ipv6:
                 self.table.put_address(_entry(key, addresses[key]))
 
         # Decoding the notifications of our own additions would delay the remaining additions.

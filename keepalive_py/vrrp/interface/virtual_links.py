@@ -1,8 +1,11 @@
 """Plan the virtual links of VRRP: VMACs (macvlan interfaces with a virtual MAC address) and ipvlan. Pure.
 
 A virtual link is stacked on a *base* interface. An instance needs one for each *attachment*, which is a pair
-of base interface and address family. The links have the names, the mode and the sysctls that keepalived gives
-them.
+of base interface and address family. The *primary* attachment is that of the instance itself; its addresses
+may add others. The links have the names, the mode and the sysctls that keepalived gives them.
+
+For example, `interface eth0`, `virtual_router_id 51` and `use_vmac` give an IPv4 instance the macvlan
+`vrrp.51` on eth0, with the MAC address 00:00:5e:00:01:33.
 """
 
 from __future__ import annotations
@@ -66,6 +69,14 @@ class LinkChanges(NamedTuple):
     groups: dict[str, int]  # the new interface group of each existing link that has a wrong one
 
 
+class NeededLink(NamedTuple):
+    """A link whose name is still to be chosen."""
+
+    instance: VrrpInstance
+    link: VirtualLink
+    existing_name: str  # of a VMAC on the host with the same base and MAC address, or ""
+
+
 class LinkPlan:
     """The virtual links that the configuration needs, with their names.
 
@@ -77,49 +88,34 @@ class LinkPlan:
         self.settings = settings
         self.by_attachment: dict[tuple[str, str, Family], VirtualLink] = {}
         self._owned_names = {name for name in claimed if name in links and links[name].kind in KINDS}
-        needed: list[tuple[VrrpInstance, VirtualLink]] = []
-        for instance in settings.instances:
-            for base, family in _attachments(instance):
-                needed.append((instance, _virtual_link(instance, base, family)))
+        needed = _needed_links(settings, links)
         if needed:
+            self._adopt_existing(needed, links)
             self._choose_names(needed, links)
         self.by_name = {link.name: link for link in self.by_attachment.values()}
 
-    def _choose_names(self, needed: list[tuple[VrrpInstance, VirtualLink]], links: Links) -> None:
+    def _adopt_existing(self, needed: list[NeededLink], links: Links) -> None:
+        """Treat the host's links that already match a needed one as ours."""
+        for _, link, existing_name in needed:
+            if existing_name:
+                self._owned_names.add(existing_name)
+            if link.name in links and link.matches(links[link.name], links):
+                self._owned_names.add(link.name)
+        # A link that serves as a base must never be deleted or replaced.
+        self._owned_names -= {need.link.base for need in needed}
+
+    def _choose_names(self, needed: list[NeededLink], links: Links) -> None:
         """Name each link. An existing VMAC keeps its name, unless the configuration wants another one.
 
         The VMAC may be from keepalived, and the kernel would not set up a second link with the same MAC
         address.
         """
-        vmacs: dict[tuple[int | None, str], str] = {
-            (entry.base, entry.hardware_address.hex(":")): name
-            for name, entry in links.items()
-            if entry.kind == "macvlan"
-        }
-        # For each needed link: the name of an existing VMAC with the same base and MAC address, or "".
-        existing_names = [
-            vmacs.get((link.lower_index(links), link.hardware_address), "") for _, link in needed
-        ]
-        self._owned_names.update(filter(None, existing_names))
-        self._owned_names.update(
-            link.name for _, link in needed if link.name in links and link.matches(links[link.name], links)
-        )
-        # A link that serves as a base must never be deleted or replaced.
-        self._owned_names -= {link.base for _, link in needed}
         taken = links.keys() - self._owned_names
-
-        def rank(index: int) -> tuple[bool, bool]:
-            """Names from the configuration are assigned first, then those in use, then new ones."""
-            _, link = needed[index]
-            return not link.name, not existing_names[index]
-
-        for index in sorted(range(len(needed)), key=rank):
-            instance, link = needed[index]
-            name = next(
-                name
-                for name in self._candidate_names(instance, link, existing_names[index])
-                if name not in taken
-            )
+        # Names from the configuration are assigned first, then those in use, then new ones.
+        by_precedence = sorted(needed, key=lambda need: (not need.link.name, not need.existing_name))
+        for instance, link, existing_name in by_precedence:
+            candidates = self._candidate_names(instance, link, existing_name)
+            name = next(name for name in candidates if name not in taken)
             taken.add(name)
             self.by_attachment[instance.name, link.base, link.family] = link._replace(name=name)
 
@@ -151,21 +147,12 @@ class LinkPlan:
             name for name, link in self.by_name.items() if name in links and link.matches(links[name], links)
         }
         with_base = [link for link in self.by_name.values() if link.base in links]
-        vrfs = {entry.ifindex for entry in links.values() if entry.kind == "vrf"}
-        set_up = []
-        for link in with_base:
-            entry = links[link.name] if link.name in correct else None
-            vrf = links[link.base].master if links[link.base].master in vrfs else 0
-            present_vrf = entry.master if entry is not None and entry.master in vrfs else 0
-            changes_vrf = vrf != present_vrf
-            if entry is None or changes_vrf or not entry.flags & IFF_UP:
-                set_up.append((link.name, vrf if changes_vrf else None))
         groups = {name: self.by_name[name].group for name in correct}
         return LinkChanges(
             deleted=[links[name] for name in sorted(self._owned_names - correct) if name in links],
             created=[(link, links[link.base].ifindex) for link in with_base if link.name not in correct],
             sysctls=dict(_sysctls(with_base, self.settings)),
-            set_up=set_up,
+            set_up=_links_to_bring_up(with_base, correct, links),
             groups={name: group for name, group in groups.items() if group != links[name].group},
         )
 
@@ -206,6 +193,42 @@ class LinkPlan:
             for link in self.by_attachment.values()
             if link.hardware_address and link.family is family and {link.name, link.base} <= indexes.keys()
         }
+
+
+def _needed_links(settings: InterfaceSettings, links: Links) -> list[NeededLink]:
+    wanted = [
+        (instance, _virtual_link(instance, base, family))
+        for instance in settings.instances
+        for base, family in _attachments(instance)
+    ]
+    if not wanted:
+        return []
+    names_by_base_and_mac: dict[tuple[int | None, str], str] = {
+        (entry.base, entry.hardware_address.hex(":")): name
+        for name, entry in links.items()
+        if entry.kind == "macvlan"
+    }
+    needed = []
+    for instance, link in wanted:
+        existing_name = names_by_base_and_mac.get((link.lower_index(links), link.hardware_address), "")
+        needed.append(NeededLink(instance, link, existing_name))
+    return needed
+
+
+def _links_to_bring_up(
+    wanted: list[VirtualLink], correct: Collection[str], links: Links
+) -> list[tuple[str, int | None]]:
+    """Return `LinkChanges.set_up`: the links that are new, down, or not in the VRF of their base."""
+    vrfs = {entry.ifindex for entry in links.values() if entry.kind == "vrf"}
+    set_up = []
+    for link in wanted:
+        entry = links[link.name] if link.name in correct else None
+        base_vrf = links[link.base].master if links[link.base].master in vrfs else 0
+        present_vrf = entry.master if entry is not None and entry.master in vrfs else 0
+        changes_vrf = base_vrf != present_vrf
+        if entry is None or changes_vrf or not entry.flags & IFF_UP:
+            set_up.append((link.name, base_vrf if changes_vrf else None))
+    return set_up
 
 
 def _attachment_of(instance: VrrpInstance, address: VirtualAddress | None = None) -> tuple[str, Family]:

@@ -122,6 +122,21 @@ class Layout:
         self.resources: dict[str, Resources] = {}
         self.missing: set[str] = set()
         self._indexes = indexes
+        self._add_all_owners(plan, link_locals)
+        self.everything = self.wanted(self.resources)
+        self._master_only = self._find_master_only_addresses()
+        self._no_accept_instances = [instance.name for instance in settings.instances if not instance.accept]
+        self._vmac_filters = self._build_vmac_filters(plan)
+        needs_table = self._no_accept_instances or any(self._vmac_filters)
+        self.claims = Claims(
+            links=frozenset(plan.by_name),
+            addresses=frozenset(self.everything.addresses),
+            routes=frozenset(self.everything.routes),
+            tables=frozenset([settings.nftables_table] if needs_table else ()),
+        )
+
+    def _add_all_owners(self, plan: LinkPlan, link_locals: Mapping[str, Address | None]) -> None:
+        settings = self.settings
         link_addresses: list[tuple[str, VirtualAddress]] = []
         for instance in settings.instances:
             link_addresses += plan.own_addresses(instance, link_locals)
@@ -134,30 +149,6 @@ class Layout:
             values = (*instance.virtual_addresses, *instance.excluded_addresses)
             addresses = ((plan.interface_of(instance, value), value) for value in values)
             self._add_owner(instance.name, addresses, (*instance.virtual_routes, *instance.virtual_rules))
-        self.everything = self.wanted(self.resources)
-        sources = {instance.source.packed for instance in settings.instances if instance.source is not None}
-        self._master_only: set[tuple[int, bytes]] = set()  # link and address; see `is_virtual`
-        for (ifindex, packed, _), wanted in self.everything.addresses.items():
-            if wanted.owner not in (STATIC, LINKS) and packed not in sources:
-                self._master_only.add((ifindex, packed))
-        # The instances with `no_accept`, whose addresses are filtered while they are masters.
-        self._no_accept_instances = [instance.name for instance in settings.instances if not instance.accept]
-        vmacs = plan.vmac_indexes(indexes, Family.INET)
-        vmacs6 = plan.vmac_indexes(indexes, Family.INET6)
-        # The filters that keep the VMACs from sending on their own. They apply in every state.
-        self._vmac_filters = Filters(
-            vmacs=frozenset(vmacs.items() if settings.handles_igmp else ()),
-            vmacs6=frozenset(vmacs6.items()),
-            copies=frozenset(key for key in self.resources[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
-        )
-        self.claims = Claims(
-            frozenset(plan.by_name),
-            frozenset(self.everything.addresses),
-            frozenset(self.everything.routes),
-            frozenset(
-                [settings.nftables_table] if self._no_accept_instances or any(self._vmac_filters) else ()
-            ),
-        )
 
     def _add_owner(
         self, owner: str, values: Iterable[tuple[str, VirtualAddress]], items: Iterable[Item]
@@ -174,6 +165,26 @@ class Layout:
                 owned.routes[route_of(item, self._indexes)] = item
             except KeyError as error:
                 self.missing.add(error.args[0])
+
+    def _find_master_only_addresses(self) -> set[tuple[int, bytes]]:
+        """Return link index and packed form of each virtual address that is not also a source of adverts."""
+        instances = self.settings.instances
+        sources = {instance.source.packed for instance in instances if instance.source is not None}
+        return {
+            (ifindex, packed)
+            for (ifindex, packed, _), wanted in self.everything.addresses.items()
+            if wanted.owner not in (STATIC, LINKS) and packed not in sources
+        }
+
+    def _build_vmac_filters(self, plan: LinkPlan) -> Filters:
+        """Return the filters that keep the VMACs from sending on their own. They apply in every state."""
+        vmacs = plan.vmac_indexes(self._indexes, Family.INET)
+        vmacs6 = plan.vmac_indexes(self._indexes, Family.INET6)
+        return Filters(
+            vmacs=frozenset(vmacs.items() if self.settings.handles_igmp else ()),
+            vmacs6=frozenset(vmacs6.items()),
+            copies=frozenset(key for key in self.resources[LINKS].addresses if key[KEY_IFINDEX] in vmacs6),
+        )
 
     def wanted(self, masters: Collection[str]) -> Resources:
         """Return all that the host needs with these masters."""

@@ -12,12 +12,12 @@ from __future__ import annotations
 
 import errno
 import os
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from ipaddress import ip_address
 
 from keepalive_py.config.blocks.vrrp.addresses import VirtualAddress
 from keepalive_py.config.blocks.vrrp.instance import VrrpInstance
-from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, Changes
+from keepalive_py.kernel.interface_table import KEY_ADDRESS, KEY_IFINDEX, AddressKey, Changes
 from keepalive_py.net import Address, Family
 from keepalive_py.problem import Problem, merged
 from keepalive_py.system import log, registry
@@ -25,7 +25,7 @@ from keepalive_py.vrrp.actions import InstanceStateLost, InterfaceEvent, Interfa
 from keepalive_py.vrrp.interface.address_writer import AddressWriter, is_up
 from keepalive_py.vrrp.interface.kernel import Kernel
 from keepalive_py.vrrp.interface.route_writer import RouteWriter
-from keepalive_py.vrrp.interface.routing import Item, describe
+from keepalive_py.vrrp.interface.routing import Item, Route, describe
 from keepalive_py.vrrp.interface.virtual_links import LinkChanges, LinkPlan
 from keepalive_py.vrrp.interface.wanted import LINKS, STATIC, VRRP_MARK, Claims, Filters, Layout
 
@@ -78,6 +78,13 @@ class Writer:
         self._links_are_stale = self._filters_are_stale = True
         self.routes.check_again()
 
+    def rename_instances(self, new_names: Mapping[str, str]) -> None:
+        self.faults = {new_names.get(name, name): text for name, text in self.faults.items()}
+        self.incomplete = frozenset(new_names.get(name, name) for name in self.incomplete)
+        self.addresses.garp_requests = {
+            new_names.get(name, name): rounds for name, rounds in self.addresses.garp_requests.items()
+        }
+
     def on_change(self, changes: Changes) -> None:
         if changes.has_link_events:
             self._links_are_stale = self._filters_are_stale = True
@@ -116,9 +123,8 @@ class Writer:
 
         # An address of `no_accept` must be filtered for as long as it exists. So the filters first cover both
         # the old and the new addresses, and the old ones are dropped from them after the removal.
-        await self._write_filters(
-            layout, filters._replace(dropped=filters.dropped | self._written_filters.dropped)
-        )
+        old_and_new = filters.dropped | self._written_filters.dropped
+        await self._write_filters(layout, filters._replace(dropped=old_and_new))
         await self.routes.remove(wanted.routes)
         if await self.addresses.remove(wanted.addresses, layout, self.claims.addresses):
             self.routes.check_again()
@@ -129,10 +135,8 @@ class Writer:
         owners = [name for name in masters if name in self.masters]
         self.addresses.announce(layout, owners, dict(settings.garp_repeats))
         await self._write_filters(layout, filters)
-        for route in await self.routes.add(wanted.routes, is_outdated):
-            for owner, resources in layout.resources.items():
-                if route in resources.routes:
-                    self._report_lost(owner, resources.routes[route], describe(resources.routes[route]))
+        restored_routes = await self.routes.add(wanted.routes, is_outdated)
+        self._report_lost_routes(restored_routes, layout)
         if retries or self._prepared_layout is not layout:
             await self.addresses.retry_refused(wanted.addresses, layout.everything.addresses)
         await self._finish(layout)
@@ -166,11 +170,14 @@ class Writer:
             what = "its addresses and routes are not set"
             remedy = "create the interface, or correct its name"
             yield Problem("vrrp_interface_missing", what, name, "there is no such interface", remedy)
+        for what, reason in self._refused_changes(layout, instance_links):
+            yield Problem("vrrp_host_refused", what, "", reason, "correct the line, or the host's network")
+
+    def _refused_changes(self, layout: Layout, instance_links: set[str]) -> list[tuple[str, str]]:
+        """Return each change that the kernel refuses, with the reason."""
         failures = list(self.routes.failures())
-        failures += (
-            (f"cannot remove {ip_address(key[KEY_ADDRESS])}", "")
-            for key in sorted(self.addresses.unremovable)
-        )
+        for key in sorted(self.addresses.unremovable):
+            failures.append((f"cannot remove {ip_address(key[KEY_ADDRESS])}", ""))
         for key, error_number in self.addresses.refused.items():
             desired = layout.everything.addresses.get(key)
             if desired and (desired.owner in (STATIC, LINKS) or desired.owner not in self.faults):
@@ -179,8 +186,7 @@ class Writer:
                 failures.append((f"cannot add {desired}", os.strerror(error_number) + cause))
         for name in sorted(self._link_errors.keys() - instance_links):
             failures.append((f"cannot remove the interface {name}", os.strerror(self._link_errors[name])))
-        for what, reason in failures:
-            yield Problem("vrrp_host_refused", what, "", reason, "correct the line, or the host's network")
+        return failures
 
     async def _save_claims(self, claims: Claims) -> None:
         self.claims = claims
@@ -239,14 +245,16 @@ class Writer:
         self.routes.sweep(layout.claims.routes - self.claims.routes)
         self.layout = layout
         self._layout_inputs = inputs
-        # An address that another program has set, and that is not a virtual one, is not claimed.
-        present = layout.claims.addresses & table.places.keys()
-        foreign = {key for key in present if table.places[key].proto != VRRP_MARK.proto}
-        foreign = {key for key in foreign if not layout.is_virtual(key, table.places[key])}
-        await self._save_claims(
-            self.claims.join(layout.claims._replace(addresses=layout.claims.addresses - foreign))
-        )
+        claimed = layout.claims.addresses - self._foreign_addresses(layout)
+        await self._save_claims(self.claims.join(layout.claims._replace(addresses=claimed)))
         return layout
+
+    def _foreign_addresses(self, layout: Layout) -> set[AddressKey]:
+        """Return the configured addresses that another program has set, except for the virtual ones."""
+        entries = self.kernel.table.places
+        present = layout.claims.addresses & entries.keys()
+        unmarked = {key for key in present if entries[key].proto != VRRP_MARK.proto}
+        return {key for key in unmarked if not layout.is_virtual(key, entries[key])}
 
     async def _write_filters(self, layout: Layout, filters: Filters) -> None:
         if (
@@ -286,6 +294,13 @@ class Writer:
                         self._report_lost(
                             owner, desired.value, f"IP {desired.value.address}", desired.interface
                         )
+
+    def _report_lost_routes(self, routes: list[Route], layout: Layout) -> None:
+        for route in routes:
+            for owner, resources in layout.resources.items():
+                if route in resources.routes:
+                    item = resources.routes[route]
+                    self._report_lost(owner, item, describe(item))
 
     def _report_lost(self, owner: str, value: VirtualAddress | Item, what: str, interface: str = "") -> None:
         """Report a deleted address, route or rule to the masters that track it.

@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 # If the timer is handled later than this fraction of the advert interval, the host itself was late. The
 # backup then waits once more instead of taking over.
 LATE_SHARE: Final = 0.5
+FAST_PATH_OFF: Final = 0  # no router has this priority
 
 
 class BackupRole:
@@ -36,9 +37,8 @@ class BackupRole:
         self._was_late = False  # it has already waited once more because this host was late
         self._outranks_master = False  # it would preempt if it were fit
         # For the fast path, `on_repeated_advert`: our priority when the last advert was accepted, and the
-        # cached `master_down_time`. The path applies only while our priority is still the same. No router has
-        # the priority 0, so that value turns the path off.
-        self._fast_path_priority = 0
+        # cached `master_down_time`. The path applies only while our priority is still the same.
+        self._fast_path_priority = FAST_PATH_OFF
         self._fast_path_down_time = 0.0
 
     @property
@@ -62,13 +62,13 @@ class BackupRole:
         """Forget what this backup was waiting for."""
         self.wants_master = self._outranks_master = False
         self._preempt_at = NEVER
-        self._fast_path_priority = 0
+        self._fast_path_priority = FAST_PATH_OFF
 
     def configure(self, now: float, former_down_time: float, former_preempt_delay: float) -> None:
         """Use changed settings. The timer goes on: frequent reloads must not prevent a takeover."""
         if self.router.settings.version == 2:
             self._master_interval = self.router.settings.advert_interval
-        self._fast_path_priority = 0
+        self._fast_path_priority = FAST_PATH_OFF
         self._preempt_at += self.router.settings.preempt_delay - former_preempt_delay
         if self.master_down_time != former_down_time:
             self.router.deadline = now + self.master_down_time
@@ -101,7 +101,7 @@ class BackupRole:
 
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
         router = self.router
-        self._fast_path_priority = 0
+        self._fast_path_priority = FAST_PATH_OFF
         if priority == 0:
             router.host.log(router, "Backup received priority 0 advertisement", detail=True)
             router.deadline = now + self._delay_after_priority_zero()
@@ -155,7 +155,7 @@ class BackupRole:
     def on_master_down(self, now: float) -> None:
         """Take over, unless this host was late itself or the sync group is not ready."""
         router = self.router
-        self._fast_path_priority = 0
+        self._fast_path_priority = FAST_PATH_OFF
         late = now - router.deadline
         if late > LATE_SHARE * self._master_interval and self.master is not None and not self._was_late:
             # Adverts may have been lost or delayed by the same cause, such as a paused virtual machine.

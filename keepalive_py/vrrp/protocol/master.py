@@ -26,8 +26,11 @@ class MasterRole:
     Gratuitous ARP is sent in a first burst, in a second burst after a delay, and then at the refresh
     interval, if one is configured.
 
-    `gratuitous_at` is the time of the next gratuitous ARP. `missed_at` is the time from which a backup may
-    have taken over, unless another advert is sent before.
+    | time | handler | what is due |
+    |---|---|---|
+    | `router.deadline` | `on_due` | the next advert or offer |
+    | `gratuitous_at` | `repeat_gratuitous` | the pending burst, or else a refresh |
+    | `missed_at` | `on_missed` | we have been silent for so long that a backup may have taken over |
     """
 
     def __init__(self, router: VirtualRouter) -> None:
@@ -117,11 +120,12 @@ class MasterRole:
     def on_advert(self, priority: int, source: Address, interval: float, now: float) -> None:
         router = self.router
         settings = self.router.settings
-        if priority and router.is_unfit and self._is_offering:
+        is_resignation = priority == 0
+        if not is_resignation and router.is_unfit and self._is_offering:
             router.become_backup(now, Reason.HIGHER_PRIORITY, f"{source} has accepted the offer")
             router.as_backup.follow(priority, source, interval, now)
             return
-        if priority:
+        if not is_resignation:
             evidence = f"{source} goes on advertising with priority {priority}"
             # The other master counts as present until it has missed two of its adverts, plus a margin.
             self.rival.note(evidence, now, settings.advert_interval, 2 * interval + 0.5, is_heard=True)
@@ -129,7 +133,7 @@ class MasterRole:
             self.rival = Rival()
         if settings.owner_ignores_adverts and settings.is_owner:
             return
-        if priority == 0:
+        if is_resignation:
             self.send_advert(now)
         elif source == router.source and priority == router.priority:
             router.host.log(router, f"another host sends adverts with our address {source} and our priority")

@@ -103,29 +103,38 @@ class Speaker:
             self._remove(name, is_deleted=name not in instances)
         renamed = {old: new for new, old in old_names.items() if old != new}
         if is_first:
-            delay = max((router.startup_delay for router in settings.routers), default=0.0)
-            since_boot = self._uptime()
-            self.starts_at = (
-                saved["starts_at"] if saved else now + max(delay, settings.boot_delay - since_boot)
-            )
+            self.starts_at = saved["starts_at"] if saved else now + self._startup_delay()
         self.yielding = message.yielding
         self.unfit = message.unfit
         self.values = dict(message.values)
-        kept = {new: self.ports[old] for new, old in old_names.items()}
-        self.ports.clear()  # the status has them in the order of the configuration
-        for new in settings.routers:
-            self._configure_port(new, instances[new.name], kept.get(new.name))
-        if saved:
-            for name, state in match_saved(saved, settings.routers).items():
-                resume_port(self.ports[name], state, now)
-        else:
-            for name in message.masters:
-                if name in self.ports:
-                    self.ports[name].router.continue_as_master(now)
+        self._rebuild_ports(instances, old_names)
+        self._continue_previous_process(saved, message.masters, now)
         masters = {name for name, port in self.ports.items() if port.router.state is RouterState.MASTER}
         self.interfaces.configure(settings.interfaces, masters, renamed)
         self._join_groups(is_first=is_first)
         self._evaluate_all()
+
+    def _startup_delay(self) -> float:
+        """Return `vrrp_startup_delay`, or what is left of `vrrp_delay_after_boot` if that is more."""
+        delay = max((router.startup_delay for router in self.settings.routers), default=0.0)
+        return max(delay, self.settings.boot_delay - self._uptime())
+
+    def _rebuild_ports(self, instances: Mapping[str, VrrpInstance], old_names: Mapping[str, str]) -> None:
+        """Give each router a port. `old_names` has the previous name of each router that keeps its port."""
+        existing = {new: self.ports[old] for new, old in old_names.items()}
+        self.ports.clear()  # the status has them in the order of the configuration
+        for router in self.settings.routers:
+            self._configure_port(router, instances[router.name], existing.get(router.name))
+
+    def _continue_previous_process(self, saved: Saved | None, masters: Iterable[str], now: float) -> None:
+        """Restore the full state of the routers if it was handed over, or else only their mastership."""
+        if saved:
+            for name, state in match_saved(saved, self.settings.routers).items():
+                resume_port(self.ports[name], state, now)
+        else:
+            for name in masters:
+                if name in self.ports:
+                    self.ports[name].router.continue_as_master(now)
 
     def _configure_port(self, settings: RouterSettings, instance: VrrpInstance, port: Port | None) -> None:
         if port is None:

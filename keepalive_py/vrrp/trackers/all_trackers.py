@@ -100,19 +100,27 @@ class AllTrackers:
             _values_of_kind(inherited_values, "process"),
         )
         services = frozenset(name for kind, name in tracked if kind == "service")
-        # A service that is newly tracked while masters may exist gets time for its first checks.
-        awaited = set(_values_of_kind(inherited_values, "service"))
+        self._await_first_checks(services, inherited_values)
+        self._watch_files(_tracked_blocks(config.track_files, tracked, "file"))
+        self._read_bfd_sessions(tracked)
+        self._tracked_services = services
+        self._may_have_masters = True
+        self.evaluate_services()
+
+    def _await_first_checks(
+        self, services: frozenset[str], inherited: Mapping[TrackedObject, int | None]
+    ) -> None:
+        """Give the services that are newly tracked while masters may exist time for their first checks."""
+        awaited = set(_values_of_kind(inherited, "service"))
         if self._may_have_masters:
             awaited |= services - self._tracked_services
         self._first_check_deadlines.update(dict.fromkeys(awaited, time.monotonic() + MAX_CHECK_WAIT))
-        self._watch_files(_tracked_blocks(config.track_files, tracked, "file"))
+
+    def _read_bfd_sessions(self, tracked: Iterable[TrackedObject]) -> None:
         for kind, name in tracked:
             verdict = self._bfd.speaker.verdict(name) if kind == "bfd" and self._bfd else None
             if verdict is not None:
                 self._on_session(name, verdict)
-        self._tracked_services = services
-        self._may_have_masters = True
-        self.evaluate_services()
 
     def _watch_files(self, files: Mapping[str, TrackFile]) -> None:
         if self._files is None:
@@ -187,7 +195,8 @@ class AllTrackers:
     def _set(self, kind: str, name: str, value: int) -> None:
         key = kind, name
         self.withheld.pop(key, None)
-        if kind == "script" and not value and key not in self.values and self.can_roll_back():
+        script_fails_at_first_run = kind == "script" and not value and key not in self.values
+        if script_fails_at_first_run and self.can_roll_back():
             self.withheld[key] = value
         elif self.values.get(key) != value:
             self.values[key] = value

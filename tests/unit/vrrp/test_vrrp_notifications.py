@@ -205,7 +205,7 @@ async def test_notify_retry_repeats_a_failed_script(notifier, ends):
 async def test_a_script_that_a_stalled_disk_held_up_runs_later_in_its_state(
     notifier, monkeypatch, state_lasts
 ):
-    monkeypatch.setattr("keepalive_py.vrrp.notifications.HELD_UP_RETRY", 0.0)
+    monkeypatch.setattr("keepalive_py.vrrp.script_queue.HELD_UP_RETRY", 0.0)
     made = notifications(notifier, notify_master=MASTER)
     made.on_state(state("MASTER"))
     notifier.scripts.failure = "/m: the disk does not answer"
@@ -218,8 +218,8 @@ async def test_a_script_that_a_stalled_disk_held_up_runs_later_in_its_state(
 
 
 async def test_no_script_overtakes_one_that_is_still_starting(notifier, monkeypatch):
-    monkeypatch.setattr("keepalive_py.vrrp.notifications.URGENT_WAIT", 0.0)
-    monkeypatch.setattr("keepalive_py.vrrp.notifications.START_POLL_INTERVAL", 0.0)
+    monkeypatch.setattr("keepalive_py.vrrp.script_queue.URGENT_WAIT", 0.0)
+    monkeypatch.setattr("keepalive_py.vrrp.script_queue.START_POLL_INTERVAL", 0.0)
     made = notifications(notifier, notify_master=MASTER, notify_backup=BACKUP)
     notifier.scripts.is_starting = True
     made.on_state(state("MASTER"))
