@@ -82,6 +82,8 @@ class CheckKind(Protocol):
 
 
 Registry = Mapping[str, CheckKind]
+# A `virtual_server` block: either newly parsed, or taken from the cache.
+ServiceBlock = Draft | KnownBlock
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,9 +96,8 @@ class Loaded:
     files: tuple[str, ...]
     watched: tuple[str, ...]
     known: KnownBlocks | None = None  # the cache of virtual servers, to pass to the next `load`
-    named_ids: frozenset[str] = (
-        frozenset()
-    )  # the nodes that `@ID` and `@^ID` name in the lines that were read
+    # The nodes that `@ID` and `@^ID` name in the lines that were read.
+    named_ids: frozenset[str] = frozenset()
 
     @property
     def exit_status(self) -> int:
@@ -151,13 +152,8 @@ def _load(
     reading = _Reading(source, options, language(registry), top, known, repeats=written is None)
     files = reading.read_main(path)
     side = join(directory_of(path), SIDE_FILE) if extra_file is None else extra_file
-    # `content` is None if the main file could not be read. The side file is then skipped.
-    content = source.read(side) if files else None
-    # A side file that was named explicitly is read in any case, so that a missing one is reported.
-    if isinstance(content, bytes) or (extra_file and content not in (None, SourceProblem.NULL)):
-        files += reading.read_side(side)
-    elif content and content not in (SourceProblem.MISSING, SourceProblem.NULL):
-        diagnostics.add(include_unreadable(side, content, None, False))
+    if files:  # the main file was readable
+        files += reading.read_side_if_present(side, is_required=bool(extra_file))
     reading.join_files()
     if written is not None:
         for draft in top.values.get("virtual_servers", ()):
@@ -174,6 +170,9 @@ def _load(
         reading.known_next,
         frozenset(reading.named_ids - {""}),
     )
+
+
+# The grammar
 
 
 def language(registry: Registry) -> Language:
@@ -212,11 +211,13 @@ def _first_line(kind: Block) -> str:
     return (kind.block.__doc__ or "").strip().split("\n")[0]
 
 
+# Step 1: reading both files, with the cache
+
+
 class _Reading:
     """The state of one load: it parses the main file and the side file into the draft `top`.
 
-    Call `read_main`, then `read_side` if there is a side file, then `join_files`, and finally `build` for
-    each virtual server."""
+    Call `read_main`, `read_side_if_present`, `join_files`, and finally `build` for each virtual server."""
 
     def __init__(
         self,
@@ -237,17 +238,25 @@ class _Reading:
         self.copies = ServerCopies()
         self.known = known  # the cache of the last load
         self.known_next = None if known is None else KnownBlocks()  # the cache for the next load
-        # The cache keys of what this load has parsed and may cache: for each draft by its `id`, and for each
-        # service that is in both files by its head.
-        self.texts: dict[int, BlockText] = {}
-        self.extended: dict[Service, ExtendedText] = {}
-        self.main: list[Draft | KnownBlock] = []  # the virtual servers of the main file
-        self.side: list[Draft | KnownBlock] = []  # those of the side file
+        self.texts: dict[int, BlockText] = {}  # of the cacheable drafts, by `id`
+        self.extended: dict[Service, ExtendedText] = {}  # of the services that are in both files
+        self.main: list[ServiceBlock] = []  # the virtual servers of the main file
+        self.side: list[ServiceBlock] = []  # those of the side file
 
     def read_main(self, path: str) -> list[str]:
         files = self.read(path, self.known, is_side_file=False)
         self.main = self.top.values.pop("virtual_servers", [])
         return files
+
+    def read_side_if_present(self, path: str, *, is_required: bool) -> list[str]:
+        content = self.source.read(path)
+        if content is SourceProblem.NULL:
+            return []
+        if isinstance(content, bytes) or is_required:  # the reader reports a required file that is missing
+            return self.read_side(path)
+        if content is not SourceProblem.MISSING:
+            self.top.diagnostics.add(include_unreadable(path, content, None, is_error=False))
+        return []
 
     def read_side(self, path: str) -> list[str]:
         known = None if self.known is None else _known_in_side_file(self.main)
@@ -280,9 +289,19 @@ class _Reading:
         if changed:
             assert self.known is not None
             raise ContextChanged(self.known.without(changed))
-        services = self.main
-        # The heads that are not cached: those that the side file introduces, and those with a diagnostic from
-        # the merge, which the next load must report again.
+        unrepeatable = self._merge_side_blocks(main)
+        for head, blocks in side.items():
+            self._note_extended(head, main[head], blocks, is_repeatable=head not in unrepeatable)
+        self.top.values["virtual_servers"] = self.main
+        # Drop these references, so that each draft is freed when its server is built.
+        self.main = []
+        self.side = []
+
+    def _merge_side_blocks(self, main: dict[Service, list[ServiceBlock]]) -> set[Service]:
+        """Apply each block of the side file to its matches in `main`, or add it as a new virtual server.
+
+        Return the heads that must not be cached: the new ones, and those with a diagnostic from the merge,
+        which the next load must report again."""
         unrepeatable = set()
         for draft in self.side:
             # The cached virtual server of the main file already contains this block.
@@ -295,21 +314,16 @@ class _Reading:
                 _add_own_keywords(draft, extended)
             else:
                 same_head.append(draft)
-                services.append(draft)
+                self.main.append(draft)
             if not extended or self.top.diagnostics.count != problems:
                 unrepeatable.add(draft.head)
-        for head, blocks in side.items():
-            self._note_extended(head, main[head], blocks, is_repeatable=head not in unrepeatable)
-        self.top.values["virtual_servers"] = services
-        # Drop these references, so that each draft is freed when its server is built.
-        self.main = []
-        self.side = []
+        return unrepeatable
 
     def _note_extended(
         self,
         head: Service,
-        main: list[Draft | KnownBlock],
-        side: list[Draft | KnownBlock],
+        main: list[ServiceBlock],
+        side: list[ServiceBlock],
         *,
         is_repeatable: bool,
     ) -> None:
@@ -325,7 +339,7 @@ class _Reading:
             for block in main:
                 self.texts.pop(id(block), None)
 
-    def _texts_of(self, blocks: list[Draft | KnownBlock]) -> tuple[BlockText, ...]:
+    def _texts_of(self, blocks: list[ServiceBlock]) -> tuple[BlockText, ...]:
         """Return the texts of those blocks that can be cached."""
         texts = []
         for block in blocks:
@@ -334,7 +348,7 @@ class _Reading:
                 texts.append(text)
         return tuple(texts)
 
-    def build(self, draft: Draft | KnownBlock, context: BuildContext) -> VirtualServer | None:
+    def build(self, draft: ServiceBlock, context: BuildContext) -> VirtualServer | None:
         """Build a virtual server or reuse the cached one, and cache it for the next load."""
         server: VirtualServer | None
         text: BlockText | None
@@ -354,14 +368,14 @@ class _Reading:
         return server
 
 
-def _by_head(blocks: list[Draft | KnownBlock]) -> dict[Service, list[Draft | KnownBlock]]:
-    by_head: dict[Service, list[Draft | KnownBlock]] = {}
+def _by_head(blocks: list[ServiceBlock]) -> dict[Service, list[ServiceBlock]]:
+    by_head: dict[Service, list[ServiceBlock]] = {}
     for block in blocks:
         by_head.setdefault(block.head, []).append(block)
     return by_head
 
 
-def _known_in_side_file(main: list[Draft | KnownBlock]) -> KnownBlocks:
+def _known_in_side_file(main: list[ServiceBlock]) -> KnownBlocks:
     """Return the cache for reading the side file: its blocks that have extended the cached blocks in
     `main`."""
     known = KnownBlocks()
@@ -372,7 +386,7 @@ def _known_in_side_file(main: list[Draft | KnownBlock]) -> KnownBlocks:
     return known
 
 
-def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBlock]) -> bool:
+def _is_extended_anew(main: list[ServiceBlock], side: list[ServiceBlock]) -> bool:
     """Return whether a cached block is stale, because another block with the same head has changed.
 
     `main` and `side` are the blocks with that head in each file."""
@@ -390,7 +404,10 @@ def _is_extended_anew(main: list[Draft | KnownBlock], side: list[Draft | KnownBl
     return any(block.extended != texts for block in known)
 
 
-def _extended_by(side: Draft, same_head: list[Draft | KnownBlock]) -> list[Draft]:
+# Step 2: merging the side file into the main file
+
+
+def _extended_by(side: Draft, same_head: list[ServiceBlock]) -> list[Draft]:
     """Return the virtual servers that a block of the side file extends: those with its protocol, or all if it
     has none."""
     protocol = side.values.get("protocol")
@@ -495,23 +512,14 @@ def _forward_by_fullnat(service: Draft) -> None:
             server.values["forwarding"] = Forwarding.FNAT
 
 
+# Step 3: building and checking the model
+
+
 def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Config:
     values = top.values
     global_defs = _build_global_defs(top)
     context = _build_context(values, global_defs)
-    # Reversed, so that `pop` below returns the drafts in the order of the file.
-    drafts = values.pop("virtual_servers", [])[::-1]
-    if reading.known is not None and reading.known_next is not None:
-        reading.known_next.context = context
-        # Groups, lists or global defaults have changed, so every cached virtual server may be stale.
-        if reading.known.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
-            raise ContextChanged(KnownBlocks())
-    servers = []
-    while drafts:  # frees each draft when its server is built, to save memory
-        server = reading.build(drafts.pop(), context)
-        if server is not None:
-            servers.append(server)
-    values["virtual_servers"] = with_joint_checks(servers)
+    values["virtual_servers"] = with_joint_checks(_build_virtual_servers(top, reading, context))
     values["global_defs"] = global_defs
     values["empty_services"] = context.empty_services
     values["files"] = files
@@ -522,14 +530,34 @@ def _build_config(top: Draft, files: tuple[str, ...], reading: _Reading) -> Conf
     }
     join_blocks(top, "static_addresses", "static_routes", "static_rules", "link_delays")
     config: Config = build_block(top)
-    _warn_about_scripts(top, config, reading.known_next)
+    _check_across_blocks(top, config, reading.known_next)
+    return config
+
+
+def _build_virtual_servers(top: Draft, reading: _Reading, context: BuildContext) -> list[VirtualServer]:
+    """Consume the drafts of the virtual servers. Raises ContextChanged."""
+    # Reversed, so that `pop` below returns the drafts in the order of the file.
+    drafts = top.values.pop("virtual_servers", [])[::-1]
+    if reading.known is not None and reading.known_next is not None:
+        reading.known_next.context = context
+        # Groups, lists or global defaults have changed, so every cached virtual server may be stale.
+        if reading.known.context != context and any(isinstance(draft, KnownBlock) for draft in drafts):
+            raise ContextChanged(KnownBlocks())
+    servers = []
+    while drafts:  # frees each draft when its server is built, to save memory
+        server = reading.build(drafts.pop(), context)
+        if server is not None:
+            servers.append(server)
+    return servers
+
+
+def _check_across_blocks(top: Draft, config: Config, known: KnownBlocks | None) -> None:
+    _warn_about_scripts(top, config, known)
     _check_sync_groups(top, config)
     top.diagnostics.extend(unattached_lists(config.virtual_servers, config.allow_lists, config.deny_lists))
     top.diagnostics.extend(check_table_size(config))
     top.diagnostics.extend(check_names(config))
-    for diagnostic in check_vrrp(config):
-        top.diagnostics.add(diagnostic)
-    return config
+    top.diagnostics.extend(check_vrrp(config))
 
 
 def with_group_index(server: VirtualServer, context: BuildContext) -> VirtualServer:
@@ -611,6 +639,9 @@ def _warn_about_scripts(top: Draft, config: Config, known: KnownBlocks | None) -
                 exit_class=ExitClass.SECURITY,
             )
         )
+
+
+# The scripts of a configuration
 
 
 def scripts_of(config: Config, known: KnownBlocks | None = None) -> Iterator[Script]:

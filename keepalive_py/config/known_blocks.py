@@ -39,7 +39,7 @@ Definitions = Mapping[str, Definition]
 class BlockText(NamedTuple):
     """The cache key of a block."""
 
-    head: str  # its first line
+    first_line: str
     length: int  # the number of lines
     digest: int  # a hash of the lines
     definitions: Definitions | None  # those above the block; None if it has no `$`
@@ -72,12 +72,11 @@ class KnownBlocks:
 
     def __init__(self) -> None:
         self.context: Any = None
-        # By the text of the block's first line (`BlockText.head`), not by the parsed `KnownBlock.head`.
         self.by_head: dict[str, list[KnownBlock]] = {}
         self.ids: set[int] = set()  # the `id` of each cached `VirtualServer`
 
     def add(self, block: KnownBlock) -> None:
-        self.by_head.setdefault(block.text.head, []).append(block)
+        self.by_head.setdefault(block.text.first_line, []).append(block)
         self.ids.add(id(block.value))
 
     def without(self, heads: Collection[Service]) -> KnownBlocks:
@@ -91,6 +90,17 @@ class KnownBlocks:
         return others
 
 
+class _Comparison(NamedTuple):
+    cached: Definitions | None
+    current: Definitions | None
+    are_equal: bool
+
+
+class _Search(NamedTuple):
+    definitions: Definitions | None
+    is_volatile: bool
+
+
 class BlockFinder:
     """The parser's access to the cache.
 
@@ -101,11 +111,10 @@ class BlockFinder:
         self.texts: dict[int, BlockText] = {}  # the texts of the drafts that can be cached, by `id`
         self._known = known
         self._reader = reader
-        # One-entry caches for `_is_defined` and `_uses_variable`: their last arguments and result.
-        # Consecutive blocks share one mapping of definitions, so comparing identities avoids nearly all the
-        # work.
-        self._compared: tuple[Definitions | None, Definitions | None, bool] = (None, None, False)
-        self._checked: tuple[Definitions | None, bool] = (None, False)
+        # Consecutive blocks share one mapping of definitions. So remembering the last result, and comparing
+        # identities, avoids nearly all the work.
+        self._last_comparison = _Comparison(None, None, are_equal=False)
+        self._last_search = _Search(None, is_volatile=False)
 
     def find(self, line: LogicalLine) -> KnownBlock | None:
         """Return the block that begins with `line`, if its text is known."""
@@ -124,13 +133,12 @@ class BlockFinder:
         `$` does not depend on them."""
         if text.definitions is None:
             return True
-        before = text.definitions
-        now = self._reader.definitions
-        last_before, last_now, are_equal = self._compared
-        if last_before is not before or last_now is not now:
-            are_equal = before == now
-            self._compared = (before, now, are_equal)
-        return are_equal
+        cached = text.definitions
+        current = self._reader.definitions
+        last = self._last_comparison
+        if last.cached is not cached or last.current is not current:
+            self._last_comparison = _Comparison(cached, current, are_equal=cached == current)
+        return self._last_comparison.are_equal
 
     def skip(self, text: BlockText, line: LogicalLine, opening: LogicalLine) -> None:
         """Skip the lines after the opening brace, to the end of the block."""
@@ -150,13 +158,13 @@ class BlockFinder:
             return  # the block is spread over several files
         start = line.span.line - 1
         end = closing.span.line
-        # The block must consist of whole lines, because it is skipped by lines.
-        if (
-            opening.span.line >= end
-            or lines[end - 1].strip() != "}"
-            or not _OPENING.fullmatch(lines[opening.span.line - 1])
-            or not lines[start].lstrip().startswith(line.keyword)
-        ):
+        has_whole_lines = (
+            opening.span.line < end
+            and lines[end - 1].strip() == "}"
+            and _OPENING.fullmatch(lines[opening.span.line - 1])
+            and lines[start].lstrip().startswith(line.keyword)
+        )
+        if not has_whole_lines:  # `skip` could not skip it
             return
         text = "\n".join(lines[start:end])
         definitions = self._reader.definitions if "$" in text else None
@@ -168,12 +176,10 @@ class BlockFinder:
 
     def _uses_variable(self, definitions: Definitions) -> bool:
         """Return whether any definition has a word of `_VARIABLE`."""
-        last_definitions, is_variable = self._checked
-        if last_definitions is not definitions:
+        if self._last_search.definitions is not definitions:
             lines = (line for value in definitions.values() for line in value.lines)
-            is_variable = any(map(_is_variable, lines))
-            self._checked = (definitions, is_variable)
-        return is_variable
+            self._last_search = _Search(definitions, is_volatile=any(map(_is_variable, lines)))
+        return self._last_search.is_volatile
 
 
 def _is_variable(text: str) -> bool:

@@ -19,7 +19,7 @@ import enum
 import re
 from collections.abc import Iterable, Iterator, Mapping
 from functools import lru_cache
-from typing import Final
+from typing import Final, NamedTuple
 
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.secret import HIDDEN
@@ -103,23 +103,27 @@ class _Likeness(enum.Enum):
     DISTINCT = enum.auto()
 
 
+class _KeywordMatch(NamedTuple):
+    length: int  # the characters of the word that spell the keyword; a value may be glued to them
+    likeness: _Likeness
+
+
 @lru_cache(maxsize=4096)
-def _as_keyword(word: str) -> tuple[int, _Likeness] | None:
-    """Return how many characters of `word` spell a secret keyword, and how closely; or None for other
-    words."""
+def _as_keyword(word: str) -> _KeywordMatch | None:
+    """Return None if the word resembles no secret keyword."""
     lowered = word.lower()
     for name in SECRET_KEYWORDS:
         if len(name) >= _DISTINCT_LENGTH and lowered.startswith(name):
             if lowered.startswith(f"{name}_"):
                 return None
-            return len(name), _Likeness.DISTINCT
+            return _KeywordMatch(len(name), _Likeness.DISTINCT)
     if lowered in SECRET_KEYWORDS or lowered in _USUAL_NAMES:
         # A capitalized word such as "Key" is more likely the start of a sentence.
-        return len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY
+        return _KeywordMatch(len(word), _Likeness.FAINT if word.istitle() else _Likeness.ORDINARY)
     meant = nearest(lowered, SECRET_KEYWORDS) or ""
     if len(meant) >= _DISTINCT_LENGTH or lowered.endswith(_USUAL_ENDINGS):
-        return len(word), _Likeness.DISTINCT
-    return (len(word), _Likeness.FAINT) if meant else None
+        return _KeywordMatch(len(word), _Likeness.DISTINCT)
+    return _KeywordMatch(len(word), _Likeness.FAINT) if meant else None
 
 
 def _find_values(text: str) -> Iterator[Span]:
@@ -128,20 +132,23 @@ def _find_values(text: str) -> Iterator[Span]:
         keyword = _as_keyword(word[0])
         if keyword is None:
             continue
-        length, likeness = keyword
         line_start = text.rfind("\n", 0, word.start()) + 1
-        before = text[line_start : word.start()]
-        # As the first word of a line, any likeness counts. Elsewhere it must be stronger.
-        if _BEFORE_FIRST_WORD.fullmatch(before):
-            after = _AFTER_FIRST_WORD
-        elif likeness is _Likeness.DISTINCT or (
-            likeness is _Likeness.ORDINARY and _BEFORE_SETTING.fullmatch(before)
-        ):
-            after = _AFTER_WORD
-        else:
+        pattern = _value_pattern(keyword.likeness, text[line_start : word.start()])
+        if pattern is None:
             continue
-        if value := after.match(text, word.start() + length):
+        if value := pattern.match(text, word.start() + keyword.length):
             yield value.span(1)
+
+
+def _value_pattern(likeness: _Likeness, text_before: str) -> re.Pattern[str] | None:
+    """Return the pattern for the value after a word, or None if the word does not count at its position."""
+    if _BEFORE_FIRST_WORD.fullmatch(text_before):
+        return _AFTER_FIRST_WORD
+    if likeness is _Likeness.DISTINCT:
+        return _AFTER_WORD
+    if likeness is _Likeness.ORDINARY and _BEFORE_SETTING.fullmatch(text_before):
+        return _AFTER_WORD
+    return None
 
 
 def has_secret(text: str) -> bool:

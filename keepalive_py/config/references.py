@@ -52,6 +52,18 @@ def ipv6_addresses(config: Config) -> Iterator[PlacedAddress]:
 
 
 def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
+    yield from _vrrp_addresses(config)
+    yield from _announced_addresses(config)
+    if _has_local_dataplane(config):
+        yield from _fullnat_addresses(config)
+
+
+def _has_local_dataplane(config: Config) -> bool:
+    """Whether the dataplane uses the kernel's interfaces of this network namespace."""
+    return "dpvs" not in config.extensions and config.global_defs.net_namespace_ipvs is None
+
+
+def _vrrp_addresses(config: Config) -> Iterator[PlacedAddress]:
     for instance in config.vrrp_instances.values():
         for line in (*instance.virtual_addresses, *instance.excluded_addresses):
             if line.is_tracked:  # with `no_track`, the instance works without the address
@@ -60,6 +72,9 @@ def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
     for line in config.static_addresses:
         interface = line.interface or config.global_defs.default_interface
         yield PlacedAddress(line.address, interface, "static_ipaddress")
+
+
+def _announced_addresses(config: Config) -> Iterator[PlacedAddress]:
     announcers: tuple[Any, ...] = config.extensions.get("bgp_announcer", ())
     for block in announcers:
         for vip in block.vips:
@@ -67,10 +82,9 @@ def _placed_addresses(config: Config) -> Iterator[PlacedAddress]:
         for address, vs in _service_addresses(config):
             if address.version == 6 and any(address in prefix for prefix in block.prefixes):
                 yield PlacedAddress(address, block.interface, "bgp_announcer", vs.where)
-    # With DPVS, or with IPVS in another network namespace, the remaining addresses do not go to the
-    # interfaces of this namespace.
-    if "dpvs" in config.extensions or config.global_defs.net_namespace_ipvs is not None:
-        return
+
+
+def _fullnat_addresses(config: Config) -> Iterator[PlacedAddress]:
     for address, vs in _service_addresses(config):
         if vs.vip_device:
             yield PlacedAddress(address, vs.vip_device, "vip_bind_dev", vs.where)
@@ -111,7 +125,7 @@ def references(config: Config) -> Iterator[Reference]:
             yield from _declared(block)
     for check in config.all_checks():
         yield from _declared(check)
-    if "dpvs" not in config.extensions and config.global_defs.net_namespace_ipvs is None:
+    if _has_local_dataplane(config):
         yield from _of_dataplane(config)
 
 

@@ -5,6 +5,10 @@ which becomes a *template*. For each further block with the same body it creates
 `ServerCopies` later copies the template's finished model, with the new address and position. With 10,000 real
 servers that is a quarter of the time.
 
+    step       class            result
+    parsing    RepeatedServers  a `Draft` for the first block, a `RepeatedServer` for each further one
+    building   ServerCopies     a `RealServer` built from the first `RepeatedServer`, and copies of it
+
 Problems are reported as if each block had been parsed. A block with a diagnostic never becomes a template. If
 a diagnostic occurs while the model is built, the block is built from a draft of its own.
 """
@@ -129,12 +133,12 @@ class RepeatedServers:
                 break
             indent, text, port = match.groups()
             body_start = index + 1
-            # Look a template up only if that of the previous server does not fit.
-            if (
-                template is None
-                or port != template_port
-                or lines[body_start : body_start + len(template.lines)] != template.lines
-            ):
+            fits_last_template = (
+                template is not None
+                and port == template_port
+                and lines[body_start : body_start + len(template.lines)] == template.lines
+            )
+            if not fits_last_template:
                 template = self._templates.get((port, *_lines_of_block(lines, body_start)))
                 template_port = port
             # A real server copies the forwarding method of its virtual server, so that must be the same too.
@@ -164,22 +168,26 @@ class RepeatedServers:
         lines = self._reader.lines_around(line)
         if lines is None or closing is None or draft.where is None:
             return
-        # The block must consist of whole lines of one file, because `take` compares and skips lines.
         match = _HEAD.fullmatch(lines[line.span.line - 1])
         body = _lines_of_block(lines, line.span.line)
-        if (
-            match
-            and closing.span.origin is line.span.origin
-            and closing.span.line == line.span.line + len(body)
-            and body[-1].strip() == "}"
-            and not any(map(_VARIABLE.search, body))
-            and _is_independent(draft)
-        ):
-            assert draft.parent is not None
-            if len(self._templates) == MAX_TEMPLATES:
-                self._templates.clear()
-            template = _Template(_copy_draft(draft, None, draft.where), body, _method(draft.parent))
-            self._templates[match[_PORT_GROUP], *body] = template
+        if match is None or not _has_whole_lines(line, body, closing):
+            return
+        if any(map(_VARIABLE.search, body)) or not _is_independent(draft):
+            return
+        assert draft.parent is not None
+        if len(self._templates) == MAX_TEMPLATES:
+            self._templates.clear()
+        template = _Template(_copy_draft(draft, None, draft.where), body, _method(draft.parent))
+        self._templates[match[_PORT_GROUP], *body] = template
+
+
+def _has_whole_lines(first: LogicalLine, body: list[str], closing: LogicalLine) -> bool:
+    """Whether a block consists of whole lines of one file, so that `take` can compare and skip them."""
+    return (
+        closing.span.origin is first.span.origin
+        and closing.span.line == first.span.line + len(body)
+        and body[-1].strip() == "}"
+    )
 
 
 def _method(service: Draft) -> tuple[object, object]:
@@ -212,12 +220,17 @@ def _lines_of_block(lines: list[str], start: int) -> list[str]:
     return lines[start:]
 
 
+class _CheckModel(NamedTuple):
+    check_class: type[Any]
+    values: dict[str, Any]  # by field name
+
+
 class _Model(NamedTuple):
     """The fields of a finished real server and of its checks."""
 
     line: int
     values: dict[str, Any]
-    checks: list[tuple[type[Any], dict[str, Any]]]
+    checks: list[_CheckModel]
 
 
 class ServerCopies:
@@ -243,7 +256,7 @@ class ServerCopies:
 
     def add(self, template: Draft, server: RealServer) -> None:
         assert server.where is not None
-        checks = [(type(check), _values(check)) for check in server.checks]
+        checks = [_CheckModel(type(check), _values(check)) for check in server.checks]
         self._models[template] = _Model(server.where.line, _values(server), checks)
 
     def copy(self, repeated: RepeatedServer) -> RealServer | None:

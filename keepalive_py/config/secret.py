@@ -1,7 +1,8 @@
 """`Secret`, a value of the configuration that no output shows, and functions that hide it in texts. Pure.
 
 Servers and other programs may quote a secret in their messages, often escaped. `hide` therefore builds a
-regular expression that matches every character in any of its escaped forms.
+regular expression that matches every character in any of its escaped forms. For example, it finds
+the secret `a&b` also as `A%26B` and `a&amp;b`.
 """
 
 from __future__ import annotations
@@ -67,24 +68,26 @@ def hide(text: str, secrets: Iterable[str], shortest_part: int = 0) -> str:
         forms.update((secret, _unquote(secret)))
     # Longest first, so that hiding a short secret does not break up a longer one that contains it.
     for form in sorted(forms, key=len, reverse=True):
-        parts = []
-        copied = 0  # the text before this index is in `parts`
-        position = 0  # where the search continues
-        is_short = len(form) < shortest_part
-        while first_piece := _pattern(form[: PIECE + OVERLAP]).search(text, position):
-            position = first_piece.start() + 1
-            if is_short and _is_inside_word(text, *first_piece.span()):
-                continue
-            end = _match_rest(form, text, first_piece.end())
-            if end is not None:
-                parts += [text[copied : first_piece.start()], HIDDEN]
-                copied = end
-                position = end
-        text = "".join([*parts, text[copied:]])
-        # Also replace any literal occurrence that the piecewise search has missed.
-        if not is_short:
-            text = text.replace(form, HIDDEN)
+        text = _hide_one(text, form, whole_words_only=len(form) < shortest_part)
     return text
+
+
+def _hide_one(text: str, secret: str, *, whole_words_only: bool) -> str:
+    parts = []
+    copied_up_to = 0
+    search_from = 0
+    while first_piece := _pattern(secret[: PIECE + OVERLAP]).search(text, search_from):
+        search_from = first_piece.start() + 1
+        if whole_words_only and _is_inside_word(text, *first_piece.span()):
+            continue
+        end = _match_rest(secret, text, first_piece.end())
+        if end is not None:
+            parts += [text[copied_up_to : first_piece.start()], HIDDEN]
+            copied_up_to = end
+            search_from = end
+    text = "".join([*parts, text[copied_up_to:]])
+    # Also replace any literal occurrence that the piecewise search has missed.
+    return text if whole_words_only else text.replace(secret, HIDDEN)
 
 
 def _is_inside_word(text: str, start: int, end: int) -> bool:
@@ -153,13 +156,10 @@ def _forms(character: str) -> str:
     code = ord(character)
     # JSON writes a character beyond U+FFFF as a UTF-16 surrogate pair.
     units = [code] if code <= 0xFFFF else [0xD7C0 + (code >> 10), 0xDC00 + (code & 0x3FF)]
-    # The three entries: its UTF-8 bytes as in a URL or Python, its UTF-16 units as in JSON, and its code
-    # point as in Python, a URL or HTML.
-    escapes = [
-        "".join(f"(?:{PERCENT}|{BACKSLASH}x){byte:02x}" for byte in Secret(character).encode()),
-        "".join(f"{BACKSLASH}u{unit:04x}" for unit in units),
-        f"{BACKSLASH}[xU]0*{code:x}|%{code:02x}|&#0*{code};|&#x0*{code:x};",
-    ]
+    as_utf8_bytes = "".join(f"(?:{PERCENT}|{BACKSLASH}x){byte:02x}" for byte in Secret(character).encode())
+    as_utf16_units = "".join(f"{BACKSLASH}u{unit:04x}" for unit in units)
+    as_code_point = f"{BACKSLASH}[xU]0*{code:x}|%{code:02x}|&#0*{code};|&#x0*{code:x};"
+    escapes = [as_utf8_bytes, as_utf16_units, as_code_point]
     if character in OTHER_FORMS:
         escapes.append(OTHER_FORMS[character])
     # Punctuation may be escaped by backslashes in front of it.

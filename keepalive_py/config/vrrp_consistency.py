@@ -3,8 +3,7 @@
 keepalived 2.2.7 and 2.4.3 both end their configuration test (`-t`) with status 5 for each of these. The
 instance still runs.
 
-Some findings are *losses*: settings that are ignored although they were meant to take effect. A reload that
-adds a loss is refused. An *owner* is an instance with priority 255.
+An *owner* is an instance with priority 255.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from keepalive_py.config.blocks.vrrp.addresses import advert_capacity
 from keepalive_py.config.blocks.vrrp.instance import OWNER, VrrpInstance, priority_of
 from keepalive_py.config.language.diagnostics import Diagnostic, ExitClass, Severity, Span
 from keepalive_py.config.model import Config
-from keepalive_py.config.vrrp_trackers import cleared_weights, ignored_weights, unknown_services
+from keepalive_py.config.vrrp_trackers import Finding, cleared_weights, ignored_weights, unknown_services
 from keepalive_py.net import Family
 
 __all__ = ["check_vrrp", "first_set", "is_strict", "priority_of", "version_of"]
@@ -51,28 +50,38 @@ def version_of(instance: VrrpInstance, defs: GlobalDefs) -> int:
 
 def check_vrrp(config: Config) -> Iterator[Diagnostic]:
     """Yield a diagnostic for each inconsistency in the VRRP blocks."""
-    vmacs: dict[str, str] = {}  # the first instance with each VMAC interface
+    vmac_users: dict[str, str] = {}  # the first instance with each VMAC interface
     for instance in config.vrrp_instances.values():
-        texts = [*_preemption(instance), *_packets(instance, config.global_defs), *_interfaces(instance)]
-        if is_strict(instance, config.global_defs):
-            texts += _strict_mode(instance, config.global_defs)
-        vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
-        if vmac is not None and vmacs.setdefault(vmac, instance.name) != instance.name:
-            texts.append(f"the interface {vmac} is that of {vmacs[vmac]}: it gets another name")
-        # A finding is a text, and whether it is a loss. A keyword that another line overrules is not a loss.
-        findings = [(text, False) for text in texts] + list(ignored_weights(instance, config))
-        findings += [(text, True) for text in _beyond_version(instance, config.global_defs)]
-        for text, loses in (*findings, *unknown_services(instance, config)):
-            yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where, loses)
+        for text, ignores_setting in _instance_findings(instance, config, vmac_users):
+            yield _warning(f"vrrp_instance {instance.name}: {text}", instance.where, ignores_setting)
     yield from _shared_router_ids(config)
     for group in config.vrrp_groups.values():
-        findings = [(text, True) for text in cleared_weights(group, config)]
-        for text, loses in (*findings, *unknown_services(group, config)):
-            yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where, loses)
+        findings = [Finding(text, ignores_setting=True) for text in cleared_weights(group, config)]
+        findings += unknown_services(group, config)
+        for text, ignores_setting in findings:
+            yield _warning(f"vrrp_sync_group {group.name}: {text}", group.where, ignores_setting)
     interfaces = Counter(name for garp_group in config.garp_groups for name in garp_group.interfaces)
     for name, count in interfaces.items():
         if count > 1:
             yield _warning(f"the interface {name} is in more than one garp_group", None)
+
+
+def _instance_findings(instance: VrrpInstance, config: Config, vmac_users: dict[str, str]) -> list[Finding]:
+    defs = config.global_defs
+    conflicts = [*_preemption(instance), *_packets(instance, defs), *_interfaces(instance)]
+    if is_strict(instance, defs):
+        conflicts += _strict_mode(instance, defs)
+    vmac = None if instance.virtual_mac is None else instance.virtual_mac.interface
+    if vmac is not None:
+        first_user = vmac_users.setdefault(vmac, instance.name)
+        if first_user != instance.name:
+            conflicts.append(f"the interface {vmac} is that of {first_user}: it gets another name")
+    # A keyword that another line overrules does not count as ignored.
+    findings = [Finding(text, ignores_setting=False) for text in conflicts]
+    findings += ignored_weights(instance, config)
+    findings += [Finding(text, ignores_setting=True) for text in _beyond_version(instance, defs)]
+    findings += unknown_services(instance, config)
+    return findings
 
 
 def _shared_router_ids(config: Config) -> Iterator[Diagnostic]:
@@ -139,7 +148,8 @@ def _packets(instance: VrrpInstance, defs: GlobalDefs) -> Iterator[str]:
     version = version_of(instance, defs)
     is_signed = instance.hmac is not None and instance.hmac.mode != "receive-only"
     is_ah = version == 2 and instance.authentication is not None and instance.authentication.type == "AH"
-    capacity = advert_capacity(instance.family, version, MTU, HMAC_BYTES * is_signed + AH_BYTES * is_ah)
+    authentication_bytes = (HMAC_BYTES if is_signed else 0) + (AH_BYTES if is_ah else 0)
+    capacity = advert_capacity(instance.family, version, MTU, authentication_bytes)
     if len(instance.virtual_addresses) > capacity:
         yield f"an advert has room for {capacity} addresses: the others are not in it"
     has_v2_checksum = version == 3 and first_set(instance.checksum_as_version_2, defs.v3_checksum_as_v2)
@@ -161,12 +171,8 @@ def _interfaces(instance: VrrpInstance) -> Iterator[str]:
     if vmac is None and instance.transmit_from_base:
         yield "vmac_xmit_base has no effect without use_vmac"
     ipvlan = instance.ipvlan
-    if (
-        ipvlan is not None
-        and ipvlan.address is None
-        and instance.source is None
-        and instance.family is Family.INET
-    ):
+    lacks_source = ipvlan is not None and ipvlan.address is None and instance.source is None
+    if lacks_source and instance.family is Family.INET:
         yield "use_ipvlan needs an address"
 
 

@@ -25,7 +25,7 @@ from keepalive_py.config.blocks.vrrp.sync_group import SyncGroup
 from keepalive_py.config.language.spelling import nearest
 from keepalive_py.config.model import Config, VirtualServer
 
-__all__ = ["cleared_weights", "ignored_weights", "tracked_name", "trackers_of", "unknown_services"]
+__all__ = ["Finding", "cleared_weights", "ignored_weights", "tracked_name", "trackers_of", "unknown_services"]
 
 ALWAYS_WEIGHTED: Final = ("interface", "process")
 DEFAULT_FILE_WEIGHT: Final = 1
@@ -39,6 +39,13 @@ class Tracker(NamedTuple):
     name: str
     weight: int
     reverse: bool
+
+
+class Finding(NamedTuple):
+    """The text of a warning. A reload is refused if it adds one that `ignores_setting`."""
+
+    text: str
+    ignores_setting: bool
 
 
 def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config) -> list[Tracker]:
@@ -58,8 +65,8 @@ def trackers_of(instance: VrrpInstance, group: SyncGroup | None, config: Config)
     return list(trackers.values())
 
 
-def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[tuple[str, bool]]:
-    """Yield a warning for each weight that does not count, and whether its whole tracker is ignored."""
+def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[Finding]:
+    """Yield a warning for each weight that does not count."""
     group = next((group for group in config.vrrp_groups.values() if instance.name in group.members), None)
     reason = _restriction(instance, group)
     if not reason:
@@ -68,7 +75,8 @@ def ignored_weights(instance: VrrpInstance, config: Config) -> Iterator[tuple[st
         used = _restricted(tracker)
         if used != tracker:
             effect = "is ignored, because it has a weight" if used is None else "counts as with weight 0"
-            yield f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}", used is None
+            text = f"the tracked {tracker.kind} `{tracker.name}` {effect}; {reason}"
+            yield Finding(text, ignores_setting=used is None)
 
 
 def cleared_weights(group: SyncGroup, config: Config) -> Iterator[str]:
@@ -87,11 +95,11 @@ def tracked_name(vs: VirtualServer) -> str:
     return f"fwmark:{vs.fwmark}" if vs.endpoint is None else str(vs.endpoint)
 
 
-def unknown_services(block: StateKeywords, config: Config) -> Iterator[tuple[str, bool]]:
-    """Yield a warning for each tracked service that does not exist, and whether that warning is a loss.
+def unknown_services(block: StateKeywords, config: Config) -> Iterator[Finding]:
+    """Yield a warning for each tracked service that does not exist.
 
-    A loss makes a reload be refused. A service that is left out only because it has no real servers is not a
-    loss, because the operator must be able to empty a pool."""
+    A service that is left out only because it has no real servers must not block a reload, because the
+    operator must be able to empty a pool."""
     for entry in block.track_service:
         if not _has_service(entry.name, config):
             close = nearest(entry.name, list(map(tracked_name, config.virtual_servers)))
@@ -102,7 +110,8 @@ def unknown_services(block: StateKeywords, config: Config) -> Iterator[tuple[str
                 hint = f"did you mean `{close}`?"
             else:
                 hint = "define it, or remove the line"
-            yield f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}", not is_empty
+            text = f"there is no virtual_server `{entry.name}`, so it is not tracked; {hint}"
+            yield Finding(text, ignores_setting=not is_empty)
 
 
 def _has_service(name: str, config: Config) -> bool:

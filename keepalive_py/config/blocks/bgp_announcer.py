@@ -66,8 +66,8 @@ Network = IPv4Network | IPv6Network
 
 # Values of `not_announced_interface`. With "none", an address that is not announced is removed. The default
 # interface has no other use, so the announcer may keep it down.
-NO_INTERFACE: Final = "none"  # as not_announced_interface
-HOLD_INTERFACE: Final = "kahold"  # the default; it has no other use, so the announcer may keep it down
+NO_INTERFACE: Final = "none"
+HOLD_INTERFACE: Final = "kahold"
 STATE_DIRECTORY: Final = "/var/lib/keepalive_py"
 
 
@@ -112,9 +112,10 @@ class RuleKind(Kind):
         word = only_word(line, self.name)
         if word == "auto":
             return QuorumRule(None)
-        if word in ("all", "any"):
-            # `any` is stored as 1, and `all` as 0.
-            return QuorumRule(int(word == "any"))
+        if word == "all":
+            return QuorumRule(at_least=0)
+        if word == "any":
+            return QuorumRule(at_least=1)
         if word == "at_least":
             return QuorumRule(Integer(1, 65535).read(line.text(2) or "", 2))
         raise BadValue(f"`{word}` is not a rule", expected=self.name, code="unknown-choice")

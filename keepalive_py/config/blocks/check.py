@@ -327,18 +327,23 @@ def inherit(block: type, values: dict[str, Any], outer: Sequence[Mapping[str, An
         values[name] = values[other]
 
 
+class _FieldDefault(NamedTuple):
+    name: str
+    inherits: bool
+    value: Any  # may be UNSET or a `SameAs`
+
+
 @cache
-def _defaults(block: type) -> tuple[tuple[str, bool, Any], ...]:
-    """Return name, inheritance and default of each field."""
+def _defaults(block: type) -> tuple[_FieldDefault, ...]:
     own: dict[str, Any] = {}
     for owner in reversed(block.__mro__):
         own.update(vars(owner).get("DEFAULTS", {}))
     fields = field_names(block)
     return tuple(
-        (
-            keyword.into,
-            keyword.inherit and keyword.name not in getattr(block, "WITHOUT", ()),
-            own.get(keyword.into, keyword.default),
+        _FieldDefault(
+            name=keyword.into,
+            inherits=keyword.inherit and keyword.name not in getattr(block, "WITHOUT", ()),
+            value=own.get(keyword.into, keyword.default),
         )
         for keyword in keywords_of(block)
         if keyword.into in fields

@@ -27,7 +27,7 @@ __all__ = ["CONTROL_SOCKET", "DEFAULT_AGENT", "DpvsAddress", "DpvsAgent", "DpvsR
 
 DEFAULT_AGENT: Final = "http://127.0.0.1:6601"
 # The default path of DPVS's own control socket.
-CONTROL_SOCKET: Final = "/var/run/dpvs.ipc"  # of DPVS, by default
+CONTROL_SOCKET: Final = "/var/run/dpvs.ipc"
 SCHEMES: Final = ("http://", "https://", "unix:/")
 
 

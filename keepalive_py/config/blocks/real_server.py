@@ -49,7 +49,7 @@ __all__ = ["CHECK_DEFAULTS", "INHERITED", "REGISTERED", "Departure", "RealServer
 
 MAX_WEIGHT: Final = 2**31 - 1
 # The start of `RealServer.source` for a server that has registered itself. The name of its pool follows.
-REGISTERED: Final = "registered "  # the source of a registered server, before the name of its pool
+REGISTERED: Final = "registered "
 NO_BLOCKS: Final[Mapping[str, Any]] = {}
 PORT: Final = Integer(0, 65535)
 # Matches the common mistake ADDRESS:PORT, so that the message can show the right spelling.

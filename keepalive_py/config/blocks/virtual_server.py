@@ -463,11 +463,15 @@ class VirtualServer(
         values = draft.values
         sorry = values.get("sorry_endpoint")
         family = values.get("family")
-        method = values["sorry_method"].forwarding if "sorry_method" in values else None
-        method = method or values.get("sorry_inherited", {}).get("forwarding")
-        if sorry and family is Family.INET6 and method is Forwarding.FNAT:
-            return  # NAT64 is validated when the whole file is known
-        if sorry and family and sorry.family is not family and method is not Forwarding.TUN:
+        if not sorry or not family or sorry.family is family:
+            return
+        if "sorry_method" in values:
+            method = values["sorry_method"].forwarding
+        else:
+            method = values.get("sorry_inherited", {}).get("forwarding")
+        # NAT64 is validated when the whole file is known.
+        may_be_nat64 = family is Family.INET6 and method is Forwarding.FNAT
+        if method is not Forwarding.TUN and not may_be_nat64:
             draft.report(
                 "family",
                 f"{sorry.address} is not of the virtual server's family",

@@ -3,9 +3,8 @@
 This applies the defaults and validates the keywords against each other. Invalid combinations are reported,
 and corrected in the same way as keepalived does. `config.build` calls `build_virtual_server` for each block.
 
-A *draft* is a parsed block whose `values` are still mutable. A *loss* is a setting that is written but
-ignored; a reload that adds a loss is refused. *NAT64* is FULLNAT from an IPv6 service to IPv4 servers, which
-only DPVS can do.
+A *draft* is a parsed block whose `values` are still mutable. *NAT64* is FULLNAT from an IPv6 service to IPv4
+servers, which only DPVS can do.
 """
 
 from __future__ import annotations
@@ -64,37 +63,19 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
         summary = f"there is no virtual_server_group {head.group}: it is left out"
         draft.warn("unknown-group", summary, drops_block=True)
         return None
-    primaries = values.pop("real_servers", [])
-    backups = values.pop("backup_servers", [])
-    primaries += values.pop("dns_pools", [])
     has_dpvs = context.service_defaults.get("has_dpvs", False)
-    if not has_dpvs:
-        primaries = _without_nat64(primaries)
-        backups = _without_nat64(backups)
-    for backup in backups:
-        backup.values["is_backup"] = True
+    primaries, backups = _pop_server_drafts(draft, allows_nat64=has_dpvs)
     servers = _drop_duplicates(draft, primaries + backups)
-    if not primaries and not (values.get("allow_empty") or context.service_defaults.get("allow_empty")):
-        # This is a loss only if backup servers are dropped with the service. A pool may be empty on purpose,
-        # and a server that was dropped for an error has its own diagnostic.
-        summary = f"{draft.title} has no real servers: it is left out"
-        draft.report(
-            "no-real-server", summary, "`allow_empty` keeps it", loses=bool(backups), drops_block=True
-        )
-        context.empty_services.append(
-            VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)
-        )
+    may_be_empty = values.get("allow_empty") or context.service_defaults.get("allow_empty")
+    if not primaries and not may_be_empty:
+        _report_empty_service(draft, context, has_backups=bool(backups))
         return None
+
     _set_identity(draft, context)
     _resolve_transport(draft, group)
     _resolve_persistence(draft, group)
-    for name, default in (("delay_loop", 60.0), ("alpha", False), ("inhibit_on_failure", False)):
-        values.setdefault(name, default)
-    values.setdefault("smtp_alert", context.service_defaults.get("smtp_alert", False))
-    values["moves_flows"] = context.service_defaults.get("moves_flows", False)
-    values.setdefault("family", _family_of_servers(servers))
-    shown = ("weight", "retry", "delay_before_retry", "warmup", "connect_timeout")
-    values["defaults"] = tuple((name, values[name]) for name in shown if name in values)
+    _set_remaining_defaults(draft, servers, context)
+
     values["real_servers"] = _build_servers(draft, servers, group, context, copies)
     values["has_nat64"] = has_dpvs and _is_nat64(draft, group)
     _check_group_families(draft, group)
@@ -104,14 +85,57 @@ def build_virtual_server(draft: Draft, context: BuildContext, copies: ServerCopi
     check_failover(draft)
     check_lists(draft, context.allow_lists, context.deny_lists)
     resolve_clients(draft, context.service_defaults, group)
+    _resolve_fullnat(draft, context)
+    result: VirtualServer = build_block(draft)
+    return result
+
+
+def _pop_server_drafts(draft: Draft, *, allows_nat64: bool) -> tuple[list[Any], list[Any]]:
+    """Take the primary servers, with the DNS pools, and the backup servers out of the draft."""
+    primaries = draft.values.pop("real_servers", [])
+    backups = draft.values.pop("backup_servers", [])
+    primaries += draft.values.pop("dns_pools", [])
+    if not allows_nat64:
+        primaries = _without_nat64(primaries)
+        backups = _without_nat64(backups)
+    for backup in backups:
+        backup.values["is_backup"] = True
+    return primaries, backups
+
+
+def _report_empty_service(draft: Draft, context: BuildContext, *, has_backups: bool) -> None:
+    # This blocks a reload only if backup servers are dropped with the service. A pool may be empty on
+    # purpose, and a server that was dropped for an error has its own diagnostic.
+    summary = f"{draft.title} has no real servers: it is left out"
+    draft.report("no-real-server", summary, "`allow_empty` keeps it", loses=has_backups, drops_block=True)
+    head = draft.head
+    context.empty_services.append(
+        VirtualServer(endpoint=head.endpoint, fwmark=head.fwmark, group=head.group, where=draft.where)
+    )
+
+
+def _set_remaining_defaults(
+    draft: Draft, servers: list[Draft | RepeatedServer], context: BuildContext
+) -> None:
+    values = draft.values
+    values.setdefault("delay_loop", 60.0)
+    values.setdefault("alpha", False)
+    values.setdefault("inhibit_on_failure", False)
+    values.setdefault("smtp_alert", context.service_defaults.get("smtp_alert", False))
+    values["moves_flows"] = context.service_defaults.get("moves_flows", False)
+    values.setdefault("family", _family_of_servers(servers))
+    for_display = ("weight", "retry", "delay_before_retry", "warmup", "connect_timeout")
+    values["defaults"] = tuple((name, values[name]) for name in for_display if name in values)
+
+
+def _resolve_fullnat(draft: Draft, context: BuildContext) -> None:
+    values = draft.values
     local = resolve_local_addresses(draft, context.local_groups)
     if local is not None and (values.get("check_from_local_address") or values["check_via_service"]):
         # `check_via_service` only prefers a local address as the source of checks. The explicit keyword
         # requires it.
         is_optional = not values.get("check_from_local_address")
         values["real_servers"] = list(check_sources(values["real_servers"], local, is_optional=is_optional))
-    result: VirtualServer = build_block(draft)
-    return result
 
 
 def _build_servers(
@@ -339,7 +363,7 @@ def _repair_port(
 def _resolve_quorum(draft: Draft) -> None:
     """Lower a quorum that the weights cannot reach, and a hysteresis that is not below the quorum.
 
-    These are warnings and not losses, so that a reload which drains a server by weight 0 is not refused."""
+    These are only warnings, so that a reload which drains a server by weight 0 is not refused."""
     values = draft.values
     quorum = values.get("quorum", 1)
     hysteresis = values.get("hysteresis", 0)

@@ -24,7 +24,16 @@ class BlockLines:
 
     `depth` counts the open braces of the text. `open` has the blocks that the parser is in; the parser itself
     pushes and pops them. The two differ after an unknown block, or a stray or missing `{`. `is_out_of_sync`
-    is set until they agree again, and suppresses the follow-up errors meanwhile."""
+    is set until they agree again, and suppresses the follow-up errors meanwhile:
+
+        after the line                 depth  len(open)  is_out_of_sync
+        virtual_server 10.0.0.1 80 {   1      1          no
+            rael_server 10.0.0.2 80 {  2      1          yes, and the unknown block is reported
+            }                          1      0          yes
+            protocol TCP               1      0          yes, so this unknown line is only counted
+        }                              0      0          yes
+        global_defs {                  1      1          no, since `recover` saw its keyword
+    """
 
     def __init__(self, lines: Iterable[LogicalLine], reporter: ParserDiagnostics) -> None:
         self.reporter = reporter

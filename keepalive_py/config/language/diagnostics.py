@@ -133,6 +133,27 @@ MAX_OF_A_KIND = 50
 # Of the diagnostics beyond MAX_OF_A_KIND, at most so many with different summaries are kept as examples.
 MAX_OMITTED = 1000
 
+FileAndCode = tuple[str, str]
+
+
+@dataclass(slots=True)
+class _Overflow:
+    """What is remembered of the diagnostics beyond MAX_OF_A_KIND, for one file and code."""
+
+    worst: Diagnostic
+    examples: dict[str, Diagnostic] = field(default_factory=dict)  # by summary
+
+    def add(self, diagnostic: Diagnostic) -> None:
+        self.worst = _worse(self.worst, diagnostic)
+        example = self.examples.get(diagnostic.summary)
+        if example is None:
+            becomes_example = len(self.examples) < MAX_OMITTED
+        else:
+            # Prefer an ignored setting, so that a reload does not overlook it.
+            becomes_example = diagnostic.is_loss and not example.is_loss
+        if becomes_example:
+            self.examples[diagnostic.summary] = diagnostic
+
 
 @dataclass(slots=True)
 class Diagnostics:
@@ -150,10 +171,8 @@ class Diagnostics:
     empty_includes: int = 0
     # The source lines that may hold a secret, by file and line number. No output shows them.
     secret_lines: set[tuple[str, int]] = field(default_factory=set)
-    # By file and code: the count, the worst diagnostic that is not kept, and an example of each summary.
-    _seen: dict[tuple[str, str], int] = field(default_factory=dict)
-    _dropped: dict[tuple[str, str], Diagnostic] = field(default_factory=dict)
-    _omitted: dict[tuple[str, str], dict[str, Diagnostic]] = field(default_factory=dict)
+    _seen: dict[FileAndCode, int] = field(default_factory=dict)
+    _overflows: dict[FileAndCode, _Overflow] = field(default_factory=dict)
 
     def add(self, diagnostic: Diagnostic) -> None:
         self.count += 1
@@ -163,17 +182,10 @@ class Diagnostics:
         self._seen[key] = self._seen.get(key, 0) + 1
         if self._seen[key] <= MAX_OF_A_KIND:
             self.kept.append(diagnostic)
-        else:
-            self._dropped[key] = _worse(self._dropped.get(key, diagnostic), diagnostic)
-            omitted = self._omitted.setdefault(key, {})
-            first = omitted.get(diagnostic.summary)
-            if first is None:
-                is_example = len(omitted) < MAX_OMITTED
-            else:
-                # Prefer a loss as the example, so that a reload does not overlook it.
-                is_example = diagnostic.is_loss and not first.is_loss
-            if is_example:
-                omitted[diagnostic.summary] = diagnostic
+            return
+        if key not in self._overflows:
+            self._overflows[key] = _Overflow(diagnostic)
+        self._overflows[key].add(diagnostic)
 
     def extend(self, diagnostics: Iterable[Diagnostic]) -> None:
         for diagnostic in diagnostics:
@@ -181,9 +193,9 @@ class Diagnostics:
 
     def __iter__(self) -> Iterator[Diagnostic]:
         yield from map(self._marked, self.kept)
-        for key, worst in self._dropped.items():
-            omitted = tuple(map(self._marked, self._omitted[key].values()))
-            yield self._marked(_and_more(worst, self._seen[key] - MAX_OF_A_KIND, omitted))
+        for key, overflow in self._overflows.items():
+            omitted = tuple(map(self._marked, overflow.examples.values()))
+            yield self._marked(_and_more(overflow.worst, self._seen[key] - MAX_OF_A_KIND, omitted))
 
     def _marked(self, diagnostic: Diagnostic) -> Diagnostic:
         """Set `is_secret` if the diagnostic points to a secret line. This is done only when diagnostics are

@@ -38,19 +38,9 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         may_recur=True,
     )
     if extra_words:
-        if keyword.secret or has_secrets(draft.block):
-            shown = "further words"
-        elif len(extra_words) > 1:
-            shown = f"`{extra_words[0]}` and the rest"
-        else:
-            shown = f"`{extra_words[0]}`"
+        shown = _quote_extra_words(extra_words, keyword, draft)
         unit = _unit(keyword)
-        if unit:
-            advice = f"write only the number, in {unit}, and one setting on each line"
-        elif is_text(kind):
-            advice = "put the whole value in double quotes"
-        else:
-            advice = "write one setting on each line"
+        advice = _advice_for_extra_words(kind, unit)
         is_comment = is_foreign_comment(extra_words[0])
         loses = not is_comment and (cuts_text or _has_meaning(extra_words, kind, unit))
         yield warning(
@@ -60,6 +50,20 @@ def dropped_text(line: LogicalLine, keyword: Keyword, kind: Kind, draft: Draft) 
         advice = "put it in double quotes, or a blank before a comment"
         summary = f"a `!` or `#` ends the value of `{keyword.name}`: {advice}"
         yield warning("cut-value", summary, loses=has_effect and cuts_text)
+
+
+def _quote_extra_words(words: list[str], keyword: Keyword, draft: Draft) -> str:
+    if keyword.secret or has_secrets(draft.block):
+        return "further words"
+    return f"`{words[0]}` and the rest" if len(words) > 1 else f"`{words[0]}`"
+
+
+def _advice_for_extra_words(kind: Kind, unit: str) -> str:
+    if unit:
+        return f"write only the number, in {unit}, and one setting on each line"
+    if is_text(kind):
+        return "put the whole value in double quotes"
+    return "write one setting on each line"
 
 
 def is_foreign_comment(word: str) -> bool:

@@ -3,6 +3,10 @@
 There are two paths. The general one works on a `Text`, which tracks the column of each character through all
 replacements. The fast one (`PLAIN`, `plain_parts`, `PlainLine`) is for lines that need no preprocessing.
 
+Both turn the physical line `url { path "/a b" }  # note` into four logical lines:
+
+    ["url"]   ["{"]   ["path", "/a b"]   ["}"]
+
 The rules are keepalived's (keepalived.conf(5); lib/parser.c of 2.4). Text is decoded as
 UTF-8 where it is that; any other byte becomes a lone surrogate and survives unchanged.
 """
@@ -35,12 +39,23 @@ BLANKS = " \t\r\n\v\f"
 
 # Matches the start of a line, up to a comment or to a character that needs preprocessing. That part only has
 # to be split at quotes, braces and blanks.
-PLAIN = re.compile(r"""[^#!"$~@\\\0]*(?:"[^"$~@\\\0]*"[^#!"$~@\\\0]*)*""")
-# A brace, or the text up to one, from its first character that is no blank.
-_PLAIN_PART = re.compile(r"""[{}]|(?:[^ \t\r\n\v\f"{}]|"[^"]*")(?:[^"{}]+|"[^"]*")*""")
+PLAIN = re.compile(
+    r'[^#!"$~@\\\0]*'  # unquoted text
+    r'(?:"[^"$~@\\\0]*"'  # a quoted text, in which `#` and `!` begin no comment
+    r'[^#!"$~@\\\0]*)*'  # and the unquoted text after it
+)
+_PLAIN_PART = re.compile(
+    r"[{}]"  # a brace, or
+    r'|(?:[^ \t\r\n\v\f"{}]|"[^"]*")'  # the start of a word
+    r'(?:[^"{}]+|"[^"]*")*'  # and the text up to the next unquoted brace
+)
 _PLAIN_WORD = re.compile(r""""[^"]*"|[^ \t\r\n\v\f"]+""")
-# Blanks, or one of three groups: a quoted word, a bare word, or a quote that nothing closes.
-_WORD = re.compile(r"""[ \t\r\n\v\f]+|"([^"]*)"|([^ \t\r\n\v\f"]+)|(")""")
+_WORD = re.compile(
+    r"[ \t\r\n\v\f]+"
+    r'|"(?P<quoted>[^"]*)"'
+    r'|(?P<bare>[^ \t\r\n\v\f"]+)'
+    r'|(?P<unclosed_quote>")'
+)
 # The text up to the first brace outside double quotes.
 _BEFORE_BRACE = re.compile(r"""(?:[^"{}]|"[^"]*(?:"|$))*""")
 _COMMENT_MARKS = re.compile(r"""["#!\\]""")
@@ -120,7 +135,7 @@ def uncomment(text: Text) -> tuple[Text, Text | None]:
     quotes protect `#` and `!`; single quotes do not. A character after a backslash does not open or close a
     quote.
     """
-    opened: int | None = None  # the index of the open double quote
+    opened: int | None = None
     index = 0
     while mark := _COMMENT_MARKS.search(text.text, index):
         index = mark.start()
@@ -174,7 +189,7 @@ def brace_line(brace: Text, place: PhysicalLine) -> LogicalLine:
     return LogicalLine((Word(brace.text, span),), brace.text, span, brace.text)
 
 
-# A logical line without its place in a file: text, words, brace, first column and end column.
+# A logical line without its file and line number: text, words, brace, first column and end column.
 PlainPart = tuple[str, list[str], str, int, int]
 
 

@@ -10,10 +10,9 @@ as a result means that the line was invalid, has been reported, and is ignored.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
-from functools import partial
 from typing import Any, Final
 
-from keepalive_py.config.known_blocks import BlockFinder, KnownBlock
+from keepalive_py.config.known_blocks import BlockFinder
 from keepalive_py.config.language.block_lines import BlockLines
 from keepalive_py.config.language.diagnostics import Diagnostics
 from keepalive_py.config.language.dropped_text import dropped_text
@@ -119,20 +118,11 @@ class Parser:
         kind = keyword.kind
         assert isinstance(kind, Block)
         finder = self.finder if keyword.name == "virtual_server" and self.lines.is_top_level else None
-        if finder is not None:
-            known = finder.find(line)
-            if known is not None:
-                self._skip_known(finder, known, line)
-                self._store(line, keyword, known, parent)
-                return
+        if finder is not None and self._take_cached_service(finder, line, keyword, parent):
+            return
         servers = self.servers if keyword.name == "real_server" and not self.lines.is_out_of_sync else None
-        if servers is not None:
-            repeated = servers.take(line, parent)
-            if repeated:
-                self.lines.skip_braces()
-                parent.values.setdefault(keyword.into, []).extend(repeated)
-                parent.written[keyword.into] = repeated[-1].where
-                return
+        if servers is not None and self._take_repeated_servers(servers, line, keyword, parent):
+            return
         count_before = self.diagnostics.count
         head = self._head(line, keyword, kind, parent)
         if head is UNSET:
@@ -156,12 +146,31 @@ class Parser:
         if servers is not None and self.diagnostics.count == count_before:
             servers.remember(draft, line, self.lines.last_brace)
 
-    def _skip_known(self, finder: BlockFinder, known: KnownBlock, line: LogicalLine) -> None:
-        """Skip the text of a block after its first line."""
+    def _take_cached_service(
+        self, finder: BlockFinder, line: LogicalLine, keyword: Keyword, parent: Draft
+    ) -> bool:
+        """If the virtual server at `line` is cached, skip its text, store it, and return True."""
+        cached = finder.find(line)
+        if cached is None:
+            return False
         opening = self.lines.peek()
         assert opening is not None
-        finder.skip(known.text, line, opening)
+        finder.skip(cached.text, line, opening)
         self.lines.skip_braces()
+        self._store(line, keyword, cached, parent)
+        return True
+
+    def _take_repeated_servers(
+        self, servers: RepeatedServers, line: LogicalLine, keyword: Keyword, parent: Draft
+    ) -> bool:
+        """If real servers with a known body begin at `line`, skip their text, store them, and return True."""
+        repeated = servers.take(line, parent)
+        if not repeated:
+            return False
+        self.lines.skip_braces()
+        parent.values.setdefault(keyword.into, []).extend(repeated)
+        parent.written[keyword.into] = repeated[-1].where
+        return True
 
     def _head(self, line: LogicalLine, keyword: Keyword, kind: Block | Lines, parent: Draft) -> Any:
         """Return the value after the keyword of a block. If it is invalid, skip the block and return
@@ -193,7 +202,7 @@ class Parser:
         draft = self._open_lines(line, parent, head)
         entries = list(self._entries(kind, keyword, draft))
         self.lines.open.pop()
-        value = kind.made(head, entries, partial(draft.report))
+        value = kind.made(head, entries, draft.report)
         if kind.checked is not None:
             has_empty_include = losses.has_empty_include()
             known = parent.values.get(keyword.into, {})
@@ -240,11 +249,8 @@ class Parser:
         if cached_keyword is not keyword or line.cut_text:
             count_before = self.diagnostics.count
             value = self._read(line, keyword, draft, keyword.kind)
-            if (
-                type(keyword.kind) in SHARED_KINDS
-                and self.diagnostics.count == count_before
-                and not draft.invalid
-            ):
+            is_valid = self.diagnostics.count == count_before and not draft.invalid
+            if is_valid and type(keyword.kind) in SHARED_KINDS:
                 if len(self._shared) == MAX_SHARED_VALUES:
                     self._shared.clear()
                 self._shared[line.raw] = keyword, value

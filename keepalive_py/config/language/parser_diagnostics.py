@@ -10,6 +10,7 @@ makes a diagnostic a warning, which does not change the exit status of `-t`.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
 from keepalive_py.config.language.diagnostics import (
     MAX_OF_A_KIND,
@@ -56,6 +57,27 @@ SYNONYMS = (
 JOINED_BLOCKS = ("global_defs", "virtual_server", "real_server")  # the side file can add to these
 BLOCK_LEFT_OUT = "the block is left out"
 IGNORED = "the line is ignored"
+
+
+class Suggestion(NamedTuple):
+    """The help for an unknown word."""
+
+    advice: str
+    replacement: str | None = None  # as in `Diagnostic`: "" removes the line
+
+
+NO_SUGGESTION = Suggestion("")
+
+
+def may_hold_secret(line: LogicalLine, suggestion: Suggestion, draft: Draft) -> bool:
+    """Return whether a line that begins with an unknown word must be kept out of all output."""
+    may_define_password = "$" in line.keyword and "=" in line.raw
+    if may_define_password or has_secret(line.raw):
+        return True
+    if suggestion.replacement is None:
+        # The word resembles no keyword, so it may be part of a value.
+        return has_secret_keywords(draft.block)
+    return suggestion.replacement in SECRET_KEYWORDS
 
 
 def opens_block(line: LogicalLine, keyword: Keyword) -> bool:
@@ -241,29 +263,19 @@ class ParserDiagnostics:
     ) -> None:
         word = line.words[0]
         self._unknown_words += 1
-        label = ""
-        replacement = None
+        suggestion = NO_SUGGESTION
         # `hide` has marked this line, so the word may be the value of a secret keyword in the line above.
         is_value = (word.span.file, word.span.line) in self.diagnostics.secret_lines
         # Only the first unknown words get a suggestion.
         if self._unknown_words <= MAX_OF_A_KIND and not is_value:
-            label, replacement = self._meant(word.text, known)
-        # Two degrees of secrecy follow. `is_secret` hides the source line, and `is_hidden` also keeps the
-        # word itself out of the summary. The line is secret if it may define a password (`$NAME=`), or has a
-        # secret keyword or a typo of one. It is also secret if the block has secrets and the word resembles
-        # no keyword, because the word may then be part of a value.
-        is_definition = "$" in word.text and "=" in line.raw
-        is_secret = (
-            is_definition
-            or has_secret(line.raw)
-            or replacement in SECRET_KEYWORDS
-            or (replacement is None and has_secret_keywords(draft.block))
-        )
-        is_hidden = is_value or (not label and has_secrets(draft.block))
-        if is_secret:
+            suggestion = self._meant(word.text, known)
+        is_hidden = is_value or (not suggestion.advice and has_secrets(draft.block))
+        if may_hold_secret(line, suggestion, draft):
             self.hide(line)
             is_hidden = is_hidden or not is_plain(word.text.removeprefix("$"))
         shown = "the first word" if is_hidden else f"`{word.text}`"
+        is_block = code == "unknown-block"
+        is_meaningless = word.text in OBSOLETE or is_foreign_comment(word.text)
         self.diagnostics.add(
             Diagnostic(
                 severity=Severity.ERROR,
@@ -272,34 +284,33 @@ class ParserDiagnostics:
                 subject=word.span,
                 context=draft.where,
                 context_title=draft.title,
-                label=label,
-                replacement=replacement,
+                label=suggestion.advice,
+                replacement=suggestion.replacement,
                 notes=(note,),
                 exit_class=ExitClass.UNKNOWN_KEYWORD,
-                loses=code == "unknown-block" or not (word.text in OBSOLETE or is_foreign_comment(word.text)),
-                may_recur=code == "unknown-keyword" and not is_hidden,
-                drops_block=code == "unknown-block",
+                loses=is_block or not is_meaningless,
+                may_recur=not is_block and not is_hidden,
+                drops_block=is_block,
             )
         )
 
-    def _meant(self, word: str, known: Iterable[str]) -> tuple[str, str | None]:
-        """Return advice for an unknown word, and its replacement if there is one."""
+    def _meant(self, word: str, known: Iterable[str]) -> Suggestion:
         known = list(known)
         owners = list(dict.fromkeys(self.language.owners.get(word, ())))
         successor = OBSOLETE.get(word)
         if successor is not None:
             if successor in known:
-                return f"it is obsolete: write `{successor}`", successor
-            return "it is obsolete: remove the line", ""
+                return Suggestion(f"it is obsolete: write `{successor}`", successor)
+            return Suggestion("it is obsolete: remove the line", "")
         for synonym in self._other_names(word):
             if synonym in known:
-                return f"in this block, write `{synonym}`", synonym
+                return Suggestion(f"in this block, write `{synonym}`", synonym)
         if owners:
             more = " and others" if len(owners) > MAX_OWNERS else ""
-            return f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}", None
+            return Suggestion(f"`{word}` is a keyword of {', '.join(owners[:MAX_OWNERS])}{more}")
         by_case = [name for name in known if name.lower() == word.lower()]
         meant = by_case[0] if by_case else nearest(word, known)
-        return (f"did you mean `{meant}`?", meant) if meant else ("", None)
+        return Suggestion(f"did you mean `{meant}`?", meant) if meant else NO_SUGGESTION
 
     def _other_names(self, word: str) -> Iterator[str]:
         """Yield the names that other blocks have for the same setting."""

@@ -93,15 +93,20 @@ def _names_matching(base: str, segment: str, names_in: ListDirectory) -> Iterabl
     )
 
 
-# The groups: an escaped character, a `?`, the negation and the members of a `[...]`, any other character.
-_SEGMENT_PARTS = re.compile(r"\\(.)|(\?)|\[([!^]?)(\]?[^\]]*)\]|(.)", re.DOTALL)
+_SEGMENT_PARTS = re.compile(
+    r"\\(?P<escaped>.)"
+    r"|(?P<question_mark>\?)"
+    r"|\[(?P<negated>[!^]?)(?P<members>\]?[^\]]*)\]"
+    r"|(?P<plain>.)",
+    re.DOTALL,
+)
 
 
 def _segment_rule(segment: str) -> str:
     """Translate one segment of a glob pattern into a regular expression.
 
     The text between two stars is an atomic group, matched at its first occurrence without backtracking. That
-    finds the same names and avoids exponential time."""
+    finds the same names and avoids exponential time. For example, `a*b*c` gives `a(?>.*?b).*c`."""
     pieces = [""]
     for part in _SEGMENT_PARTS.finditer(segment):
         if part.group() == "*":

@@ -137,15 +137,15 @@ class Definitions:
                     code = "endless-definition" if _has_cycle(used) else "definition-too-long"
                     problems.append(ReferenceProblem(code, name, at))
                     # The empty text makes the reader ignore the line.
-                    return Expansion(text.cut(0, 0), True, None, tuple(problems))
+                    return Expansion(text.cut(0, 0), changed=True, use=None, problems=tuple(problems))
             # A multi-line definition can only be used at the end of a line.
             elif end == len(text):
                 use = Use(name, definition.lines, at)
-                return Expansion(text.cut(0, start), True, use, tuple(problems))
+                return Expansion(text.cut(0, start), changed=True, use=use, problems=tuple(problems))
             else:
                 problems.append(ReferenceProblem("definition-not-last", name, at))
                 position = end
-        return Expansion(text, count > 0, None, tuple(problems))
+        return Expansion(text, changed=count > 0, use=None, problems=tuple(problems))
 
     def _resolve(self, match: re.Match[str], directory: str) -> Definition | None:
         name = _name(match)
@@ -183,10 +183,9 @@ def _name(match: re.Match[str]) -> str:
 def _has_cycle(texts: Mapping[str, str]) -> bool:
     from graphlib import CycleError, TopologicalSorter  # seldom needed
 
+    references = {name: [*map(_name, _REFERENCE.finditer(text))] for name, text in texts.items()}
     try:
-        TopologicalSorter(
-            {name: [*map(_name, _REFERENCE.finditer(text))] for name, text in texts.items()}
-        ).prepare()
+        TopologicalSorter(references).prepare()
     except CycleError:
         return True
     return False

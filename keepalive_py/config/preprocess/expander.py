@@ -181,8 +181,7 @@ class Expander:
             self._diagnostics.add(preprocess_diagnostics.bad_sequence(problem, subject))
             return
         count = self._sequence_lines * sequence.count
-        is_large = self.lines_made + count > MAX_UNCOUNTED and not self.only_counts
-        if count > MAX_LINES_MADE or (is_large and self._count_ahead() > MAX_LINES_MADE):
+        if self._exceeds_line_limit(count):
             self._refuse_more(text, place)
             return
         rest = text.cut(sequence.text_at).strip()
@@ -191,6 +190,13 @@ class Expander:
             self._stack.append(MadeLines(islice(lines, 1), place, count, weight=sequence.count))
         else:
             self._stack.append(MadeLines(lines, place, count))
+
+    def _exceeds_line_limit(self, count: int) -> bool:
+        """Whether a sequence of `count` lines is too large, by itself or with the rest of the files."""
+        if count > MAX_LINES_MADE:
+            return True
+        needs_dry_run = self.lines_made + count > MAX_UNCOUNTED and not self.only_counts
+        return needs_dry_run and self._count_ahead() > MAX_LINES_MADE
 
     @property
     def _sequence_lines(self) -> int:

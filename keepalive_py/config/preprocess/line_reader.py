@@ -222,7 +222,8 @@ class LineReader:
         negation, name, rest = match.groups()
         self.named_ids.add(name)
         kept = text.cut(match.start(3)) if rest else None
-        if (name == self.config_id) != bool(negation):
+        applies_here = name != self.config_id if negation else name == self.config_id
+        if applies_here:
             return kept
         if kept is not None and parse_definition(kept.text):
             self._physical_lines.continuation()  # skip the further lines of a disabled definition
@@ -237,9 +238,10 @@ def _parts_if_plain(line: str) -> list[PlainPart] | None:
     if match is None:
         return None
     end = match.end()
-    if end == len(line) or (line[end] in "#!" and "\0" not in line and not cuts_word(line, end)):
-        return plain_parts(line[:end])
-    return None
+    if end == len(line):
+        return plain_parts(line)
+    rest_is_comment = line[end] in "#!" and "\0" not in line and not cuts_word(line, end)
+    return plain_parts(line[:end]) if rest_is_comment else None
 
 
 def _close_up_backslash(text: Text) -> Text:

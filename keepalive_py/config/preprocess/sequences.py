@@ -24,7 +24,12 @@ _NAME = re.compile(r"[A-Za-z_][A-Za-z0-9_]*")
 _NUMBER = re.compile(r"[+-]?(?:0[xX][0-9a-fA-F]+|0[0-7]*|[1-9][0-9]*)")
 _VALUE = r"(?:\$\{[^{}]*\}|[^ \t,(){}])*"
 # One item of a list: several values in braces or a single value, and then `,` or `)`.
-_SET = re.compile(r"[ \t]*(?:\{(?P<set>(?:\$\{[^{}]*\}|[^{}])*)\}|(?P<one>" + _VALUE + r"))[ \t]*([,)])")
+_SET = re.compile(
+    r"[ \t]*"
+    r"(?:\{(?P<set>(?:\$\{[^{}]*\}|[^{}])*)\}"  # `{1,x}`; inner braces only as in `${NAME}`
+    rf"|(?P<one>{_VALUE}))"
+    r"[ \t]*(?P<separator>[,)])"
+)
 _MAX_DIGITS = 20
 
 
@@ -130,7 +135,7 @@ def _list(text: str, start: int) -> Sequence:
             raise BadSequence("this list is not `~LST(name,value,…)`", position, len(text))
         items.append(_row(match))
         position = match.end()
-        if match.group(3) == ")":
+        if match["separator"] == ")":
             break
     names, *rows = items
     _check_list(names, rows, start, position)

@@ -45,6 +45,10 @@ A keyword without a field of its own (several feed one field, or it is a default
 `extra_keyword(...)` in the class attribute `EXTRA_KEYWORDS`. If the writer must write such keywords, the
 class has `extra_values(self)`, which yields (keyword, value) in the order of the lines.
 
+The life of a block:
+
+    first line -> Draft -> on_open -> each line: Kind.parse, check -> on_close -> on_finish -> dataclass
+
 Hooks of a block class, all optional class methods with the draft as argument:
 
 - `on_open`: the block's own line was read, its content not yet.
@@ -372,9 +376,8 @@ def has_secret_keywords(block: type) -> bool:
     return dataclasses.is_dataclass(block) and any(keyword.secret for keyword in keywords_of(block))
 
 
-EXTENSION: Final = (
-    "extension "  # the prefix of the keys of extension blocks in the top-level draft's `values`
-)
+# The prefix of the keys of extension blocks in the top-level draft's `values`.
+EXTENSION: Final = "extension "
 
 
 class Draft:

@@ -138,6 +138,14 @@ class Cpus(Kind):
         return " ".join(str(cpu) for cpu in value)
 
 
+_NOT_A_HOST: Final = (
+    r"[/;,]"  # a path or a list
+    r"|^[0-9.]+-[0-9.]*$"  # a range of IPv4 addresses
+    r"|:.*-"  # a range of IPv6 addresses
+    r"|^[^:]*:[0-9]+$"  # HOST:PORT
+)
+
+
 @dataclass(frozen=True, slots=True)
 class HostPort(Kind):
     """HOST [PORT] of a mail server, with port 25 by default. Names are resolved later."""
@@ -147,8 +155,7 @@ class HostPort(Kind):
 
     def parse(self, line: LogicalLine) -> tuple[str, int]:
         host = only_word(line, "a host")
-        # Refuse lists, paths, address ranges and HOST:PORT.
-        if re.search(r"[/;,]|^[0-9.]+-[0-9.]*$|:.*-|^[^:]*:[0-9]+$", host):
+        if re.search(_NOT_A_HOST, host):
             raise BadValue(
                 f"`{host}` is neither an address nor a name", expected=self.name, code="bad-address"
             )
@@ -235,10 +242,10 @@ class TimeoutsLine(Kind):
 
 
 _BIT_NAMES: Final = {
-    f"I{right}{who}": bit << shift
-    for who, shift in (("USR", 6), ("GRP", 3), ("OTH", 0))
-    for right, bit in (("R", 4), ("W", 2), ("X", 1))
-}
+    "IRUSR": 0o400, "IWUSR": 0o200, "IXUSR": 0o100,
+    "IRGRP": 0o040, "IWGRP": 0o020, "IXGRP": 0o010,
+    "IROTH": 0o004, "IWOTH": 0o002, "IXOTH": 0o001,
+}  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,9 +263,8 @@ class UmaskKind(Kind):
     def _number(self, text: str, has_extra_words: bool) -> int:
         octal = re.fullmatch(r"0[0-7]*", text)
         valid = octal or re.fullmatch(r"0[xX][0-9A-Fa-f]+|[1-9][0-9]*", text)
-        # -1 stands for an invalid text, and fails the test of the range below.
-        value = int(text, 8 if octal else 0) if valid and len(text) < 12 else -1
-        if has_extra_words or not 0 <= value <= 0o777:
+        value = int(text, 8 if octal else 0) if valid and len(text) < 12 else None
+        if has_extra_words or value is None or value > 0o777:
             raise BadValue(f"`{text}` is not a umask", expected="0..0777")
         return value
 
@@ -301,9 +307,7 @@ class SyncDaemonLine(Kind):
             except BadValue as bad:
                 if isinstance(bad.used, LvsSyncDaemon):
                     daemon = bad.used
-                # Only one error can be raised. Keep the first, unless it is a mere warning, or it ignores no
-                # setting (`loses` is False, not None) and this one is a real error.
-                if error is None or error.exit_class is None or (error.loses is False and bad.exit_class):
+                if error is None or _outranks(bad, error):
                     error = bad
         if error is not None:
             error.used = daemon
@@ -357,6 +361,14 @@ class SyncDaemonLine(Kind):
         if value.group:
             words += ["group", str(value.group)]
         return " ".join(words)
+
+
+def _outranks(later: BadValue, earlier: BadValue) -> bool:
+    """Whether to raise the `later` of two problems in one line. Only one can be raised."""
+    earlier_is_warning = earlier.exit_class is None
+    earlier_is_harmless = earlier.loses is False
+    later_is_error = bool(later.exit_class)
+    return earlier_is_warning or (earlier_is_harmless and later_is_error)
 
 
 def _multicast(address: Address, index: int) -> Address:

@@ -76,8 +76,7 @@ class Script:
 
 
 def only_word(line: LogicalLine, expected: str) -> str:
-    """Return the word after the keyword, or raise MissingValue. Despite the name, further words are not an
-    error here: the parser reports them (`Kind.WORDS`)."""
+    """Return the word after the keyword, or raise MissingValue. The parser reports further words."""
     text = line.text(1)
     if text is None:
         raise MissingValue(line.keyword, expected)
@@ -91,6 +90,8 @@ def words_of(*words: str) -> str:
     """Join words to text that is read as the same words, quoted where needed."""
     return " ".join(word if _BARE.fullmatch(word) else f'"{word}"' for word in words)
 
+
+# Numbers and times
 
 MAX_DIGITS: Final = 30  # of a number; beyond that it is out of every range anyway
 # Every part may be absent: keepalived reads an empty word as 0.
@@ -132,9 +133,13 @@ class Integer(Kind):
         sign, digits = match.groups() if match else ("", "")
         value = int(digits[:MAX_DIGITS] or 0) * (-1 if sign == "-" else 1)
         in_range = self.low <= value <= self.high
-        # The number to use for the digits: the number itself if it is in range, else the clamped number or
-        # the fallback.
-        nearest = min(max(value, self.low), self.high) if self.clamp or in_range else self.fallback
+        nearest: int | None
+        if in_range:
+            nearest = value
+        elif self.clamp:
+            nearest = min(max(value, self.low), self.high)
+        else:
+            nearest = self.fallback
         if match and match.end() < len(text):  # something follows the digits
             used = nearest if digits and self.lenient else self.fallback
             meant = value if digits and HARMLESS_TAIL.fullmatch(text, match.end()) else UNSET
@@ -215,6 +220,8 @@ def decimal(value: float) -> str:
     text = f"{value:.6f}".rstrip("0")
     return text.rstrip(".")
 
+
+# Switches, words and choices
 
 TRUE_WORDS: Final = ("on", "true", "yes")
 FALSE_WORDS: Final = ("off", "false", "no")
@@ -355,6 +362,9 @@ class Choice(Kind):
         return next(word for word, meaning in self.values.items() if meaning == value)
 
 
+# Addresses, interfaces and accounts
+
+
 @dataclass(frozen=True, slots=True)
 class IpAddress(Kind):
     """An IPv4 or IPv6 address. Names are not resolved."""
@@ -446,6 +456,9 @@ class Account(Kind):
     def write(self, value: tuple[str, str | None]) -> str:
         user, group = value
         return words_of(user) if group is None else words_of(user, group)
+
+
+# Sets, ranges and bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -574,13 +587,12 @@ class HexPattern(Kind):
         return value, mask
 
     def write(self, value: tuple[bytes, bytes]) -> str:
-        pairs = zip(*value, strict=True)
-        return "".join(_digit(b >> 4, m >> 4) + _digit(b & 15, m & 15) for b, m in pairs)
+        pattern, mask = value
+        digits = zip(pattern.hex(), mask.hex(), strict=True)
+        return "".join("X" if mask_digit == "0" else digit for digit, mask_digit in digits)
 
 
-def _digit(value: int, mask: int) -> str:
-    return f"{value:x}" if mask else "X"
-
+# Commands and patterns, which have their own quoting
 
 _SHELL_WORD = re.compile(r"if|for|while|case|cd|export|source|exit|[A-Za-z_]\w*=.*")
 
@@ -609,10 +621,7 @@ class ScriptLine(Kind):
         parts = split_list(command) if self.lists else [command]
         if not parts or not argv(parts[0]):
             raise BadValue("the command is empty", code="empty-command", exit_class=None)
-        # Padded, because user and group are optional.
-        account = (words[2:4] if self.account else []) + ["", ""]
-        user = account[0] or None
-        group = account[1] or None
+        user, group = _user_and_group(words[2:]) if self.account else (None, None)
         then = tuple(Script(argv(part), part, user, group, line.span) for part in parts[1:])
         script = Script(argv(parts[0]), command, user, group, line.span, then=then)
         # Commands run without a shell. Warn of shell syntax, but still use the command as it is.
@@ -630,6 +639,13 @@ class ScriptLine(Kind):
     def write(self, value: Script) -> str:
         words = [value.command, value.user, value.group] if self.account else [value.command]
         return " ".join(shell_quoted(word) for word in words if word is not None)
+
+
+def _user_and_group(words: list[str]) -> tuple[str | None, str | None]:
+    """Read [USER [GROUP]]. An empty word counts as missing."""
+    user = words[0] if words else ""
+    group = words[1] if len(words) > 1 else ""
+    return user or None, group or None
 
 
 def _shell_word(script: Script) -> str:
@@ -697,6 +713,9 @@ _ESCAPED: Final = {
     "$": "\\x24",
     **{chr(code): f"\\x{code:02x}" for code in (*range(32), 127)},
 }
+
+
+# Blocks
 
 
 @dataclass(frozen=True, slots=True)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import enum
 from collections.abc import Callable, Hashable, Iterable, Iterator, Mapping
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from keepalive_py import dataclasses
 from keepalive_py.config.blocks.access_lists import ALLOW, DENY, AccessList
@@ -191,20 +191,25 @@ def _fields(old: Any, new: Any, place: ConfigPath, skip: tuple[str, ...] = ()) -
             yield Change(ChangeKind.CHANGED, place, label, _written(before, kind), _written(after, kind))
 
 
+class _ComparedField(NamedTuple):
+    name: str
+    label: str  # its keyword, if it has one
+    kind: Kind | None
+
+
 @cache
-def _labels(block: type) -> tuple[tuple[str, str, Kind | None], ...]:
-    """Return the name, keyword and type of each field that takes part in comparisons."""
+def _labels(block: type) -> tuple[_ComparedField, ...]:
     # Reversed, so that the keyword of the field itself wins over extra keywords that set the same field.
     keywords = {keyword.into: keyword for keyword in reversed(list(keywords_of(block)))}
-    labels: list[tuple[str, str, Kind | None]] = []
+    labels: list[_ComparedField] = []
     for field in dataclasses.fields(block):
         if not field.compare:
             continue
         keyword = keywords.get(field.name)
         if keyword is None:
-            labels.append((field.name, field.name, None))
+            labels.append(_ComparedField(field.name, field.name, None))
         else:
-            labels.append((field.name, keyword.name, keyword.kind))
+            labels.append(_ComparedField(field.name, keyword.name, keyword.kind))
     return tuple(labels)
 
 

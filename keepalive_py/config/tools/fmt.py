@@ -4,6 +4,11 @@ It works on physical lines, so comments, definitions, conditions and includes st
 are written. It sets the indentation, moves `{` to the end of its keyword's line, keeps one blank line between
 top-level blocks, and drops needless blank lines. The meaning never changes: the logical lines before and
 after are the same.
+
+    url             url {
+    {         ->        path /
+    path /          }
+    }
 """
 
 from __future__ import annotations
@@ -25,10 +30,10 @@ class _Line:
 
     text: str  # without outer blanks, unless `fixed`
     original: str
-    depth: int  # the level of its indentation
-    before: int  # the number of open blocks before the line
-    after: int  # and after it
-    fixed: bool = False  # it must be kept exactly as it is
+    depth: int
+    before: int  # the number of open blocks
+    after: int
+    fixed: bool = False
     comment: bool = False
     head: bool = False  # it is a plain keyword line, to which a `{` can be appended
     block: bool = False  # it opens a block, which may end on the same line
@@ -93,7 +98,12 @@ def _may_define_lines(line: str) -> bool:
     """Return whether a definition of several lines may begin here; True when in doubt."""
     if "$" not in line:
         return False
-    return line.rstrip(BLANKS).endswith("\\") or uncomment(Text.of_line(line))[0].text.endswith("\\")
+    return line.rstrip(BLANKS).endswith("\\") or _without_comment(line).endswith("\\")
+
+
+def _without_comment(line: str) -> str:
+    code, _ = uncomment(Text.of_line(line))
+    return code.text
 
 
 def _further_lines(lines: Iterator[str]) -> Iterator[str]:
@@ -103,7 +113,7 @@ def _further_lines(lines: Iterator[str]) -> Iterator[str]:
     for line in lines:
         line = line.rstrip("\r")
         yield line
-        text = uncomment(Text.of_line(line))[0].text
+        text = _without_comment(line)
         continued = line.rstrip(BLANKS).endswith("\\") or text.endswith("\\")
         if not line or (text and not continued and not _is_broken(line)):
             return
@@ -178,7 +188,7 @@ def _shape(text: str) -> str:
     A run of words may give several `w`. Only the layout depends on the shape, and not the meaning."""
     if _WHOLE_LINE_VALUE.match(text):
         return "w"
-    code = uncomment(Text.of_line(text))[0].text
+    code = _without_comment(text)
     code = _NO_BRACES.sub("w", code)
     code = re.sub(r"[^{}\s]+", "w", code)
     return re.sub(r"\s+", "", code).replace("ww", "w")
@@ -216,14 +226,22 @@ def _braces_joined(lines: Iterator[_Line], indent: str) -> list[_Line]:
     """A `{` that begins a line goes to the end of the keyword line before it."""
     joined: list[_Line] = []
     for line in lines:
-        last = next((index for index in range(len(joined) - 1, -1, -1) if not joined[index].blank), None)
-        if last is not None and joined[last].head and line.text.startswith("{") and not line.fixed:
+        last = _index_of_last_nonblank(joined)
+        starts_with_brace = line.text.startswith("{") and not line.fixed
+        if starts_with_brace and last is not None and joined[last].head:
             both = _both(joined[last], line)
             if _fits(indent * both.depth + both.text):
                 joined[last:] = [both]
                 continue
         joined.append(line)
     return joined
+
+
+def _index_of_last_nonblank(lines: list[_Line]) -> int | None:
+    for index in reversed(range(len(lines))):
+        if not lines[index].blank:
+            return index
+    return None
 
 
 def _both(head: _Line, brace: _Line) -> _Line:
@@ -261,8 +279,6 @@ def _wanted_blanks(lines: list[_Line]) -> set[int]:
     the comments just above it, and what follows such a block."""
     blank_before: set[int] = set()
     comments = 0
-    # Whether the previous line has closed a top-level block. `comments` counts the comment lines directly
-    # above.
     ended = False
     for index, line in enumerate(lines):
         if line.blank:

@@ -3,7 +3,9 @@
 Both derive from the declarations of keywords. `schema` is for editors and for programs that generate
 configurations. `as_plain` is for programs that read them. A block becomes an object with its keywords as
 keys, and a repeatable keyword becomes an array. Values other than numbers and switches are written as in the
-file.
+file. For example, `real_server 10.0.0.2 80 { weight 3 }` becomes:
+
+    "real_server": [{"of": "10.0.0.2 80", "weight": 3, ...}]
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ __all__ = ["as_plain", "own_settings", "schema"]
 
 DIALECT: Final = "https://json-schema.org/draft/2020-12/schema"
 # The JSON key for the head of a block: the words after its keyword, such as the address of a real server.
-HEAD: Final = "of"  # the words behind a block's keyword
+HEAD: Final = "of"
 Json = dict[str, Any]
 
 
@@ -133,6 +135,13 @@ def as_plain(config: Config) -> Json:
         {HEAD: ServiceHead().write(Service(vs.endpoint, vs.fwmark, vs.group)), **_block(vs)}
         for vs in config.virtual_servers
     ]
+    _add_named_lists(values, config)
+    for name, blocks in config.extensions.items():
+        values[name] = [_extension(block) for block in blocks]
+    return {name: value for name, value in values.items() if value is not None}
+
+
+def _add_named_lists(values: Json, config: Config) -> None:
     for name, group in config.groups.items():
         values.setdefault("virtual_server_group", []).append(
             _lines(name, "virtual_server_group", group.members)
@@ -143,9 +152,6 @@ def as_plain(config: Config) -> Json:
     for block, lists in ((ALLOW, config.allow_lists), (DENY, config.deny_lists)):
         for name, clients in lists.items():
             values.setdefault(block, []).append(_lines(name, block, clients.entries))
-    for name, blocks in config.extensions.items():
-        values[name] = [_extension(block) for block in blocks]
-    return {name: value for name, value in values.items() if value is not None}
 
 
 def own_settings(block: Any) -> Json:

@@ -8,7 +8,7 @@ with the finished model.
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
 from keepalive_py import dataclasses
 from keepalive_py.config.blocks.check import CheckConfig
@@ -57,12 +57,16 @@ class Setting:
     giver: str = ""  # the block that it is inherited from
 
 
-Scope = tuple[str, dict[str, Span]]  # a block's name, and where its fields were set
+class Scope(NamedTuple):
+    """A block in which a setting may be written."""
+
+    block_name: str
+    positions: dict[str, Span]  # of the written fields, by name
 
 
 def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
     """List the settings of the service, its real servers and their checks."""
-    service: Scope = ("virtual_server", written.of(vs.where))
+    service = Scope("virtual_server", written.of(vs.where))
     name = (service_name(vs),)
     yield from _settings(vs, name, [service])
     for rs in vs.real_servers:
@@ -72,12 +76,12 @@ def explained(vs: VirtualServer, written: SettingSources) -> Iterator[Setting]:
 def _server(
     rs: RealServer, outer: tuple[str, ...], service: Scope, written: SettingSources
 ) -> Iterator[Setting]:
-    server: Scope = (rs.block_name, written.of(rs.where))
+    server = Scope(rs.block_name, written.of(rs.where))
     name = (*outer, f"{rs.block_name} {rs.label}")
     yield from _settings(rs, name, [server, service])
     for check in rs.checks:
-        own: Scope = (check.KIND, written.of(check.where))
-        yield from _settings(check, (*name, check.KIND), [own, server, service])
+        check_scope = Scope(check.KIND, written.of(check.where))
+        yield from _settings(check, (*name, check.KIND), [check_scope, server, service])
 
 
 def _settings(block: Any, name: tuple[str, ...], scopes: Sequence[Scope]) -> Iterator[Setting]:
@@ -93,13 +97,13 @@ def _setting(block: Any, keyword: Keyword, name: tuple[str, ...], scopes: Sequen
     inside out."""
     value = getattr(block, keyword.into)
     text = shown(value)
-    (_, own), *outer = scopes
-    if keyword.into in own:
-        return Setting(name, keyword.name, text, "written", own[keyword.into])
+    innermost, *enclosing = scopes
+    if keyword.into in innermost.positions:
+        return Setting(name, keyword.name, text, "written", innermost.positions[keyword.into])
     if keyword.inherit:
-        for giver, fields in outer:
-            if keyword.into in fields:
-                return Setting(name, keyword.name, text, "inherited", fields[keyword.into], giver)
+        for block_name, positions in enclosing:
+            if keyword.into in positions:
+                return Setting(name, keyword.name, text, "inherited", positions[keyword.into], block_name)
     if value == _default(type(block), keyword):
         return Setting(name, keyword.name, text, "default")
     return Setting(name, keyword.name, text, "derived")

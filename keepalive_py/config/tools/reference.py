@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import enum
 from collections.abc import Iterable, Iterator
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from keepalive_py.config.blocks.check import CheckConfig, NetworkCheckConfig
 from keepalive_py.config.blocks.dns_pool import DnsPool
@@ -44,11 +44,26 @@ HEADER: Final = (
     "|---|---|---|---|---|---|",
 )
 NONE: Final = "–"
-KINDS_OF_CHECKS: Final = (
-    (CheckConfig, "Every check"),
-    (NetworkCheckConfig, "Every check over the network"),
-)
+KINDS_OF_CHECKS: Final = {CheckConfig: "Every check", NetworkCheckConfig: "Every check over the network"}
 SHARED_EXAMPLES: Final = {CheckConfig: EXAMPLE_OF_ANY_CHECK, NetworkCheckConfig: EXAMPLE_OF_NETWORK_CHECK}
+
+
+class _Section(NamedTuple):
+    heading: str
+    grammar: Grammar
+    since: str  # of the block, or else of its parents
+
+
+class KeywordFacts(NamedTuple):
+    """The description of a keyword, in Markdown."""
+
+    names: str
+    value: str
+    unit: str
+    default: str
+    since: str
+    meaning: str
+    status: str
 
 
 def reference(language: Language) -> str:
@@ -63,7 +78,7 @@ def reference(language: Language) -> str:
             *_about(grammar.block),
         ]
         lines += _table(_own(grammar), since)
-    for block, title in KINDS_OF_CHECKS:
+    for block, title in KINDS_OF_CHECKS.items():
         lines += ["", f"## {title}", "", *_show(SHARED_EXAMPLES[block]), *_table(_declared(block))]
     lines += ["", "## Other keywords of `global_defs` without effect", "", *_unsupported()]
     return "\n".join(lines) + "\n"
@@ -77,21 +92,18 @@ def _unsupported() -> list[str]:
     return ["| keywords | reason |", "|---|---|", *rows]
 
 
-def _grammars(
-    grammar: Grammar, path: tuple[str, ...] = (), since: str = ""
-) -> Iterator[tuple[str, Grammar, str]]:
-    """Walk over the inner blocks, each class once. Yield the heading, the grammar, and the `since` of the
-    block or of its parents."""
+def _grammars(grammar: Grammar, path: tuple[str, ...] = (), since: str = "") -> Iterator[_Section]:
+    """Yield a section for each class of the inner blocks, recursively."""
     seen: set[type] = set()
     for inner in grammar.blocks.values():
         # The checks of a `vrrp_script` are those of a real server, so they get no second section.
-        is_described = grammar.title == "vrrp_script"  # its checks are those of a real server
+        is_described = grammar.title == "vrrp_script"
         if inner.block not in seen and not is_described:
             seen.add(inner.block)
             names = (*path, inner.title)
             inner_since = grammar.keywords[inner.title].since or since
             heading = f"`{inner.title}` in `{path[-1]}`" if path else f"`{inner.title}`"
-            yield heading, inner, inner_since
+            yield _Section(heading, inner, inner_since)
             # The same holds for the checks of a `dns_pool`.
             if inner.block is not DnsPool:
                 yield from _grammars(inner, names, inner_since)
@@ -109,7 +121,7 @@ def _about(block: type) -> list[str]:
         return []
     own = [f"`{name}` is {_own_default(value)}" for name, value in own_defaults(block).items()]
     defaults = f" Its own defaults: {', '.join(own)}." if own else ""
-    _, base = KINDS_OF_CHECKS[1] if issubclass(block, NetworkCheckConfig) else KINDS_OF_CHECKS[0]
+    base = KINDS_OF_CHECKS[NetworkCheckConfig if issubclass(block, NetworkCheckConfig) else CheckConfig]
     sentence = f"It has the keywords of [{base.lower()}](#{base.lower().replace(' ', '-')})"
     without = [f"`{name}`" for name in block.WITHOUT if name]
     if without:
@@ -154,13 +166,16 @@ def _table(keywords: Iterable[Keyword], since_of_block: str = "") -> list[str]:
     return [*HEADER, *rows] if rows else ["It has no keywords of its own."]
 
 
-def row(keyword: Keyword) -> tuple[str, ...]:
-    """Return the facts of a keyword: names, value, unit, default, `since`, meaning and `status`.
-
-    The first six correspond to the columns of `HEADER`."""
-    names = ", ".join(f"`{name}`" for name in (keyword.name, *keyword.aliases))
-    about = (_value(keyword), keyword.unit, _default(keyword), keyword.since)
-    return names, *about, _meaning(keyword), status(keyword)
+def row(keyword: Keyword) -> KeywordFacts:
+    return KeywordFacts(
+        names=", ".join(f"`{name}`" for name in (keyword.name, *keyword.aliases)),
+        value=_value(keyword),
+        unit=keyword.unit,
+        default=_default(keyword),
+        since=keyword.since,
+        meaning=_meaning(keyword),
+        status=status(keyword),
+    )
 
 
 def _in_keepalived(since: str) -> str:
@@ -172,10 +187,12 @@ def _in_keepalived(since: str) -> str:
 
 
 def _row(keyword: Keyword, since_of_block: str) -> str:
-    names, value, unit, default, since, meaning, _ = row(keyword)
-    cells = [names, value, unit, default, _in_keepalived(since or since_of_block), meaning]
+    facts = row(keyword)
+    meaning = facts.meaning
     if keyword.no_effect_reason:
-        cells[-1] += f" No effect: {keyword.no_effect_reason}."
+        meaning += f" No effect: {keyword.no_effect_reason}."
+    in_keepalived = _in_keepalived(facts.since or since_of_block)
+    cells = [facts.names, facts.value, facts.unit, facts.default, in_keepalived, meaning]
     return "| " + " | ".join(cell.replace("|", "\\|") or NONE for cell in cells) + " |"
 
 

@@ -28,6 +28,8 @@ from keepalive_py.net import Endpoint
 __all__ = ["write"]
 
 INDENT: Final = "    "
+# As an implied value, this forces a line, because it equals no setting.
+ALWAYS_WRITE: Final = UNSET
 
 
 def write(config: Config) -> str:
@@ -117,8 +119,8 @@ def _lines(value: Any, skip: Mapping[str, Any] | None = None) -> Iterator[str]:
     """Yield a line for each keyword of the block `value`, unless its value is implied.
 
     A value is *implied* if the parser would give it to the block without the line. `skip` has the implied
-    values by field; for other fields, the keyword's default is implied. So a caller forces a line with UNSET
-    in `skip`, which equals no value, and suppresses a line with the field's own value.
+    values by field; for other fields, the keyword's default is implied. So a caller suppresses a line by
+    passing the field's own value.
 
     Keywords without a field of their own are written from the block's `extra_values`."""
     extra_by_name: dict[str, Keyword] = {}
@@ -165,10 +167,10 @@ def _virtual_server(service: VirtualServer, config: Config) -> list[str]:
     )
     # The implied values; see `_lines`. The real servers are suppressed here, and written below.
     skip = {
-        "family": service.family if service.endpoint is not None else UNSET,
-        "protocol": service.protocol if by_mark else UNSET,
-        "scheduler": UNSET,
-        "forwarding": UNSET,
+        "family": service.family if service.endpoint is not None else ALWAYS_WRITE,
+        "protocol": service.protocol if by_mark else ALWAYS_WRITE,
+        "scheduler": ALWAYS_WRITE,
+        "forwarding": ALWAYS_WRITE,
         "smtp_alert": _alert(config.global_defs, False),
         # `quorum 0` is not a valid line. That value results from weights that are all 0, and will do so
         # again.
@@ -194,7 +196,7 @@ def _alert(defs: GlobalDefs, otherwise: bool) -> bool:
 def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -> list[str]:
     same_method = (server.forwarding, server.tunnel) == (service.forwarding, service.tunnel)
     skip = {name: getattr(service, name) for name in INHERITED if hasattr(service, name)}
-    skip["forwarding"] = server.forwarding if same_method else UNSET
+    skip["forwarding"] = server.forwarding if same_method else ALWAYS_WRITE
     skip["smtp_alert"] = _alert(defs, True)
     lines = list(_lines(server, skip))
     outer = (
@@ -202,12 +204,7 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
         _inherited_by_checks(service),
         {"log_all_failures": defs.checker_log_all_failures},
     )
-    # The address and port that a check uses without `connect_ip` and `connect_port`.
-    base = server.endpoint
-    if base.port == 0 and service.endpoint is not None:
-        base = Endpoint(base.address, service.endpoint.port)
-    if isinstance(server, DnsPool):
-        base = Endpoint(base.address, server.port)
+    base = _default_target(server, service)
     for check in server.checks:
         lines += _check(check, base, outer)
     if isinstance(server, DnsPool):
@@ -215,6 +212,16 @@ def _real_server(server: RealServer, service: VirtualServer, defs: GlobalDefs) -
     head = f"{server.block_name} {server.endpoint.address}"
     head += f" {server.endpoint.port}" if server.endpoint.port else ""
     return _block_even_if_empty(head, lines)
+
+
+def _default_target(server: RealServer, service: VirtualServer) -> Endpoint:
+    """Return the address and port that a check uses without `connect_ip` and `connect_port`."""
+    endpoint = server.endpoint
+    if isinstance(server, DnsPool):
+        return Endpoint(endpoint.address, server.port)
+    if endpoint.port == 0 and service.endpoint is not None:
+        return Endpoint(endpoint.address, service.endpoint.port)
+    return endpoint
 
 
 def _inherited_by_checks(block: RealServer | VirtualServer) -> dict[str, Any]:

@@ -5,7 +5,6 @@ ADDRESS[/LENGTH] [brd ADDRESS|+|-] [dev INTERFACE] [scope SCOPE] [label LABEL] [
 [track_group NAME]
 
 In this file, `options.report` records a problem but keeps the address, and a raised error drops the line.
-`ends=False` says that a missing value only invalidates the line, and does not make keepalived exit.
 """
 
 from __future__ import annotations

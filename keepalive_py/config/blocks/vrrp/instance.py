@@ -173,7 +173,8 @@ def _keep_version(version: int, draft: Draft) -> int:
     lists = (*values.get("virtual_addresses", ()), *values.get("unicast_peers", ()))
     first = next((entry.address for entries in lists for entry in entries), values.get("source"))
     is_ipv6 = values.get("native_ipv6") or (first is not None and first.version == 6)
-    if version != values.get("version", version) or (version == 2 and is_ipv6):
+    contradicts_earlier_line = version != values.get("version", version)
+    if contradicts_earlier_line or (version == 2 and is_ipv6):
         raise BadValue(f"an earlier line has decided against version {version}: remove one of them")
     return version
 
@@ -546,14 +547,19 @@ class VrrpInstance(StateKeywords, GratuitousKeywords):
             values[name] = [replace(entry, where=None) for entry in values[name]]  # to save memory
         check_authentication(draft)
         _check_tracking(draft)
-        if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
-            draft.report("no-vip", f"vrrp_instance {draft.head} has no virtual_ipaddress")
-        if "virtual_router_id" not in values:
-            summary = f"vrrp_instance {draft.head} has no virtual_router_id: it does not run"
-            draft.report("no-vrid", summary, drops_block=True)
-        elif not values.get("interface") and not values.get("unicast_peers"):
-            summary = f"vrrp_instance {draft.head} has no interface: it does not run"
-            draft.report("no-interface", summary, drops_block=True)
+        _report_missing_settings(draft)
+
+
+def _report_missing_settings(draft: Draft) -> None:
+    values = draft.values
+    if not values.get("virtual_addresses") and not values.get("no_virtual_ipaddress"):
+        draft.report("no-vip", f"vrrp_instance {draft.head} has no virtual_ipaddress")
+    if "virtual_router_id" not in values:
+        summary = f"vrrp_instance {draft.head} has no virtual_router_id: it does not run"
+        draft.report("no-vrid", summary, drops_block=True)
+    elif not values.get("interface") and not values.get("unicast_peers"):
+        summary = f"vrrp_instance {draft.head} has no interface: it does not run"
+        draft.report("no-interface", summary, drops_block=True)
 
 
 def _set_family(draft: Draft) -> None:

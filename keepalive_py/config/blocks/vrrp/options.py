@@ -53,8 +53,7 @@ class OptionReader:
     def value(self, expected: str, *, ends: bool = True) -> str:
         """Advance to the value of the current option, and return it. `expected` describes it for a message.
 
-        `ends` says what keepalived does if the value is missing. If it is true, keepalived exits, so the
-        error is fatal. Otherwise only the line is ignored."""
+        With `ends`, a missing value makes keepalived exit. Otherwise only the line is ignored."""
         name = self.word
         if not self.advance():
             self.index -= 1
@@ -84,7 +83,8 @@ class OptionReader:
         """Read the present word as ADDRESS[/LENGTH]. An invalid length is reported and not used."""
         text, slash, length = self.word.partition("/")
         address = literal_address(text, self.index)
-        if slash and not (length.isascii() and length.isdigit() and int(length) <= address.max_prefixlen):
+        is_valid = length.isascii() and length.isdigit() and int(length) <= address.max_prefixlen
+        if slash and not is_valid:
             # Use the leading digits if they are a valid length.
             digits = re.match("[0-9]{1,3}(?![0-9])", length)
             used = digits[0] if digits and int(digits[0]) <= address.max_prefixlen else ""

@@ -23,14 +23,12 @@ __all__ = ["NextHop", "RouteLine", "VirtualRoute"]
 TYPES: Final = (
     "unicast", "local", "broadcast", "anycast", "multicast", "blackhole", "unreachable", "prohibit", "throw",
 )  # fmt: skip
-# The words for the default route, and then the metrics that take any 32-bit number (NUMBERS).
 DEFAULTS: Final = ("default", "any", "all")
 FAMILIES: Final = {"inet": Family.INET, "inet6": Family.INET6}
 NUMBERS: Final = ("mtu", "advmss", "reordering", "window", "cwnd", "ssthresh", "initcwnd", "initrwnd")
 # Metrics that are times, each with the factor from milliseconds to the kernel's unit. The kernel stores rtt
 # in eighths of a millisecond, and rttvar in quarters.
 TIMES: Final = {"rtt": 8, "rttvar": 4, "rto_min": 1}
-# Metrics with their maximum.
 BOUNDED: Final = {"hoplimit": 255, "quickack": 1}
 WITHOUT_EFFECT: Final = ("ttl-propagate", "fastopen_no_cookie")  # pyroute2 does not know them
 PREFERENCES: Final = {"low": 3, "medium": 0, "high": 1}  # RFC 4191 section 2.1
@@ -70,7 +68,7 @@ class VirtualRoute:
     is_on_link: bool = False
     # How the route is added. As in keepalived, the default puts it before other routes to the same
     # destination.
-    command: str = "prepend"  # before other routes to the destination, as in keepalived
+    command: str = "prepend"
     track_group: str = ""
     is_tracked: bool = True  # not `no_track`
 
@@ -109,8 +107,9 @@ class _RouteReader:
                     self._read_destination()
             except BadValue as bad:
                 # As in keepalived, an error after a complete `nexthop` ends the line but keeps the route.
-                # That does not apply to the old syntax with `or`, or to a missing value, which is fatal.
-                if not self.hops or "or" in options.line.texts or bad.code == "missing-parameter":
+                has_nexthop = bool(self.hops) and "or" not in options.line.texts
+                is_fatal = bad.code == "missing-parameter"
+                if is_fatal or not has_nexthop:
                     raise
                 options.report(bad.summary, "the next hops before it are used, as in keepalived")
                 break

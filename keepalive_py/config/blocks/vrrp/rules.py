@@ -15,7 +15,7 @@ from keepalive_py.config.blocks.vrrp.options import (
     read_tos,
     to_number,
 )
-from keepalive_py.config.blocks.vrrp.routes import FAMILIES, PRIORITY_WORDS, number_or_name
+from keepalive_py.config.blocks.vrrp.routes import FAMILIES, number_or_name
 from keepalive_py.config.language.lines import LogicalLine
 from keepalive_py.config.schema.declarations import BadValue, Kind
 from keepalive_py.config.schema.value_types import UINT32, words_of
@@ -185,8 +185,7 @@ class _RuleReader:
     def _read_flag(self) -> bool:
         options = self.options
         word = options.word
-        # A rule has the same words for its priority as a route, except `metric`, and also `order`.
-        if word in (*PRIORITY_WORDS[1:], "order"):
+        if word in ("priority", "preference", "order"):
             self.attributes["priority"] = options.number(0, UINT32)
         elif word == "no_track":
             self.values["is_tracked"] = False
