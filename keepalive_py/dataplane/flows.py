@@ -170,7 +170,7 @@ def _look_up(attempts: Iterable[Attempt]) -> Iterator[memoryview]:
     by_size: dict[int, list[bytes]] = defaultdict(list)
     for attempt in attempts:
         size = len(attempt[0])
-        by_size[size].append(conntrack_changes.ENDS_RECORDS[size].pack(Protocol.TCP, *attempt))
+        by_size[size].append(conntrack_changes.FIVE_TUPLES[size].pack(Protocol.TCP, *attempt))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         for size, ends in by_size.items():
             for start in range(0, len(ends), LOOKUPS_AT_ONCE):
@@ -188,7 +188,7 @@ def delete(flows: Iterable[conntrack.Flow]) -> None:
         size = len(flow.client)
         # The first five fields of a flow are its protocol and the addresses and ports of its original
         # direction.
-        stale[size, flow.protocol].append(conntrack_changes.ENDS_RECORDS[size].pack(*flow[:5]))
+        stale[size, flow.protocol].append(conntrack_changes.FIVE_TUPLES[size].pack(*flow[:5]))
     with NetlinkSocket(NETLINK_NETFILTER) as channel:
         for (size, _), ends in stale.items():
             for start in range(0, len(ends), MAX_REQUESTS):

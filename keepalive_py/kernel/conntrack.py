@@ -55,7 +55,7 @@ def find_tcp_entry(source: Endpoint, destination: Endpoint) -> tuple[str, int] |
 
     Raises KeepaliveError, OSError."""
     size = len(source.address.packed)
-    ends = conntrack_changes.ENDS_RECORDS[size].pack(
+    ends = conntrack_changes.FIVE_TUPLES[size].pack(
         Protocol.TCP, source.address.packed, source.port, destination.address.packed, destination.port
     )
     with NetlinkSocket(NETLINK_NETFILTER) as channel:

@@ -123,14 +123,14 @@ def read(shorten: Shorten = iter) -> Iterator[Session]:
     """
     balanced = services()
     if not balanced.in_ipvs:
-        yield from _tracked(balanced, ())
+        yield from _sessions_of_services(balanced, ())
         return
     with contextlib.closing(_lines_of(CONNECTIONS)) as lines:
         heading = next(lines, "")
         if "LocalIP" in heading or not _are_tracked():
             yield from parse(itertools.chain([heading], shorten(lines)))
         else:
-            yield from _tracked(balanced, () if balanced.only_nat else shorten(lines))
+            yield from _sessions_of_services(balanced, () if balanced.only_nat else shorten(lines))
 
 
 def read_with_local_addresses() -> Iterator[Session]:
@@ -169,7 +169,7 @@ def _are_tracked() -> bool:
     return TRACKED.exists() and TRACKED.read_text().strip() == "1"
 
 
-def _tracked(services: Services, ipvs_lines: Iterable[str]) -> Iterator[Session]:
+def _sessions_of_services(services: Services, ipvs_lines: Iterable[str]) -> Iterator[Session]:
     """Yield the services' sessions from conntrack, and then those that only `ipvs_lines` have."""
     seen: set[tuple[object, ...]] = set()
     owners = services.owners()
@@ -263,11 +263,11 @@ def _sweep(family: int | None) -> None:
 
 def decode_sessions(views: Iterable[memoryview], *, copies_too: bool = False) -> Iterator[Session]:
     """Yield the sessions among these entries of conntrack, with or without the copies from other nodes."""
-    longest_copy = 0 if copies_too else copy_time()
+    copy_lifetime = 0 if copies_too else copy_time()
     for view in views:
         if flow := conntrack.decode(view, 0):
             session = session_of(flow, view)
-            if not is_copy(view, session, longest_copy):
+            if not is_copy(view, session, copy_lifetime):
                 yield session
 
 
@@ -278,23 +278,23 @@ def session_of(flow: conntrack.Flow, view: memoryview) -> Session:
         local = b""
         local_port = 0
     return Session(
-        protocol, _shared(client), client_port, _shared(virtual), virtual_port,
-        _shared(local), local_port, _shared(server), server_port, state, timeout,
+        protocol, _intern(client), client_port, _intern(virtual), virtual_port,
+        _intern(local), local_port, _intern(server), server_port, state, timeout,
     )  # fmt: skip
 
 
 @lru_cache(maxsize=4096)
-def _shared(address: bytes) -> bytes:
+def _intern(address: bytes) -> bytes:
     """Intern an address: return the cached equal object. Most addresses occur in many sessions."""
     return address
 
 
-def is_copy(view: memoryview, session: Session, longest_copy: int) -> bool:
+def is_copy(view: memoryview, session: Session, copy_lifetime: int) -> bool:
     """Return whether an entry is another node's TCP connection, of which no packet has come here.
 
-    `longest_copy` is the result of `copy_time`. With 0, no entry counts as a copy.
+    `copy_lifetime` is the result of `copy_time`. With 0, no entry counts as a copy.
     """
-    is_short_lived = session.state == "ESTABLISHED" and 0 < session.timeout <= longest_copy
+    is_short_lived = session.state == "ESTABLISHED" and 0 < session.timeout <= copy_lifetime
     return is_short_lived and not conntrack.has_seen_packets(view)
 
 

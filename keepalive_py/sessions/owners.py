@@ -75,13 +75,17 @@ class Owners:
         self._persistent = persistent
         self._knows_ports = knows_ports
         self._by_address: dict[tuple[int, bytes, int], ServiceKey] = {}
-        self._marked: dict[tuple[Family, bytes], list[Member]] = {}  # by the address of the server
+        self._mark_members_by_host: dict[
+            tuple[Family, bytes], list[Member]
+        ] = {}  # by the address of the server
         for key, endpoints in servers.items():
             if key.endpoint is not None and key.protocol is not None:
                 self._by_address[key.protocol, key.endpoint.address.packed, key.endpoint.port] = key
                 continue
             for endpoint in endpoints:
-                self._marked.setdefault((key.family, endpoint.address.packed), []).append((key, endpoint))
+                self._mark_members_by_host.setdefault((key.family, endpoint.address.packed), []).append(
+                    (key, endpoint)
+                )
 
     @classmethod
     def of_config(cls, config: Config, marks: FwmarkAllocation = NO_MARKS) -> Owners:
@@ -120,17 +124,17 @@ class Owners:
     def by_address(self, connection: Connection) -> tuple[ServiceKey, ...]:
         """Return the service for the address and port of a connection, then that for all its ports."""
         exact = self._by_address.get((connection.protocol, connection.virtual, connection.virtual_port))
-        whole = self._by_address.get((connection.protocol, connection.virtual, 0))
+        all_ports = self._by_address.get((connection.protocol, connection.virtual, 0))
         if exact is None:
-            return () if whole is None else (whole,)
-        return (exact,) if whole is None else (exact, whole)
+            return () if all_ports is None else (all_ports,)
+        return (exact,) if all_ports is None else (exact, all_ports)
 
     def _members_by_mark(self, connection: Connection) -> list[Member]:
         """Return the servers of services by mark that match the real server of a connection."""
-        if not self._marked or not is_translated(connection):
+        if not self._mark_members_by_host or not is_translated(connection):
             return []
         family = Family.INET if len(connection.virtual) == 4 else Family.INET6
-        at_address = self._marked.get((family, connection.server), [])
+        at_address = self._mark_members_by_host.get((family, connection.server), [])
         if not at_address or not self._knows_ports:
             return at_address
         members = []

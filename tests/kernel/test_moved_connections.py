@@ -56,8 +56,8 @@ def test_ipvs_drops_the_copy_of_a_later_connection_with_its_own_entry_and_that_i
             earlier.connect_ex((VIP, 80))
             eventually(lambda: ":2000" in node.output(["ipvsadm", "-Lnc"]), within=60, what="the entry")
         with contextlib.closing(node.call(ConnectionTable)) as table:
-            table.delete(4, *changes.extract_ends([copy]))
+            table.delete(4, *changes.extract_client_tuples([copy]))
             assert table.create(4, copy) == ([], [])
             node.output(["ipvsadm", "-C"])
             lost = eventually(lambda: node.run(table.read_events({vip}))[0].lost, within=60, what="the loss")
-            assert lost == changes.extract_server_ends([copy])
+            assert lost == changes.extract_server_tuples([copy])

@@ -5,11 +5,11 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
-from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import extract_client_tuples, extract_server_tuples
 from keepalive_py.sessions.port_usage import closed_time
 from keepalive_py.sessions.replication import entry_rules, rules
 from keepalive_py.sessions.replication.entry_rules import CLOSED_STATES, UNKNOWN, Timeouts
-from keepalive_py.sessions.replication.messages import decode_ends, decode_records
+from keepalive_py.sessions.replication.messages import decode_records, decode_tuples
 from keepalive_py.sessions.replication.pending import Events
 
 ESTABLISHED, FIN_WAIT, TIME_WAIT, CLOSE = map(
@@ -30,7 +30,7 @@ class Entry:
     translation: bytes
     state: int
     expires_at: float
-    stamp: float
+    timestamp: float
     is_copy: bool = False
     fins: frozenset = frozenset()
     reports_expiry: bool = True
@@ -41,7 +41,7 @@ class Entry:
 
     @cached_property
     def ends(self):
-        return (*extract_ends([self.record]), *extract_server_ends([self.record]))
+        return (*extract_client_tuples([self.record]), *extract_server_tuples([self.record]))
 
 
 class Conntrack:
@@ -70,7 +70,7 @@ class Conntrack:
         """A handshake has passed, in a new entry or in one that missed the end of its connection."""
         entry = Entry(translation, ESTABLISHED, now() + TIMEOUTS.tcp[ESTABLISHED], self.now())
         if (left := self.lookup(entry.ends[0])) and left.state not in CLOSED_STATES:
-            entry.stamp = left.stamp
+            entry.timestamp = left.timestamp
             self.reopened.append(entry.ends[1])
             self._noted_syns[entry.ends[1]] = self.now()
         self._insert(entry)
@@ -157,12 +157,12 @@ class Conntrack:
         yield self._describe(entry for entry in self.all() if entry.state == ESTABLISHED)
 
     def find(self, size, ends, attempts_too=False):
-        return self._describe(filter(None, map(self.lookup, decode_ends(size, ends))))
+        return self._describe(filter(None, map(self.lookup, decode_tuples(size, ends))))
 
     def _describe(self, entries):
         return {
             entry.record: entry_rules.Entry(
-                entry.stamp,
+                entry.timestamp,
                 entry.is_copy,
                 UNKNOWN
                 if entry.is_copy
@@ -172,24 +172,26 @@ class Conntrack:
             for entry in entries
         }
 
-    def create(self, size, records, stamps):
+    def create(self, size, records, timestamps):
         taken = []
-        for record, stamp in zip(decode_records(size, records), stamps, strict=True):
-            entry = Entry(record[:-1], record[-1], now() + TIMEOUTS.copy, stamp, is_copy=True)
+        for record, timestamp in zip(decode_records(size, records), timestamps, strict=True):
+            entry = Entry(record[:-1], record[-1], now() + TIMEOUTS.copy, timestamp, is_copy=True)
             taken.append(record) if any(map(self.lookup, entry.ends)) else self._insert(entry)
         return taken, []
 
-    def prolong(self, size, records, stamps):
-        for ends, stamp in zip(extract_ends(decode_records(size, records)), stamps, strict=True):
+    def prolong(self, size, records, timestamps):
+        for ends, timestamp in zip(
+            extract_client_tuples(decode_records(size, records)), timestamps, strict=True
+        ):
             if entry := self.lookup(ends):
-                entry.expires_at, entry.stamp = now() + TIMEOUTS.copy, stamp
+                entry.expires_at, entry.timestamp = now() + TIMEOUTS.copy, timestamp
 
-    def restamp(self, stamped):
-        for ends, stamp in zip(extract_ends(stamped), stamped.values(), strict=True):
+    def restamp(self, connections):
+        for ends, timestamp in zip(extract_client_tuples(connections), connections.values(), strict=True):
             if entry := self.lookup(ends):
-                entry.stamp = stamp
+                entry.timestamp = timestamp
 
     def delete(self, size, ends):
-        for each in decode_ends(size, ends):
+        for each in decode_tuples(size, ends):
             if entry := self.lookup(each):
                 self._remove(entry)

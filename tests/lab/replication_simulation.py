@@ -27,10 +27,10 @@ from types import SimpleNamespace
 from unittest import mock
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
-    ENDS_RECORDS,
+    FIVE_TUPLES,
     RECORDS,
     decode_flow,
-    extract_server_ends,
+    extract_server_tuples,
 )
 from keepalive_py.sessions.replication import peer, replicator, server
 from keepalive_py.sessions.replication.messages import Settings
@@ -212,7 +212,7 @@ class World:
 
     def node_of(self, ends):
         """Return the node to which the switches send a packet."""
-        _, _, source_port, target, target_port = ENDS_RECORDS[4].unpack(ends)
+        _, _, source_port, target, target_port = FIVE_TUPLES[4].unpack(ends)
         nodes = [node for node in self.nodes if (node.takes_clients if target == VIP else node.takes_answers)]
         owners = [node for node in nodes if node.local == target]
         return (
@@ -232,15 +232,15 @@ class World:
             connection = self.users[translation]
             connection.witness, connection.closed_at = node.address, now()
             if node.address != connection.home and now() < connection.began + BLUR_TIME:
-                stamp = node.kernel.lookup(ends).stamp - node.kernel.skew
-                if stamp < connection.began - BLUR_TIME:
+                timestamp = node.kernel.lookup(ends).timestamp - node.kernel.skew
+                if timestamp < connection.began - BLUR_TIME:
                     connection.may_be_left = Exemption.END_MISTAKEN
         return translation
 
     # ------------------------------------------------------------ clients
 
     async def client(self, port):
-        chance, ends = random.Random(self.chance.random()), ENDS_RECORDS[4].pack(6, CLIENT, port, VIP, 80)
+        chance, ends = random.Random(self.chance.random()), FIVE_TUPLES[4].pack(6, CLIENT, port, VIP, 80)
         while True:
             await asyncio.sleep(MIN_REST + chance.expovariate(chance.choice((3, 1, 0.1))))
             connection = self.connections[port] = Connection(port, now())
@@ -306,10 +306,10 @@ class World:
         server = bytes((10, 3, 0, chance.choice((11, 12))))
         for port in itertools.count(connection.port, 1000):
             record = RECORDS[4].pack(6, CLIENT, connection.port, VIP, 80, node.local, port, server, 80, 0)
-            if not node.kernel.lookup(extract_server_ends([record])[0]):
+            if not node.kernel.lookup(extract_server_tuples([record])[0]):
                 break
         record = entry.record if (entry := node.kernel.lookup(ends)) else record
-        (answers,) = extract_server_ends([record])
+        (answers,) = extract_server_tuples([record])
         if self.node_of(answers) is not node or decode_flow(record).local != node.local:
             node.kernel.reopened.append(answers)
             return None
@@ -328,7 +328,7 @@ class World:
             if translation and is_young:  # it has met the last use of its port
                 connection.may_be_lost = Exemption.MOVED_YOUNG
             if translation and translation.startswith(ends):  # that server does not know the connection
-                self.forward(*extract_server_ends([translation + bytes(1)]), "RST")
+                self.forward(*extract_server_tuples([translation + bytes(1)]), "RST")
             how = "sends it astray" if translation else "does not find it"
             raise Violation(f"{connection} is lost: {self.node_of(ends).address} {how}")
         if now() > connection.began + FORGET_TIME:  # no entry of the port's last use has carried it

@@ -10,9 +10,9 @@ from releases import CLUSTER_RELEASES
 from releases.installation import Installation
 from test_replicators import TIMEOUT, pair, records  # noqa: F401
 
-from keepalive_py.kernel.codecs.conntrack_changes import extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import extract_server_tuples
 from keepalive_py.lab.waiting import equal, eventually
-from keepalive_py.sessions.replication.entry_rules import End
+from keepalive_py.sessions.replication.entry_rules import EndTime
 from keepalive_py.sessions.replication.messages import decode_records
 from keepalive_py.sessions.replication.pending import Events
 
@@ -69,10 +69,10 @@ def test_both_get_copies(release, pair, tmp_path):  # noqa: F811
             )
             eventually(lambda: new.status().is_copied, within=TIMEOUT, what="the confirmation")
             ours = decode_records(4, entries)[10:]
-            new.namespace.call(new.table.delete, 4, b"".join(extract_server_ends(ours)))
-            end = End(time.monotonic(), time.monotonic())
+            new.namespace.call(new.table.delete, 4, b"".join(extract_server_tuples(ours)))
+            end = EndTime(time.monotonic(), time.monotonic())
             new.namespace.call(
-                new.replicator._report_ends, Events(closed=extract_server_ends(ours)), end, set(), []
+                new.replicator._report_ends, Events(closed=extract_server_tuples(ours)), end, set(), []
             )
             equal(lambda: open_ones(old), 10, within=TIMEOUT, what="the ends")
         finally:

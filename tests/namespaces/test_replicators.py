@@ -24,8 +24,8 @@ from keepalive_py.kernel.codecs.conntrack import TCP_STATES, Flow
 from keepalive_py.kernel.codecs.conntrack_changes import (
     RECORDS,
     decode_flow,
-    extract_ends,
-    extract_server_ends,
+    extract_client_tuples,
+    extract_server_tuples,
 )
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.netlink import NETLINK_NETFILTER, NetlinkSocket
@@ -70,7 +70,7 @@ def records(count: int, state: str = "ESTABLISHED", server_port: int = 80) -> by
 
 
 class Node:
-    stamp = time.monotonic() - 100
+    timestamp = time.monotonic() - 100
 
     def __init__(self, address: str, certificate: Path, key: Path) -> None:
         services = ((VIP, int(Protocol.TCP), 80),)
@@ -88,9 +88,9 @@ class Node:
         self.replicator = self.namespace.call(Replicator, self.settings, self.table, journal)
         self.namespace.run(self.replicator.start())
 
-    def add(self, entries: bytes, stamp=None) -> None:
-        stamps = [stamp or self.stamp] * len(decode_records(4, entries))
-        self.namespace.call(self.table.create, 4, entries, stamps)
+    def add(self, entries: bytes, timestamp=None) -> None:
+        timestamps = [timestamp or self.timestamp] * len(decode_records(4, entries))
+        self.namespace.call(self.table.create, 4, entries, timestamps)
 
     def entries(self):
         return self.namespace.run(anext(self.table.read_all()))
@@ -101,7 +101,7 @@ class Node:
             for size, body in join_records(entries):
                 other.send(changes.create(body, size, 100, 1))
                 other.send(changes.prolong(body, size, 100, 1))
-            for size, body in join_records(extract_ends(entries)):
+            for size, body in join_records(extract_client_tuples(entries)):
                 other.send(changes.delete(body, size, 1))
 
     def status(self) -> Status:
@@ -229,7 +229,7 @@ def test_a_node_may_not_stop_while_its_buddy_refuses_copies(pair: Pair) -> None:
         node.start()
     eventually(lambda: second.count("refused") >= 6, within=TIMEOUT, what="a second attempt")
     assert (second.count("received"), first.status().is_copied) == (7, False)
-    second.namespace.call(second.table.delete, 4, b"".join(extract_ends(decode_records(4, rivals))))
+    second.namespace.call(second.table.delete, 4, b"".join(extract_client_tuples(decode_records(4, rivals))))
     eventually(lambda: first.status().is_copied, within=TIMEOUT, what="the copies")
     assert second.count("received") == 10
 
@@ -296,8 +296,10 @@ def test_events_of_all_kinds_are_read_together(pair: Pair) -> None:
     )
     assert sorted(opened) == sorted(record for record in ours if record[-1] != closed)
     ended += [each for _, ends in expired for each in ends]
-    assert sorted(ended) == sorted(extract_server_ends([each for each in ours if each[-1] != established]))
-    assert sorted(deleted) == sorted(extract_server_ends([each for each in ours if each[-1] == established]))
+    assert sorted(ended) == sorted(extract_server_tuples([each for each in ours if each[-1] != established]))
+    assert sorted(deleted) == sorted(
+        extract_server_tuples([each for each in ours if each[-1] == established])
+    )
     assert not dropped
     assert not lost
 
@@ -329,7 +331,7 @@ def test_other_tasks_run_while_events_are_read(pair: Pair) -> None:
 def test_the_kernel_drops_events_of_copies_and_of_half_open_connections(pair: Pair) -> None:
     first, _ = pair
     first.add(records(1))
-    first.table.delete(4, extract_ends([records(1)])[0])
+    first.table.delete(4, extract_client_tuples([records(1)])[0])
     with pytest.raises(ConnectionRefusedError):
         first.namespace.call(socket.create_connection, (SECOND, 9), TIMEOUT)
     assert first.table._events.read_batch(10) == []
@@ -361,7 +363,9 @@ def test_all_connections_are_copied_after_an_error(pair: Pair, monkeypatch: pyte
 
 def held(node: Node) -> list[bytes]:
     return sorted(
-        node.namespace.call(node.table.find, 4, b"".join(extract_ends(decode_records(4, records(9)))))
+        node.namespace.call(
+            node.table.find, 4, b"".join(extract_client_tuples(decode_records(4, records(9))))
+        )
     )
 
 
@@ -371,7 +375,7 @@ def test_copies_of_connections_that_ended_meanwhile_go_when_a_member_returns(pai
     second.add(ended + closing + lasting)
     closed = closing[:-1] + bytes([TCP_STATES.index("TIME_WAIT")])  # while no replicator ran
     with contextlib.closing(first.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as other:
-        other.send(changes.create(closed, 4, 100, 1, [first.stamp]))
+        other.send(changes.create(closed, 4, 100, 1, [first.timestamp]))
     first.start()
     first.cause_events([each[:-1] + bytes([TCP_STATES.index("CLOSE")]) for each in (ended, reused)])
     equal(lambda: first.count("ended"), 2, within=TIMEOUT, what="ends")
@@ -410,7 +414,7 @@ def test_a_syn_passes_a_leftover_only_if_it_has_this_nodes_local_address(pair, s
         client.setblocking(False)
         client.connect_ex(("192.0.2.10", 80))
         reported = eventually(node.table.read_reopened, within=TIMEOUT, what="the report of the SYN")
-        assert set(reported) == set(extract_server_ends([records(1, state)]))
+        assert set(reported) == set(extract_server_tuples([records(1, state)]))
         is_own = socket.inet_aton(own) == LOCAL
         assert bool(select.select([server], [], [], 0.2)[0]) == is_own
         if not is_own:
@@ -430,7 +434,7 @@ def test_a_flow_that_lasts_replaces_one_that_began_with_its_port_on_the_buddy(pa
     young = "conntrack -I -p udp -s 10.1.0.2 -d 192.0.2.10 --sport 1024 --dport 80 -t 300 --dst-nat 10.3.0.9"
     buddy.namespace.output(young.split())
     connect(pair)
-    assert list(buddy.namespace.call(buddy.table.find, 4, *extract_ends([lasting]))) == [lasting]
+    assert list(buddy.namespace.call(buddy.table.find, 4, *extract_client_tuples([lasting]))) == [lasting]
 
 
 def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair):
@@ -444,7 +448,9 @@ def test_the_members_agree_on_a_flow_that_has_moved_without_a_copy(pair):
     pair[1].start()
 
     def held_by_both():
-        first, second = (list(n.namespace.call(n.table.find, 4, *extract_ends([ours]))) for n in pair)
+        first, second = (
+            list(n.namespace.call(n.table.find, 4, *extract_client_tuples([ours]))) for n in pair
+        )
         return first == second and first
 
     agreed = eventually(held_by_both, within=TIMEOUT, what="one translation")
@@ -471,7 +477,7 @@ def test_a_half_closed_entry_has_ended_only_if_the_server_has_closed(pair, first
     """A node that forwards one direction sees only one FIN. Its next daemon has to find that end."""
     node = pair[0]
     with connection(node) as (client, server):
-        (ends,) = extract_ends(node.entries())
+        (ends,) = extract_client_tuples(node.entries())
         (server if first == "server" else client).shutdown(socket.SHUT_WR)
         assert (client if first == "server" else server).recv(1) == b""
         (entry,) = node.namespace.call(node.table.find, 4, ends).values()
@@ -491,7 +497,7 @@ def test_a_download_whose_client_is_slow_is_no_copy(pair, begins_as):
 
     with connection(node) as (_, server):
         (record,), _, _ = node.namespace.run(read())
-        (ends,) = extract_ends([record])
+        (ends,) = extract_client_tuples([record])
         if begins_as == "copy":
             node.namespace.call(node.table.delete, 4, ends)
             node.add(record)
@@ -514,7 +520,7 @@ def test_a_silent_connection_replaces_a_leftover_of_its_port_on_the_buddy(pair):
     node, buddy = pair
     with connection(node):
         (record,) = node.entries()
-        (ends,) = extract_ends([record])
+        (ends,) = extract_client_tuples([record])
         buddy.add(RECORDS[4].pack(*decode_flow(record)._replace(server_port=81), record[-1]))
         node.namespace.run(node.table.read_events({VIP}))
         node.start()
@@ -604,23 +610,23 @@ def test_the_copy_of_a_connection_with_a_slow_handshake_is_no_later_use_of_its_p
     time.sleep(0.5)
     node.namespace.output(f"conntrack -U {ends} -t 120 --state TIME_WAIT".split())
     node.start()
-    for stamp, state in ((established_at, "TIME_WAIT"), (time.monotonic() + 2, "ESTABLISHED")):
-        node.namespace.call(node.replicator._reconciler.add, 4, {records(1): stamp})
+    for timestamp, state in ((established_at, "TIME_WAIT"), (time.monotonic() + 2, "ESTABLISHED")):
+        node.namespace.call(node.replicator._reconciler.add, 4, {records(1): timestamp})
         assert held(node) == [records(1, state)]
 
 
 @pytest.mark.parametrize("method", ["add", "compare"])
-def test_the_copy_of_a_flow_takes_a_later_stamp_and_is_never_missing(pair, method):
+def test_the_copy_of_a_flow_takes_a_later_timestamp_and_is_never_missing(pair, method):
     """A flow is reported 2 s after its first datagram, so members know it with both times."""
     node = pair[0]
     flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
     node.add(flow)
     node.start()
     node.table.delete = Mock(wraps=node.table.delete)
-    node.namespace.call(getattr(node.replicator._reconciler, method), 4, {flow: node.stamp + 2})
+    node.namespace.call(getattr(node.replicator._reconciler, method), 4, {flow: node.timestamp + 2})
     assert not any(call.args[1] for call in node.table.delete.call_args_list)
-    entry = node.namespace.call(node.table.find, 4, *extract_ends([flow]))[flow]
-    assert (entry.stamp, entry.is_copy) == (node.stamp + 2, True)
+    entry = node.namespace.call(node.table.find, 4, *extract_client_tuples([flow]))[flow]
+    assert (entry.timestamp, entry.is_copy) == (node.timestamp + 2, True)
 
 
 def test_a_copy_that_the_kernel_drops_comes_back_only_if_its_connection_is_used(pair):
@@ -653,7 +659,7 @@ def test_an_end_is_not_lost_when_all_members_get_new_settings(pair, outside, pau
     with contextlib.closing(node.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
         kernel.send(changes.prolong(records(1), 4, node.table.timeouts.tcp[TCP_STATES.index("CLOSE")], 1))
     node.namespace.call(
-        node.replicator._reconciler.add, 4, {records(1): node.stamp}
+        node.replicator._reconciler.add, 4, {records(1): node.timestamp}
     )  # a member copies all that it has
     time.sleep(pause)
     node.namespace.run(node.replicator.close())
@@ -753,7 +759,7 @@ def test_a_flow_that_expires_here_is_copied_again_at_once_or_forgotten_by_all(pa
     flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
 
     def has_it(member):
-        return bool(member.namespace.call(member.table.find, 4, *extract_ends([flow])))
+        return bool(member.namespace.call(member.table.find, 4, *extract_client_tuples([flow])))
 
     def use(member, seconds):
         with contextlib.closing(member.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
@@ -782,14 +788,16 @@ def test_a_flow_has_an_entry_on_a_node_that_it_has_left_until_it_ends(pair, time
     flow = RECORDS[4].pack(Protocol.UDP, CLIENT, 1024, VIP, 80, LOCAL, 1024, SERVER, 80, 0)
 
     def holders():
-        return [bool(each.namespace.call(each.table.find, 4, *extract_ends([flow]))) for each in pair]
+        return [
+            bool(each.namespace.call(each.table.find, 4, *extract_client_tuples([flow]))) for each in pair
+        ]
 
     earliest_expiry = time.monotonic() + 6
     for member, seconds in zip(pair, (6, timeout_elsewhere), strict=True):
         member.add(flow)
         if seconds:
             with contextlib.closing(member.namespace.call(NetlinkSocket, NETLINK_NETFILTER)) as kernel:
-                kernel.send(changes.prolong(flow, 4, seconds, 1, [member.stamp]))
+                kernel.send(changes.prolong(flow, 4, seconds, 1, [member.timestamp]))
     expiry = time.monotonic() + 6
     connect(pair)
     if timeout_elsewhere == 120:
@@ -808,12 +816,12 @@ def test_a_flow_is_no_copy_after_a_datagram_whatever_its_timeout(pair, outside, 
     for name in ("udp_timeout", "udp_timeout_stream"):
         node.namespace.sysctl(f"net.netfilter.nf_conntrack_{name}", timeout)
     node.add(flow)
-    assert node.entries()[flow][:2] == (node.stamp, True)
+    assert node.entries()[flow][:2] == (node.timestamp, True)
     outside.ip("addr add 10.1.0.2/32 dev out")
     with outside.call(socket.socket, type=socket.SOCK_DGRAM) as client:
         client.bind(("10.1.0.2", 1024))
         client.sendto(b"?", ("192.0.2.10", 80))
-    equal(lambda: node.entries()[flow][:2], (node.stamp, False), within=TIMEOUT, what="the flow")
+    equal(lambda: node.entries()[flow][:2], (node.timestamp, False), within=TIMEOUT, what="the flow")
     assert not node.namespace.run(node.table.read_events({VIP}))[0].opened
 
 
@@ -826,18 +834,18 @@ def test_the_first_packet_of_a_copy_opens_no_connection(pair, outside):
     assert not node.namespace.run(node.table.read_events({VIP}))[0].opened
 
 
-def test_the_stamp_of_a_connection_is_its_start_until_it_gets_another(pair):
+def test_the_timestamp_of_a_connection_is_its_start_until_it_gets_another(pair):
     node, before = pair[0], time.monotonic()
     with connection(node):
         ((record, entry),) = node.entries().items()
-        assert before - 0.01 < entry.stamp < time.monotonic()
+        assert before - 0.01 < entry.timestamp < time.monotonic()
         node.namespace.call(node.table.restamp, {record: -1.5})
         assert node.entries()[record][:2] == (-1.5, False)
 
 
 @pytest.mark.parametrize("newer", [0, 1])
 def test_the_newer_of_two_copies_wins_on_both_nodes(pair, newer):
-    pair[newer].add(records(3), Node.stamp + 1)
+    pair[newer].add(records(3), Node.timestamp + 1)
     pair[1 - newer].add(records(3, server_port=81))
     connect(pair)
     equal(lambda: list(map(held, pair)), [decode_records(4, records(3))] * 2, within=TIMEOUT, what="copies")
@@ -851,8 +859,8 @@ def test_an_unanswered_syn_yields_only_to_a_later_connection(pair, method, trans
     syn = "conntrack -I -p tcp -s 10.1.0.2 -d 192.0.2.10 --sport 1024 --dport 80 -t 120 --state SYN_SENT"
     node.namespace.output(f"{syn} {translation}".split())
     node.start()
-    for stamp, stays in ((node.stamp, True), (time.monotonic() + 1, False)):
-        node.namespace.call(getattr(node.replicator._reconciler, method), 4, {records(1): stamp})
+    for timestamp, stays in ((node.timestamp, True), (time.monotonic() + 1, False)):
+        node.namespace.call(getattr(node.replicator._reconciler, method), 4, {records(1): timestamp})
         assert ("SYN_SENT" in node.namespace.output(["conntrack", "-L", "-d", "192.0.2.10"])) == stays
     assert held(node) == ([records(1)] if method == "add" else [])
 
@@ -873,7 +881,9 @@ def test_a_large_table_of_ipv6_is_copied(pair):
     first.settings = replace(first.settings, services=((VIP * 4, 6, 80),))
     flows = (Flow(6, CLIENT * 4, p, VIP * 4, 80, LOCAL * 4, p, SERVER * 4, 80) for p in range(1024, 3024))
     connect(pair)
-    first.namespace.call(first.replicator._copy, {RECORDS[16].pack(*each, 3): first.stamp for each in flows})
+    first.namespace.call(
+        first.replicator._copy, {RECORDS[16].pack(*each, 3): first.timestamp for each in flows}
+    )
     equal(lambda: second.count("received"), 2000, within=TIMEOUT, what="copies")
 
 

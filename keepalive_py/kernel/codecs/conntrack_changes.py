@@ -11,8 +11,8 @@ Each kind of request is a template with *gaps* for the values. Hundreds of reque
 slice assignments, each of which writes one byte of all requests. That takes 0.1 us for a request, against
 about 300 us with pyroute2.
 
-An entry's labels hold two values of session replication: the time at which a copy expires, and the *stamp*,
-which is the timestamp of the connection's start.
+An entry's labels hold two values of session replication: the time at which a copy expires, and the
+*timestamp*, which is the time at which the connection began.
 
 Standards: linux/netfilter/nfnetlink_conntrack.h, nf_conntrack_common.h, nf_conntrack_tcp.h.
 """
@@ -66,10 +66,10 @@ _TCP_FLAGS_REPLY: Final = 5
 # Inside a translation (CTA_NAT_PROTO, CTA_PROTONAT_PORT_MIN).
 _NAT_PROTO: Final = 3
 _PORT_MIN: Final = 1
-LABEL: Final = struct.Struct("=4xId")  # expiry and stamp. The labels 0 to 31 are left to other programs
-STAMP_SIZE: Final = 8  # bytes
-# The bytes of LABEL that a change overwrites: only the stamp, or expiry and stamp.
-STAMP_MASK: Final = bytes(8) + b"\xff" * 8
+LABEL: Final = struct.Struct("=4xId")  # expiry and timestamp. The labels 0 to 31 are left to other programs
+TIMESTAMP_SIZE: Final = 8  # bytes
+# The bytes of LABEL that a change overwrites: only the timestamp, or expiry and timestamp.
+TIMESTAMP_MASK: Final = bytes(8) + b"\xff" * 8
 LABEL_MASK: Final = bytes(4) + b"\xff" * 12
 CONFIRMED: Final = 1 << 3  # IPS_CONFIRMED
 SEQUENCE: Final = 8  # offset in the header
@@ -83,23 +83,24 @@ BE_LIBERAL: Final = 0x08  # IP_CT_TCP_FLAG_BE_LIBERAL
 #   IPv4 offsets   0         1..6    7..12    13..18  19..24  25
 #   IPv6 offsets   0         1..18   19..36   37..54  55..72  73
 Record = bytes  # the values of a Flow, and the state of TCP or 0
-Ends = bytes  # protocol, source and destination of a packet; the first half of a Record
+FiveTuple = bytes  # protocol, source and destination of a packet; the first half of a Record
 
 # By the size of an address.
 RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH{size}sH{size}sHB") for size in (4, 16)}
-ENDS_RECORDS: Final = {size: struct.Struct(f"!B{size}sH{size}sH") for size in (4, 16)}
-# The size of an address, and the position of the destination address, by the length of a Record or of Ends.
-SIZES: Final = {layout.size: size for layouts in (RECORDS, ENDS_RECORDS) for size, layout in layouts.items()}
+FIVE_TUPLES: Final = {size: struct.Struct(f"!B{size}sH{size}sH") for size in (4, 16)}
+# The size of an address, and the position of the destination address, by the length of a Record or of a
+# FiveTuple.
+SIZES: Final = {layout.size: size for layouts in (RECORDS, FIVE_TUPLES) for size, layout in layouts.items()}
 _DESTINATIONS: Final = {length: slice(size + 3, 2 * size + 3) for length, size in SIZES.items()}
 
 
-def extract_ends(records: Iterable[Record]) -> list[Ends]:
-    """Return the ends of the clients' packets."""
+def extract_client_tuples(records: Iterable[Record]) -> list[FiveTuple]:
+    """Return the 5-tuples of the clients' packets."""
     return [record[: len(record) // 2] for record in records]
 
 
-def extract_server_ends(records: Collection[Record]) -> list[Ends]:
-    """Return the ends of the servers' packets."""
+def extract_server_tuples(records: Collection[Record]) -> list[FiveTuple]:
+    """Return the 5-tuples of the servers' packets."""
     # Protocol, server and local address. The offsets are literal, because this runs for each connection.
     # An IPv4 record has 26 bytes. If there are many and all are IPv4, `rearrange` takes a third of the time.
     if len(records) > 50 and sum(map(len, records)) == 26 * len(records):
@@ -117,7 +118,7 @@ def decode_flow(record: Record) -> Flow:
 
 
 def select_destinations(records: Iterable[bytes], addresses: Container[bytes]) -> list[bytes]:
-    """Return the records or ends whose destination is one of these addresses."""
+    """Return the records or 5-tuples whose destination is one of these addresses."""
     return [record for record in records if record[_DESTINATIONS[len(record)]] in addresses]
 
 
@@ -132,27 +133,27 @@ _Part = bytes | _Gap
 
 
 def create(
-    records: bytes, size: int, timeout: int, sequence: int, stamps: Sequence[float] = (), expiry: int = 0
+    records: bytes, size: int, timeout: int, sequence: int, timestamps: Sequence[float] = (), expiry: int = 0
 ) -> bytes:
     """Encode the creation of entries of one protocol. Raises ValueError if the protocols differ.
 
     - `records`: concatenated Records whose addresses have `size` bytes.
     - `timeout`: the lifetime of the entries in seconds.
     - `sequence`: the netlink sequence number of the first request.
-    - `stamps` (one for each record) and `expiry` go into the labels.
+    - `timestamps` (one for each record) and `expiry` go into the labels.
 
     The kernel answers EEXIST for an entry that has the same tuple as an existing one.
     """
     layout = RECORDS[size]
     template = _creation(size, _common_protocol(records, layout.size))
     values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
-    return template.fill_all(sequence, values, records, layout.size, stamps)
+    return template.fill_all(sequence, values, records, layout.size, timestamps)
 
 
 def delete(records: bytes, size: int, sequence: int) -> bytes:
-    """Encode the removal of the entries to which packets with these ends belong. `records` are ENDS_RECORDS
+    """Encode the removal of the entries to which packets with these 5-tuples belong. `records` are FiveTuples
     of one protocol. Raises ValueError if the protocols differ."""
-    layout = ENDS_RECORDS[size]
+    layout = FIVE_TUPLES[size]
     template = _request(DELETE, size, _common_protocol(records, layout.size))
     return template.fill_all(sequence, layout.unpack_from(records), records, layout.size)
 
@@ -164,25 +165,27 @@ def _common_protocol(records: bytes, length: int) -> int:
 
 
 def prolong(
-    records: bytes, size: int, timeout: int, sequence: int, stamps: Sequence[float] = (), expiry: int = 0
+    records: bytes, size: int, timeout: int, sequence: int, timestamps: Sequence[float] = (), expiry: int = 0
 ) -> bytes:
     """Encode a new timeout (s) for existing entries. The arguments are those of `create`."""
     layout = RECORDS[size]
     template = _change(size, _common_protocol(records, layout.size), has_timeout=True)
     values = (*layout.unpack_from(records), timeout, LABEL.pack(expiry, 0))
-    return template.fill_all(sequence, values, records, layout.size, stamps)
+    return template.fill_all(sequence, values, records, layout.size, timestamps)
 
 
-def restamp(records: bytes, size: int, sequence: int, stamps: Sequence[float]) -> bytes:
-    """Encode new stamps for existing entries. The arguments are those of `create`."""
+def restamp(records: bytes, size: int, sequence: int, timestamps: Sequence[float]) -> bytes:
+    """Encode new timestamps for existing entries. The arguments are those of `create`."""
     layout = RECORDS[size]
     template = _change(size, _common_protocol(records, layout.size), has_timeout=False)
-    return template.fill_all(sequence, (*layout.unpack_from(records), 0, b""), records, layout.size, stamps)
+    return template.fill_all(
+        sequence, (*layout.unpack_from(records), 0, b""), records, layout.size, timestamps
+    )
 
 
 def find(records: bytes, size: int, sequence: int) -> bytes:
     """Encode the requests for the entries to which packets belong. The arguments are those of `delete`."""
-    layout = ENDS_RECORDS[size]
+    layout = FIVE_TUPLES[size]
     template = _request(GET, size, _common_protocol(records, layout.size))
     return template.fill_all(sequence, layout.unpack_from(records), records, layout.size)
 
@@ -220,13 +223,13 @@ class _Template:
         values: tuple[object, ...],
         records: bytes,
         length: int,
-        stamps: Sequence[float] = (),
+        timestamps: Sequence[float] = (),
     ) -> bytes:
         """Return one message for each record, with consecutive sequence numbers.
 
         `records` is a concatenation of records of `length` bytes. The first message is packed from `values`
         and then copied. In the copies, only the sequence number, the bytes that come from the record, and the
-        stamp are overwritten. The stamp is always the end of the message.
+        timestamp are overwritten. The timestamp is always the end of the message.
         """
         count = len(records) // length
         first = HEADER.pack(*self._head, sequence, 0) + self._pack(*self._pick(self._constants + values))
@@ -235,11 +238,13 @@ class _Template:
         # A column is one byte of all messages, given with its offset in a message.
         columns = [(SEQUENCE + byte, numbers[byte::4]) for byte in range(4)]
         columns += [(target, records[source::length]) for target, source in self._columns]
-        if stamps:
-            packed = array("d", stamps).tobytes()
-            stamp_offset = step - STAMP_SIZE
-            columns += [(stamp_offset + byte, packed[byte::STAMP_SIZE]) for byte in range(STAMP_SIZE)]
-            first = first[:stamp_offset] + packed[:STAMP_SIZE]
+        if timestamps:
+            packed = array("d", timestamps).tobytes()
+            timestamp_offset = step - TIMESTAMP_SIZE
+            columns += [
+                (timestamp_offset + byte, packed[byte::TIMESTAMP_SIZE]) for byte in range(TIMESTAMP_SIZE)
+            ]
+            first = first[:timestamp_offset] + packed[:TIMESTAMP_SIZE]
         messages = bytearray(first) * count
         for target, column in columns:
             if column != column[:1] * count:  # many bytes are the same in all, such as the virtual address
@@ -308,7 +313,7 @@ def _change(size: int, protocol: int, *, has_timeout: bool) -> _Template:
     parts = [
         *_tuple(TUPLE_ORIG, protocol, *ends),
         *(_attribute(TIMEOUT, _Gap(_TIMEOUT, "I")) if has_timeout else ()),
-        *_attribute(LABELS_MASK, LABEL_MASK if has_timeout else STAMP_MASK),
+        *_attribute(LABELS_MASK, LABEL_MASK if has_timeout else TIMESTAMP_MASK),
         *_attribute(LABELS, _Gap(_LABEL, "16s")),
     ]
     return _Template(NEW, 0, size, parts)
@@ -317,7 +322,8 @@ def _change(size: int, protocol: int, *, has_timeout: bool) -> _Template:
 @cache
 def _request(command: int, size: int, protocol: int) -> _Template:
     address = f"{size}s"
-    # The values are those of Ends: the protocol, the source with its port, and the destination with its port.
+    # The values are those of a FiveTuple: the protocol, the source with its port, and the destination with
+    # its port.
     ends = (_Gap(1, address), _Gap(2, "H"), _Gap(3, address), _Gap(4, "H"))
     return _Template(command, 0, size, _tuple(TUPLE_ORIG, protocol, *ends))
 

@@ -41,7 +41,7 @@ DETAILS: Final = struct.Struct("!IIBBQ")  # status, timeout, both flags, start
 # - the seconds until the entry expires
 # - conntrack's TCP flags for the client's direction, and for the server's
 # - the start of the connection in ns since 1970
-# - the expiry and the stamp from LABEL (see `conntrack_changes`)
+# - the expiry and the timestamp from LABEL (see `conntrack_changes`)
 # - whether it is a session: its destination is translated, and it was established
 Row = tuple[Record, int, int, int, int, int, float, bool]
 
@@ -69,8 +69,8 @@ def decode_entries(
                 status, left, client_flags, server_flags, start = DETAILS.unpack_from(row, length)
                 is_session = bool(status & ASSURED) and row[virtual] != row[server]
                 if is_session or attempts_too:
-                    expiry, stamp = LABEL.unpack_from(row, -LABEL.size)
-                    yield row[:length], left, client_flags, server_flags, start, expiry, stamp, is_session
+                    expiry, timestamp = LABEL.unpack_from(row, -LABEL.size)
+                    yield row[:length], left, client_flags, server_flags, start, expiry, timestamp, is_session
 
 
 def _find_layout(entry: bytes) -> Layout | None:

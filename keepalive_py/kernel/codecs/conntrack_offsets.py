@@ -13,7 +13,7 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from keepalive_py.kernel.codecs.conntrack_changes import NEW, Ends, find
+from keepalive_py.kernel.codecs.conntrack_changes import NEW, FiveTuple, find
 from keepalive_py.kernel.codecs.netlink import HEADER
 from keepalive_py.kernel.codecs.nftables import attributes, nest, number
 
@@ -43,7 +43,7 @@ def decode(entry: bytes) -> bytes:
     return adjustment[OFFSET_AFTER] + proxy[COOKIE] + proxy[TIMESTAMP_OFFSET]
 
 
-def assign(ends: Ends, offsets: bytes, size: int, sequence: int) -> bytes:
+def assign(ends: FiveTuple, offsets: bytes, size: int, sequence: int) -> bytes:
     """Encode the request that gives an existing entry these offsets. `size` is the length of an address."""
     shift, cookie, timestamp = OFFSETS.unpack(offsets)
     # A change identifies its entry in the same way as a lookup. So take the lookup request, append the

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.columns import Layout, decode_groups, expand, locate_attributes, split
-from keepalive_py.kernel.codecs.conntrack_changes import Ends
+from keepalive_py.kernel.codecs.conntrack_changes import FiveTuple
 from keepalive_py.kernel.codecs.netlink import (
     ATTRIBUTE,
     HEADER,
@@ -60,7 +60,7 @@ class Segment(NamedTuple):
     """A packet of TCP. `number` counts the packets of the group, also those that were lost. `time` is in ns
     since 1970, or 0 if the kernel does not tell."""
 
-    ends: Ends
+    five_tuple: FiveTuple
     flags: int
     number: int
     time: int
@@ -87,13 +87,13 @@ def unbind(group: int) -> bytes:
     return netfilter_message(CONFIG, 0, attribute(COMMAND, bytes([UNBIND])), resource=group)
 
 
-def decode_ends(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[Ends]:
-    """Return the ends of the packets with ports, in any order. `reverse`: the destination comes first."""
+def decode_tuples(datagrams: Iterable[bytes], *, reverse: bool = False) -> list[FiveTuple]:
+    """Return the 5-tuples of the packets with ports, in any order. `reverse`: the destination comes first."""
     return _decode(datagrams, partial(_find_layout, reverse=reverse))
 
 
-def decode_sequences(datagrams: Iterable[bytes]) -> dict[Ends, int]:
-    """Return the sequence numbers of segments of TCP by their ends."""
+def decode_sequences(datagrams: Iterable[bytes]) -> dict[FiveTuple, int]:
+    """Return the sequence numbers of segments of TCP by their 5-tuples."""
     segments = _decode(datagrams, partial(_find_layout, reverse=False, more=4))
     return {row[:-4]: int.from_bytes(row[-4:], "big") for row in segments}
 
@@ -112,7 +112,7 @@ def decode_segments(datagrams: Iterable[bytes]) -> list[Segment]:
 
 
 def _find_segment_layout(message: bytes) -> Layout | None:
-    """Locate the ends, and then the fields of SEGMENT_DETAILS."""
+    """Locate the 5-tuple, and then the fields of SEGMENT_DETAILS."""
     more = TCP_FLAGS - 3  # bytes after the ports, of which the flags are the last
     layout = _find_layout(message, reverse=False, more=more)
     attributes = locate_attributes(message)
@@ -159,7 +159,7 @@ def _split_messages(datagram: bytes) -> list[bytes]:
 
 
 def _find_layout(message: bytes, *, reverse: bool, more: int = 0) -> Layout | None:
-    """Locate the ends of a TCP or UDP packet, followed by `more` bytes that come after the ports."""
+    """Locate the 5-tuple of a TCP or UDP packet, followed by `more` bytes that come after the ports."""
     start, length = locate_attributes(message).get(PAYLOAD, (0, 0))
     packet = start + ATTRIBUTE.size
     end = start + length

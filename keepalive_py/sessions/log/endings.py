@@ -2,7 +2,7 @@
 
 A connection is logged when a FIN or RST closes it, or else when its entry leaves conntrack. `follower`
 supplies both kinds of reports. A `Usage` is a conntrack entry with its counters and times. Its `record` is
-the connection as packed bytes, and *ends* are the packed 5-tuple of one direction.
+the connection as packed bytes.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from keepalive_py.kernel.codecs.conntrack import ASSURED, CLOSE_INIT, SEEN_REPLY, TCP_STATES
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, SIZES, Ends, Record
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, SIZES, FiveTuple, Record
 from keepalive_py.kernel.codecs.conntrack_usage import Usage
 from keepalive_py.kernel.codecs.nflog import Segment
 from keepalive_py.net import Protocol
@@ -31,7 +31,7 @@ REMOVED_TIME: Final = 5 * SECOND
 # Only a packet that the rules report leads to these states.
 CLOSED: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 RESET: Final = TCP_STATES.index("CLOSE")
-NUMBERS: Final = 1 << 32  # the kernel's numbers of the reported packets wrap around here
+PACKET_NUMBER_MODULUS: Final = 1 << 32  # the kernel's numbers of the reported packets wrap around here
 MAX_REMOVED: Final = 3  # earlier entries with the same 5-tuple that are kept beside the latest
 # A Record has the protocol, then the client, the virtual address, the local address and the server, each
 # with its port, and then the state of TCP.
@@ -76,7 +76,7 @@ class Ended(NamedTuple):
         return max(self.end - self.start, 0) / SECOND if self.start else None
 
 
-class Recent(Generic[K, V]):
+class ExpiringMap(Generic[K, V]):
     """A mapping that keeps an item for at least `lifetime`, and for at most twice as long.
 
     It has two generations of items. The owner calls `age` regularly, which drops the old generation once in
@@ -85,15 +85,15 @@ class Recent(Generic[K, V]):
 
     def __init__(self, lifetime: int) -> None:
         self._lifetime = lifetime
-        self._turned_at = 0
+        self._rotated_at = 0
         self._new: dict[K, V] = {}
         self._old: dict[K, V] = {}
 
     def age(self, now: int) -> None:
-        if abs(now - self._turned_at) >= self._lifetime:
+        if abs(now - self._rotated_at) >= self._lifetime:
             self._old = self._new
             self._new = {}
-            self._turned_at = now
+            self._rotated_at = now
 
     def put(self, key: K, value: V) -> None:
         self._new[key] = value
@@ -116,10 +116,10 @@ class Endings:
     def __init__(self) -> None:
         self.missed = 0
         self._next_number = 0
-        self._logged = Recent[int, bool](LOGGED_TIME)
-        # Closed entries that have left conntrack, under both the client's and the server's ends. Each entry
-        # is paired with a flag that is True while its connection still has to be logged.
-        self._removed = Recent[Ends, list[tuple[Usage, bool]]](REMOVED_TIME)
+        self._logged = ExpiringMap[int, bool](LOGGED_TIME)
+        # Closed entries that have left conntrack, under both the client's and the server's 5-tuple. Each
+        # entry is paired with a flag that is True while its connection still has to be logged.
+        self._removed = ExpiringMap[FiveTuple, list[tuple[Usage, bool]]](REMOVED_TIME)
 
     def update(
         self, packets: Sequence[Segment], present: Iterable[Usage], removed: Iterable[Usage], now: int
@@ -134,64 +134,64 @@ class Endings:
         self._logged.age(now)
         self._removed.age(now)
         self._count_gaps(packets)
-        by_ends: dict[Ends, Usage] = {}
+        by_tuple: dict[FiveTuple, Usage] = {}
         for usage in present:
-            by_ends.update(dict.fromkeys(_both_ends(usage.record), usage))
-        expired = list(self._note_removed(removed, {packet.ends for packet in packets}))
+            by_tuple.update(dict.fromkeys(_both_tuples(usage.record), usage))
+        expired = list(self._note_removed(removed, {packet.five_tuple for packet in packets}))
         ended = []
         for packet in packets:
-            entry = self._take_entry(packet, by_ends.get(packet.ends))
+            entry = self._take_entry(packet, by_tuple.get(packet.five_tuple))
             if entry is not None and _is_translated(entry.record):
-                ended.append(_ended(entry, _closed_by(packet, entry), packet.time or now))
-        ended += [_ended(usage, _removed_for(usage), usage.stop or now) for usage in expired]
+                ended.append(_make_record(entry, _ending_by_packet(packet, entry), packet.time or now))
+        ended += [_make_record(usage, _ending_by_removal(usage), usage.stop or now) for usage in expired]
         return sorted(ended, key=lambda connection: connection.end)
 
     def _count_gaps(self, packets: Sequence[Segment]) -> None:
         """Count the packets that were lost, from the gaps in their numbers."""
         if packets:
             last = packets[-1].number
-            self.missed += (last - self._next_number) % NUMBERS + 1 - len(packets)
+            self.missed += (last - self._next_number) % PACKET_NUMBER_MODULUS + 1 - len(packets)
             self._next_number = last + 1
 
-    def _note_removed(self, removed: Iterable[Usage], closing: set[Ends]) -> Iterator[Usage]:
+    def _note_removed(self, removed: Iterable[Usage], closing: set[FiveTuple]) -> Iterator[Usage]:
         """Yield the removed entries that no packet has closed, which have to be logged now.
 
         An entry that a packet has closed goes into `_removed` instead, where `_take_entry` finds it when that
-        packet is read. `closing` are the ends of the packets of this update.
+        packet is read. `closing` are the 5-tuples of the packets of this update.
         """
         for usage in removed:
             record = usage.record
             is_logged = bool(self._logged.pop(_key(usage)))
-            both = _both_ends(record)
+            tuples = _both_tuples(record)
             is_tcp = record[PROTOCOL_BYTE] == Protocol.TCP
-            is_closed = is_tcp and (record[STATE_BYTE] in CLOSED or not closing.isdisjoint(both))
+            is_closed = is_tcp and (record[STATE_BYTE] in CLOSED or not closing.isdisjoint(tuples))
             if is_logged or (is_closed and usage.status & ASSURED):
-                client_ends, _ = both
-                earlier = self._removed.get(client_ends) or ()
+                client_tuple, _ = tuples
+                earlier = self._removed.get(client_tuple) or ()
                 entries = [*earlier[-MAX_REMOVED:], (usage, not is_logged)]
                 # Both keys share one list, so a flag that `_take_entry` clears is cleared for both
                 # directions.
-                for ends in both:
-                    self._removed.put(ends, entries)
+                for five_tuple in tuples:
+                    self._removed.put(five_tuple, entries)
             elif _is_translated(record):
                 yield usage
 
     def _take_entry(self, packet: Segment, present: Usage | None) -> Usage | None:
         """Return the entry of a closing packet and note it as logged. Return None if it is logged or unknown.
 
-        `present` is the entry that conntrack has for the packet's ends now. If the client has reused its
+        `present` is the entry that conntrack has for the packet's 5-tuple now. If the client has reused its
         port, that entry belongs to a later connection. So the removed entries are tried first, and the
         packet's time selects the right entry.
         """
-        earlier = self._removed.get(packet.ends) or []
-        for index, (usage, is_due) in enumerate(earlier):
-            if is_due and not _is_outside(packet.time, usage):
+        earlier = self._removed.get(packet.five_tuple) or []
+        for index, (usage, needs_logging) in enumerate(earlier):
+            if needs_logging and not _is_outside_lifetime(packet.time, usage):
                 earlier[index] = (usage, False)
                 # The entry may also be among `present`, if it was removed just after that lookup. Noting it
                 # as logged prevents a second record.
                 self._logged.put(_key(usage), True)
                 return usage
-        if present is None or _is_outside(packet.time, present):
+        if present is None or _is_outside_lifetime(packet.time, present):
             if not earlier:
                 self.missed += 1
             return None
@@ -202,11 +202,11 @@ class Endings:
 
 
 def _key(usage: Usage) -> int:
-    """Identify a connection in less memory than its ends take."""
+    """Identify a connection in less memory than its 5-tuple takes."""
     return hash((usage.record[:STATE_BYTE], usage.start))
 
 
-def _is_outside(time: int, usage: Usage) -> bool:
+def _is_outside_lifetime(time: int, usage: Usage) -> bool:
     """Return whether a packet has certainly not come during the life of an entry.
 
     Times are in ns, and 0 means unknown. A packet's time is cut to whole µs, hence the margin of 1000 ns.
@@ -214,14 +214,14 @@ def _is_outside(time: int, usage: Usage) -> bool:
     return bool(time) and (time + 1000 < usage.start or 0 < usage.stop < time)
 
 
-def _both_ends(record: Record) -> tuple[Ends, Ends]:
-    """Return the ends of the client's packets, and those of the server's."""
+def _both_tuples(record: Record) -> tuple[FiveTuple, FiveTuple]:
+    """Return the 5-tuples of the client's packets, and those of the server's."""
     width = SIZES[len(record)] + 2  # of an address with its port
     local_at = 1 + 2 * width
     server_at = 1 + 3 * width
-    client_ends = record[:local_at]
-    server_ends = record[:1] + record[server_at:STATE_BYTE] + record[local_at:server_at]
-    return client_ends, server_ends
+    client_tuple = record[:local_at]
+    server_tuple = record[:1] + record[server_at:STATE_BYTE] + record[local_at:server_at]
+    return client_tuple, server_tuple
 
 
 def _is_translated(record: Record) -> bool:
@@ -231,15 +231,15 @@ def _is_translated(record: Record) -> bool:
     return virtual != server
 
 
-def _closed_by(packet: Segment, usage: Usage) -> Ending:
-    # A record begins with the client's ends, so the prefix tells who has sent a reset. CLOSE_INIT is
+def _ending_by_packet(packet: Segment, usage: Usage) -> Ending:
+    # A record begins with the client's 5-tuple, so the prefix tells who has sent a reset. CLOSE_INIT is
     # conntrack's flag for the side that sent the first FIN.
     if packet.flags & RST:
-        return Ending.CLIENT_RESET if usage.record.startswith(packet.ends) else Ending.SERVER_RESET
+        return Ending.CLIENT_RESET if usage.record.startswith(packet.five_tuple) else Ending.SERVER_RESET
     return Ending.CLIENT_CLOSED if usage.client_flags & CLOSE_INIT else Ending.SERVER_CLOSED
 
 
-def _removed_for(usage: Usage) -> Ending:
+def _ending_by_removal(usage: Usage) -> Ending:
     """Return how a connection has ended whose entry was removed without a closing packet."""
     is_tcp = usage.record[PROTOCOL_BYTE] == Protocol.TCP
     if not usage.status & SEEN_REPLY:
@@ -250,7 +250,7 @@ def _removed_for(usage: Usage) -> Ending:
     return Ending.DELETED if usage.sender else Ending.TIMEOUT
 
 
-def _ended(usage: Usage, ending: Ending, end: int) -> Ended:
+def _make_record(usage: Usage, ending: Ending, end: int) -> Ended:
     layout = RECORDS[SIZES[len(usage.record)]]
     flow = layout.unpack(usage.record)[:STATE_BYTE]
     session = Session(*flow, ending, 0)  # type: ignore[call-arg]

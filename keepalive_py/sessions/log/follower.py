@@ -125,7 +125,7 @@ class Follower:
         Raises KeepaliveError, OSError.
         """
         packets = self._reports.read_packets()
-        present = self._reports.find({packet.ends for packet in packets})
+        present = self._reports.find({packet.five_tuple for packet in packets})
         removed = self._reports.read_removed()
         missed_before = self._endings.missed
         ended: list[Ended] = []

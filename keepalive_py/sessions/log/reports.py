@@ -15,7 +15,7 @@ from typing import Final
 from keepalive_py.errors import FeatureMissing, KeepaliveError, KernelError
 from keepalive_py.kernel.codecs import conntrack_changes, nflog
 from keepalive_py.kernel.codecs import nft_expressions as rule
-from keepalive_py.kernel.codecs.conntrack_changes import SIZES, Ends
+from keepalive_py.kernel.codecs.conntrack_changes import SIZES, FiveTuple
 from keepalive_py.kernel.codecs.conntrack_usage import Usage, decode_usage
 from keepalive_py.kernel.codecs.netlink import HEADER, NLMSG_ERROR, outcome
 from keepalive_py.kernel.codecs.nft_objects import TABLE_OWNER, Chain, Objects, TableCodec
@@ -132,11 +132,11 @@ class Reports:
         self._has_more_events = len(events) == MAX_EVENTS
         return list(decode_usage(events))
 
-    def find(self, packets: Collection[Ends]) -> list[Usage]:
+    def find(self, packets: Collection[FiveTuple]) -> list[Usage]:
         """Return the entries to which packets belong, as far as they still exist."""
         answers: list[bytes] = []
         for length in set(map(len, packets)):
-            alike = [ends for ends in packets if len(ends) == length]
+            alike = [five_tuple for five_tuple in packets if len(five_tuple) == length]
             for start in range(0, len(alike), MAX_REQUESTS):
                 batch = alike[start : start + MAX_REQUESTS]
                 sequence = self._requests.reserve(len(batch))

@@ -15,11 +15,10 @@ effects of lost messages.
 | member | a node that takes part in the replication |
 | buddy | the replication peer that keeps a node's copies: the next member in the order of addresses |
 | record | a connection as packed bytes: protocol, client, virtual address, local address, server, TCP state |
-| ends | a packet's 5-tuple as packed bytes. The *client's ends* and the *server's ends* both find an entry |
+| 5-tuple | a packet's protocol, addresses and ports, packed. That of either direction finds the entry |
 | copy | a conntrack entry that was created for another node's connection, and that no packet has used |
-| stamp | the time at which a connection began. It tells successive uses of the same ports apart |
+| timestamp | the time at which a connection began. It tells successive uses of the same ports apart |
 | report | the news that some connections have ended, with the time of their end |
-| size | as an argument: the bytes of an address, 4 or 16 |
 
 | module | purpose |
 |---|---|

@@ -98,11 +98,11 @@ def _methods_of(vs: VirtualServer) -> set[Forwarding]:
 
 def settings_of(config: Config, block: SessionReplication, own: Address, members: Iterable[str]) -> Settings:
     """Return the worker's settings for the node with the address `own`."""
-    # `written` is the configuration before its dynamic pools were filled with servers. It counts too, because
-    # a `dns_pool` can have its own forwarding method.
-    written = config.filled_from or config
-    services = _translated_services(written) | _translated_services(config)
-    local = _local_addresses(written) | _local_addresses(config)
+    # `unfilled` is the configuration before its dynamic pools were filled with servers. It counts too,
+    # because a `dns_pool` can have its own forwarding method.
+    unfilled = config.filled_from or config
+    services = _translated_services(unfilled) | _translated_services(config)
+    local = _local_addresses(unfilled) | _local_addresses(config)
     return Settings(
         own=str(own),
         members=tuple(sorted(members)),
@@ -163,15 +163,16 @@ class SessionReplicator(Component):
     It is idle while the configuration has no `session_replication` block, or while the callback `lack`
     returns a reason why this host cannot replicate. The default, `str`, returns "".
 
-    `configure` has `_condition` call `_attempt`, and retry it while it returns a problem. `_attempt` computes
-    the settings with `_find_settings`, and `_use` starts, updates or stops the worker accordingly.
+    `configure` has `_condition` call `_apply_config`, and retry it while it returns a problem.
+    `_apply_config` computes the settings with `_find_settings`, and `_update_worker` starts, updates or stops
+    the worker accordingly.
     """
 
     name = "session replication"
 
     def __init__(self, dataplane: str, state: StateDirectory, lack: Callable[[], str] = str) -> None:
         self._dataplane = dataplane
-        self._lack = lack
+        self._why_unavailable = lack
         self._is_supported = dataplane in KERNEL_DATAPLANES
         self._is_configured = False
         self._condition = Condition()
@@ -186,17 +187,18 @@ class SessionReplicator(Component):
         # unless the members come from the cluster.
         self.published_address = ""
         self._cluster = ClusterMembers(state)
-        # The configuration to apply, the lock that `_attempt` takes, and the running `_change_members` tasks.
+        # The configuration to apply, the lock that `_apply_config` takes, and the running `_change_members`
+        # tasks.
         self._config: Config | None = None
-        self._configuring = asyncio.Lock()
-        self._updates: set[asyncio.Task[None]] = set()
+        self._config_lock = asyncio.Lock()
+        self._member_updates: set[asyncio.Task[None]] = set()
 
     def on_nodes(self, nodes: Iterable[Mapping[str, Any]]) -> None:
         """Take the members from what the nodes of the cluster publish."""
         if self._cluster.update(nodes, time.monotonic()) and self.published_address:
             task = asyncio.get_running_loop().create_task(self._change_members(), name="members")
-            self._updates.add(task)
-            task.add_done_callback(self._updates.discard)
+            self._member_updates.add(task)
+            task.add_done_callback(self._member_updates.discard)
 
     async def _change_members(self) -> None:
         with log.attempt(self.name):
@@ -233,13 +235,13 @@ class SessionReplicator(Component):
         At the start, this waits until the members have sent the connections that this node needs, because the
         daemon announces the virtual addresses next.
         """
-        if self._is_supported and not self._lack():
+        if self._is_supported and not self._why_unavailable():
             self._config = config
             # `pause` cancels a running retry. Taking the lock first ensures that the retry is not cancelled
             # while it starts the worker.
-            async with self._configuring:
+            async with self._config_lock:
                 await self._condition.pause()
-            await self._condition.keep(self._attempt, OFF)
+            await self._condition.keep(self._apply_config, OFF)
 
     async def reread_files(self) -> None:
         if self._is_configured and self._config is not None:
@@ -256,22 +258,22 @@ class SessionReplicator(Component):
         ):
             self._condition.wake()
 
-    async def _attempt(self) -> list[Problem]:
+    async def _apply_config(self) -> list[Problem]:
         """Try to apply the configuration, and return the problem that prevents it, if any."""
-        async with self._configuring:
+        async with self._config_lock:
             if self._config is None:
                 return []
             block = session_replication_of(self._config.extensions)
             if block is None:
                 self.published_address = ""
-                await self._use(None, None)
+                await self._update_worker(None, None)
                 return []
-            settings, why = await self._find_settings(self._config, block)
-            await self._use(block, settings)
+            settings, error = await self._find_settings(self._config, block)
+            await self._update_worker(block, settings)
         what = OFF.what if settings is None else "it keeps its previous settings"
-        return [replace(OFF, what=what, evidence=why)] if why else []
+        return [replace(OFF, what=what, evidence=error)] if error else []
 
-    async def _use(self, block: SessionReplication | None, settings: Settings | None) -> None:
+    async def _update_worker(self, block: SessionReplication | None, settings: Settings | None) -> None:
         """Start, update or stop the worker, so that it runs with these settings."""
         if settings is not None and settings == self._settings:
             return
@@ -367,7 +369,7 @@ class SessionReplicator(Component):
         # The cluster component is closed after this one, and can still call `on_nodes`. Without a
         # configuration, that call does not start the worker again.
         self._config = None
-        await cancel_and_wait(self._updates)
+        await cancel_and_wait(self._member_updates)
         await self._condition.end()
         self.published_address = ""
         if self._worker is not None:  # otherwise the rules may be those of another daemon

@@ -3,8 +3,8 @@
 During a rolling upgrade, a member may still run such a release. `sender` encodes reports for that member
 here, and `server` decodes the member's reports.
 
-The present protocol has one message for ended connections, OVER. Its two times (`entry_rules.End`) let the
-receiver tell the ended connection from a later one with the same ports. The earlier releases have no such
+The present protocol has one message for ended connections, OVER. Its two times (`entry_rules.EndTime`) let
+the receiver tell the ended connection from a later one with the same ports. The earlier releases have no such
 timestamps, and three messages. Each message lists the 5-tuples of connections:
 
 | message | what the receiver does with its conntrack entries |
@@ -22,10 +22,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from keepalive_py.kernel.codecs.conntrack_changes import Ends
-from keepalive_py.sessions.replication.entry_rules import UNKNOWN, End
-from keepalive_py.sessions.replication.journal import Report
-from keepalive_py.sessions.replication.messages import TIME, Kind, decode_ends, encode, join_records
+from keepalive_py.kernel.codecs.conntrack_changes import FiveTuple
+from keepalive_py.sessions.replication.entry_rules import UNKNOWN, EndTime
+from keepalive_py.sessions.replication.journal import EndReport
+from keepalive_py.sessions.replication.messages import TIME, Kind, decode_tuples, encode, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME
 
 # The kinds of messages that `decode_report` accepts.
@@ -34,15 +34,15 @@ MAX_AGE_ERROR: Final = 1.0  # s that an earlier release may have added to the ag
 
 
 def encode_report(
-    ends: Iterable[Ends], age: float, *, is_certain: bool, has_welcomed: bool
+    tuples: Iterable[FiveTuple], age: float, *, is_certain: bool, has_welcomed: bool
 ) -> Iterator[bytes]:
     """Yield the messages that report connections as ended to a member with an earlier release.
 
-    `ends` are the 5-tuples of the connections, and `age` is the seconds since they ended. `is_certain` means
-    that the server has closed them; otherwise they may be alive on the receiver. `has_welcomed` means that
-    the member has answered HELLO with WELCOME, which shows that it knows ENDED_BEFORE.
+    `tuples` are the 5-tuples of the connections, and `age` is the seconds since they ended. `is_certain`
+    means that the server has closed them; otherwise they may be alive on the receiver. `has_welcomed` means
+    that the member has answered HELLO with WELCOME, which shows that it knows ENDED_BEFORE.
     """
-    for address_size, packed_ends in join_records(ends):
+    for address_size, packed_ends in join_records(tuples):
         if is_certain:
             yield encode(Kind.ENDED, address_size, packed_ends)
         elif has_welcomed:
@@ -53,7 +53,7 @@ def encode_report(
             yield encode(Kind.STALE, address_size, packed_ends)
 
 
-def decode_report(kind: int, address_size: int, body: bytes, now: float) -> Report:
+def decode_report(kind: int, address_size: int, body: bytes, now: float) -> EndReport:
     """Turn a message of an earlier release into a report, with estimates of the two times that it lacks.
 
     The report deletes the entries that began up to `earliest` and had no packet after `latest`. Raises
@@ -61,17 +61,17 @@ def decode_report(kind: int, address_size: int, body: bytes, now: float) -> Repo
     """
     if kind == Kind.STALE:
         # UNKNOWN is before every packet, so an entry stays if this node has ever forwarded a packet for it.
-        return Report(decode_ends(address_size, body), End(earliest=now, latest=UNKNOWN))
+        return EndReport(decode_tuples(address_size, body), EndTime(earliest=now, latest=UNKNOWN))
 
     if kind == Kind.ENDED:
         ended_at = now - LINGER_TIME  # the sender has waited so long
-        end = End(earliest=ended_at, latest=ended_at)
-        return Report(decode_ends(address_size, body), end, is_certain=True)
+        end = EndTime(earliest=ended_at, latest=ended_at)
+        return EndReport(decode_tuples(address_size, body), end, is_certain=True)
 
     # ENDED_BEFORE. The age may be too high, so the true end lies up to MAX_AGE_ERROR after the reported one.
     # Connections that began until the end of that interval are covered. A packet after its middle shows
     # that a connection is alive.
     (age,) = TIME.unpack_from(body)
     reported_end = now - age
-    end = End(earliest=reported_end + MAX_AGE_ERROR, latest=reported_end + MAX_AGE_ERROR / 2)
-    return Report(decode_ends(address_size, body[TIME.size :]), end)
+    end = EndTime(earliest=reported_end + MAX_AGE_ERROR, latest=reported_end + MAX_AGE_ERROR / 2)
+    return EndReport(decode_tuples(address_size, body[TIME.size :]), end)

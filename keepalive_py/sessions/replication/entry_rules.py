@@ -7,11 +7,11 @@ The reconciler calls `merge`, and applies the resulting `Changes`. The goals are
 - When a connection has ended, no node has it as open.
 - A client's address and port belong to the client's newest connection, on every node.
 
-A *record* is a connection as packed bytes, and *ends* are the packed 5-tuple of one direction. The client's
+A *record* is a connection as packed bytes. The client's
 5-tuple can recur on any node. So an ended connection is identified by the server's 5-tuple, which only the
 node with that local address can use again.
 
-A *stamp* is the timestamp at which a connection began. It tells successive uses of the same ports apart.
+A *timestamp* is the time at which a connection began. It tells successive uses of the same ports apart.
 Connections and reports of their end both carry times, so the newer one wins in any order of messages. All
 times are on this node's monotonic clock.
 """
@@ -25,11 +25,16 @@ from typing import Final, NamedTuple
 
 from keepalive_py.dataclasses import dataclass, field
 from keepalive_py.kernel.codecs.conntrack import TCP_STATES
-from keepalive_py.kernel.codecs.conntrack_changes import Ends, Record, extract_ends, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import (
+    FiveTuple,
+    Record,
+    extract_client_tuples,
+    extract_server_tuples,
+)
 from keepalive_py.net import Protocol
 from keepalive_py.sessions.port_usage import closed_time
 
-# Indexes into a Record. Ends begin with the protocol, too.
+# Indexes into a Record. A FiveTuple begins with the protocol, too.
 PROTOCOL_BYTE: Final = 0
 STATE_BYTE: Final = -1  # the state of TCP, or 0 for UDP
 
@@ -41,26 +46,28 @@ HALF_CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("FIN_WAIT", "CLOSE_
 CLOSED_STATES: Final = frozenset(map(TCP_STATES.index, ("LAST_ACK", "TIME_WAIT", "CLOSE")))
 CLOSING_STATES: Final = HALF_CLOSED_STATES | CLOSED_STATES
 ACK_TIME: Final = 3  # s within which data is acknowledged or sent again
-UNKNOWN: Final = -math.inf  # a time, such as the stamp of a copy from a release without stamps
-CLOCK_ERROR: Final = 0.15  # s by which a stamp can change on its way through the members
-STAMP_DELAY: Final = 0.8  # s by which a copy's stamp can be late: it is the time at which an event was read
+UNKNOWN: Final = -math.inf  # a time, such as the timestamp of a copy from a release without timestamps
+CLOCK_ERROR: Final = 0.15  # s by which a timestamp can change on its way through the members
+TIMESTAMP_DELAY: Final = (
+    0.8  # s by which a copy's timestamp can be late: it is the time at which an event was read
+)
 TIMEOUT_RESOLUTION: Final = 1  # s: conntrack shows timeouts in whole seconds
-END_STEPS_PER_SECOND: Final = 8  # the times of an End are rounded up to these steps
+END_STEPS_PER_SECOND: Final = 8  # the times of an EndTime are rounded up to these steps
 
 
-class End(NamedTuple):
+class EndTime(NamedTuple):
     """The time at which some connections ended, as two bounds.
 
-    The connections with a stamp up to `earliest` have ended, and had no packet after `latest`. So an entry
-    with a later stamp is a new connection, and an entry with a later packet is still alive.
+    The connections with a timestamp up to `earliest` have ended, and had no packet after `latest`. So an
+    entry with a later timestamp is a new connection, and an entry with a later packet is still alive.
     """
 
     earliest: float
     latest: float
 
     @classmethod
-    def after(cls, earliest: float, latest: float) -> End:
-        """Return an End with a margin for the error of the clocks. The times are rounded up, so that many
+    def after(cls, earliest: float, latest: float) -> EndTime:
+        """Return an EndTime with a margin for the error of the clocks. The times are rounded up, so that many
         connections share a report."""
         steps = END_STEPS_PER_SECOND
         return cls(
@@ -69,37 +76,38 @@ class End(NamedTuple):
         )
 
     @property
-    def next_stamp(self) -> float:
-        """The new stamp for a connection that turns out to be alive, so that this End no longer covers it."""
+    def next_timestamp(self) -> float:
+        """The new timestamp for a connection that turns out to be alive, so that this EndTime no longer
+        covers it."""
         return self.earliest + 2 * CLOCK_ERROR
 
 
 class Entry(NamedTuple):
     """What this node's conntrack table knows of a connection."""
 
-    stamp: float  # when the connection began
+    timestamp: float  # when the connection began
     is_copy: bool  # no packet has used the entry on this node
     last_packet: float = UNKNOWN  # up to a second early; infinite for a UDP flow in use
     has_ended: bool = False  # the entry saw a reset or the server's FIN
     is_attempt: bool = False  # it was never established, so its source may be forged
     expiry: float = math.inf  # up to a second early; infinite except for a UDP flow in use
-    began_here: bool = False  # the stamp is the time of the first packet
+    began_here: bool = False  # the timestamp is the time of the first packet
 
     @property
-    def latest_stamp(self) -> float:
-        """The latest stamp that a copy of this entry can have. A copy is stamped at the end of the
+    def latest_timestamp(self) -> float:
+        """The latest timestamp that a copy of this entry can have. A copy is timestamped at the end of the
         handshake, which takes seconds if packets are lost."""
         if self.began_here:
-            return max(self.stamp, self.last_packet) + STAMP_DELAY
-        return self.stamp + STAMP_DELAY
+            return max(self.timestamp, self.last_packet) + TIMESTAMP_DELAY
+        return self.timestamp + TIMESTAMP_DELAY
 
-    def outlives(self, end: End) -> bool:
+    def outlives(self, end: EndTime) -> bool:
         """Return whether the entry had a packet after the reported end."""
         return self.last_packet > end.latest
 
 
 Entries = Mapping[Record, Entry]
-Stamped = Mapping[Record, float]  # connections with their stamps
+TimedRecords = Mapping[Record, float]  # connections with their timestamps
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,34 +118,36 @@ class Timeouts:
     tcp: Mapping[int, int]  # after the last packet, by the state of TCP
     unacknowledged: int  # of an established connection whose data is not acknowledged yet
 
-    def idle_time(self, record: Record, left: int) -> float:
+    def idle_time(self, record: Record, seconds_left: int) -> float:
         """Return the seconds since a TCP connection's last packet, rounded up, or infinity if unknown.
 
-        Each packet restarts the entry's timeout, so this is the full timeout less the seconds `left`.
+        Each packet restarts the entry's timeout, so this is the full timeout less the seconds `seconds_left`.
         """
         state = record[STATE_BYTE]
-        full = self.tcp.get(state, 0)
-        if state == ESTABLISHED and left <= self.unacknowledged < full:
-            full = self.unacknowledged
+        full_timeout = self.tcp.get(state, 0)
+        if state == ESTABLISHED and seconds_left <= self.unacknowledged < full_timeout:
+            full_timeout = self.unacknowledged
         elif state == TIME_WAIT:
             # The entry has the host's timeout or that of our rules. Take the shorter one that is possible.
-            possible = [seconds for seconds in (full, closed_time(full)) if left <= seconds]
-            full = min(possible, default=full)
-        return full - left if left <= full else math.inf
+            possible = [
+                seconds for seconds in (full_timeout, closed_time(full_timeout)) if seconds_left <= seconds
+            ]
+            full_timeout = min(possible, default=full_timeout)
+        return full_timeout - seconds_left if seconds_left <= full_timeout else math.inf
 
 
 @dataclass(slots=True)
 class Changes:
     """The result of `merge`: changes of the conntrack table, and corrections to send to the members."""
 
-    delete: list[Ends] = field(default_factory=list)  # must be applied first
+    delete: list[FiveTuple] = field(default_factory=list)  # must be applied first
     create: dict[Record, float] = field(default_factory=dict)
     prolong: dict[Record, float] = field(default_factory=dict)
     restamp: dict[Record, float] = field(default_factory=dict)
-    # Offered connections whose 5-tuple another entry has, if the stamps do not tell which one is stale.
+    # Offered connections whose 5-tuple another entry has, if the timestamps do not tell which one is stale.
     refused: list[Record] = field(default_factory=list)
     # For the members: offered connections that have ended, and entries that have taken the ports of others.
-    ended: dict[Ends, End] = field(default_factory=dict)
+    ended: dict[FiveTuple, EndTime] = field(default_factory=dict)
     newer: dict[Record, float] = field(default_factory=dict)
 
 
@@ -161,58 +171,58 @@ def keeps_copies(protocol: int, *, is_buddy: bool) -> bool:
     return is_buddy or protocol == Protocol.UDP
 
 
-def merge(offered: Stamped, held: Entries, now: float, *, keeps: bool) -> Changes:
+def merge(offered: TimedRecords, entries: Entries, now: float, *, keeps: bool) -> Changes:
     """Return the changes that follow from the connections that a member has `offered`.
 
-    `held` are this node's entries that may have the same 5-tuples. `keeps` says whether this node should have
-    copies of the connections. Each offered connection falls under one case:
+    `entries` are this node's entries that may have the same 5-tuples. `keeps` says whether this node should
+    have copies of the connections. Each offered connection falls under one case:
 
     - This node has no established entry for it: `_resolve_conflict` decides against the other entries with
       its 5-tuples.
     - This node has its entry, and the member has it as closing: nothing changes.
-    - It is open on both nodes: `_update` prolongs, restamps or replaces the entry.
-    - It is open on the member and closing here: the stamps tell a new connection from a stale entry.
+    - It is open on both nodes: `_merge_open` prolongs, restamps or replaces the entry.
+    - It is open on the member and closing here: the timestamps tell a new connection from a stale entry.
     """
-    held_by_ends = dict(zip(extract_ends(held), held, strict=True))
-    held_by_ends.update(zip(extract_server_ends(held), held, strict=True))
+    records_by_tuple = dict(zip(extract_client_tuples(entries), entries, strict=True))
+    records_by_tuple.update(zip(extract_server_tuples(entries), entries, strict=True))
     changes = Changes()
-    all_ends = zip(offered, extract_ends(offered), extract_server_ends(offered), strict=True)
-    for record, client_ends, server_ends in all_ends:
-        stamp = offered[record]
+    with_tuples = zip(offered, extract_client_tuples(offered), extract_server_tuples(offered), strict=True)
+    for record, client_tuple, server_tuple in with_tuples:
+        timestamp = offered[record]
         # The entries that have the connection's 5-tuple in either direction: at most two.
         conflicting: dict[Record, Entry] = {}
-        for ends in (client_ends, server_ends):
-            if ends in held_by_ends:
-                held_record = held_by_ends[ends]
-                conflicting[held_record] = held[held_record]
+        for five_tuple in (client_tuple, server_tuple):
+            if five_tuple in records_by_tuple:
+                existing = records_by_tuple[five_tuple]
+                conflicting[existing] = entries[existing]
         # The entry that equals the connection in everything but the state of TCP.
         same = next((other for other in conflicting if other[:STATE_BYTE] == record[:STATE_BYTE]), None)
 
-        if same is None or held[same].is_attempt:
-            replaces = _resolve_conflict(record, stamp, conflicting, now, changes)
+        if same is None or entries[same].is_attempt:
+            replaces = _resolve_conflict(record, timestamp, conflicting, now, changes)
         elif not is_open(record):
             continue
         elif is_open(same):
-            replaces = _update(record, stamp, held[same], changes, keeps=keeps)
+            replaces = _merge_open(record, timestamp, entries[same], changes, keeps=keeps)
         else:
             # It is open on the member and closing here: the ports were reused, or the member is behind.
-            replaces = stamp > held[same].latest_stamp
-            if not replaces and held[same].has_ended:
-                changes.ended[server_ends] = _end_of(held[same], stamp, now)
+            replaces = timestamp > entries[same].latest_timestamp
+            if not replaces and entries[same].has_ended:
+                changes.ended[server_tuple] = _end_time_of(entries[same], timestamp, now)
 
         if replaces:
-            changes.delete += extract_ends(conflicting)
-            changes.create[record] = stamp
+            changes.delete += extract_client_tuples(conflicting)
+            changes.create[record] = timestamp
     return changes
 
 
 def _resolve_conflict(
-    record: Record, stamp: float, conflicting: Entries, now: float, changes: Changes
+    record: Record, timestamp: float, conflicting: Entries, now: float, changes: Changes
 ) -> bool:
     """Return whether an offered connection replaces the entries of other connections with its 5-tuples.
 
-    The connection with the later stamp wins. If the offered connection is open and loses, that is noted in
-    `changes`: in `newer` if an entry here is clearly newer, and otherwise in `refused`. An *attempt* is an
+    The connection with the later timestamp wins. If the offered connection is open and loses, that is noted
+    in `changes`: in `newer` if an entry here is clearly newer, and otherwise in `refused`. An *attempt* is an
     entry that was never established.
     """
     sessions = {other: entry for other, entry in conflicting.items() if not entry.is_attempt}
@@ -221,21 +231,25 @@ def _resolve_conflict(
     handshakes = {other: entry for other, entry in conflicting.items() if other[STATE_BYTE] in OPENING_STATES}
     competitors = sessions | handshakes
 
-    if stamp == UNKNOWN:
+    if timestamp == UNKNOWN:
         wins = is_open(record) and _are_finished(competitors, now)
     else:
-        newer = {other: entry.stamp for other, entry in sessions.items() if entry.stamp > stamp + CLOCK_ERROR}
+        newer = {
+            other: entry.timestamp
+            for other, entry in sessions.items()
+            if entry.timestamp > timestamp + CLOCK_ERROR
+        }
         if newer:
             if is_open(record):
                 changes.newer |= newer
             return False
-        recently = now - TIMEOUT_RESOLUTION - STAMP_DELAY
+        recently = now - TIMEOUT_RESOLUTION - TIMESTAMP_DELAY
         may_be_reopened = not is_open(record) and any(
             is_open(other) and entry.last_packet > recently for other, entry in sessions.items()
         )
         if may_be_reopened:
-            return False  # a SYN may have reopened the entry, and its new stamp is still to come
-        wins = all(entry.stamp < stamp for entry in competitors.values())
+            return False  # a SYN may have reopened the entry, and its new timestamp is still to come
+        wins = all(entry.timestamp < timestamp for entry in competitors.values())
 
     if not wins and is_open(record):
         changes.refused.append(record)
@@ -255,37 +269,38 @@ def _are_finished(entries: Entries, now: float) -> bool:
     return True
 
 
-def _update(record: Record, stamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:
+def _merge_open(record: Record, timestamp: float, entry: Entry, changes: Changes, *, keeps: bool) -> bool:
     """Handle an offered connection that is open here too, and return whether it replaces the entry.
 
     The copy of an earlier use of the ports is replaced, because it has other sequence offsets of the SYN
     proxy. The copy of a UDP flow stays, because a datagram does not wait for the new copy.
     """
-    is_newer = stamp > entry.stamp + CLOCK_ERROR
-    is_replaceable = entry.is_copy and (record[PROTOCOL_BYTE] != Protocol.UDP or entry.stamp == UNKNOWN)
+    is_newer = timestamp > entry.timestamp + CLOCK_ERROR
+    is_replaceable = entry.is_copy and (record[PROTOCOL_BYTE] != Protocol.UDP or entry.timestamp == UNKNOWN)
     # A node that is not meant to keep copies needs a wider margin before it replaces one.
     if keeps:
         is_later_use = is_newer
     else:
-        is_later_use = entry.stamp != UNKNOWN and stamp > entry.stamp + STAMP_DELAY
+        is_later_use = entry.timestamp != UNKNOWN and timestamp > entry.timestamp + TIMESTAMP_DELAY
     if is_replaceable and is_later_use:
         return True
     if keeps and entry.is_copy:
-        changes.prolong[record] = stamp if is_newer else entry.stamp
+        changes.prolong[record] = timestamp if is_newer else entry.timestamp
     elif is_newer:
-        changes.restamp[record] = stamp
+        changes.restamp[record] = timestamp
     return False
 
 
-def _end_of(closed: Entry, stamp: float, now: float) -> End:
-    """Return the End of a closed entry, for a member that still has the connection as open with `stamp`."""
+def _end_time_of(closed: Entry, timestamp: float, now: float) -> EndTime:
+    """Return the EndTime of a closed entry, for a member that still has the connection as open with
+    `timestamp`."""
     if closed.last_packet == UNKNOWN:
         latest = now
     else:
         latest = min(closed.last_packet + TIMEOUT_RESOLUTION, now)
-    began = max(closed.stamp, stamp)
+    began = max(closed.timestamp, timestamp)
     if began == UNKNOWN:
         began = latest - TIMEOUT_RESOLUTION
-    end = End.after(began, latest)
-    # The margin of `End.after` must not reach into the future, where it would cover new connections.
+    end = EndTime.after(began, latest)
+    # The margin of `EndTime.after` must not reach into the future, where it would cover new connections.
     return end._replace(earliest=min(end.earliest, now))

@@ -7,21 +7,21 @@ A message between nodes has this layout, in network byte order:
 The body has records of a fixed size, all of one protocol. Times are those of the monotonic clock of the node
 that listens.
 
-A connection is sent as a packed record. *Ends* are a packed 5-tuple, and a *stamp* is the time at which a
+A connection is sent as a packed record. A *timestamp* is the time at which a
 connection began. A *member* is a node that takes part in the replication, and a *copy* is a conntrack entry
 that a member has created for another node's connection.
 
-Clients reuse their ports, so a connection is identified by its addresses, ports and stamp. The stamp of a
-node's own connection is the start time of its conntrack entry. A copy has the stamp in its conntrack labels.
-So stamps survive a restart of the daemon. The labels also say when a copy expires. A packet renews the
-timeout, so an entry that expires at another time is in use.
+Clients reuse their ports, so a connection is identified by its addresses, ports and timestamp. The timestamp
+of a node's own connection is the start time of its conntrack entry. A copy has the timestamp in its conntrack
+labels. So timestamps survive a restart of the daemon. The labels also say when a copy expires. A packet
+renews the timeout, so an entry that expires at another time is in use.
 
 The main messages are these; `Kind` has all:
 
-- COPY, HELD: this connection is open, with this stamp. The receiver deletes older entries with its ports.
+- COPY, HELD: this connection is open, with this timestamp. The receiver deletes older entries with its ports.
   COPY goes to the sender's replication peer (for UDP, to all members), which also creates a copy. The other
   members get HELD.
-- OVER: connections with these ports and a stamp up to this one have ended. The receiver notes that in its
+- OVER: connections with these ports and a timestamp up to this one have ended. The receiver notes that in its
   journal, and deletes them 2 s later, when the last packets have passed. If it fetches such an entry
   meanwhile, the 2 s start again for that entry.
 - FIND: this packet has no entry here. The receiver answers with its entry.
@@ -36,8 +36,8 @@ send all their entries. They do so when a member leaves or returns, when the rul
 periodically.
 
 Two kinds of reported ends can be wrong: a client's reset may be forged, and a UDP flow also expires on a node
-from which it has moved to another. So an entry that sees a packet after such an end gets a later stamp, and
-is copied again.
+from which it has moved to another. So an entry that sees a packet after such an end gets a later timestamp,
+and is copied again.
 
 The kernel reports an expiry only when it next meets the entry, which is too late if the flow returns. So a
 node replaces an idle UDP entry by a copy 2 s before it expires, and reports the end itself.
@@ -45,8 +45,8 @@ node replaces an idle UDP entry by a copy 2 s before it expires, and reports the
 The side that connects converts times between the two monotonic clocks by an offset. It first estimates the
 offset from both nodes' times of day, and each ping then limits the error to its round trip.
 
-Releases up to 0.3 ignore stamps, and get their own messages (`earlier_releases`). A copy without a stamp
-never replaces an open entry.
+Releases up to 0.3 ignore timestamps, and get their own messages (`earlier_releases`). A copy without a
+timestamp never replaces an open entry.
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ from typing import Final
 
 from keepalive_py.dataclasses import dataclass, field, replace
 from keepalive_py.kernel.codecs.columns import split
-from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, SIZES, Ends, Record
+from keepalive_py.kernel.codecs.conntrack_changes import FIVE_TUPLES, RECORDS, SIZES, FiveTuple, Record
 from keepalive_py.kernel_resources import MARK_BIT
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, UNKNOWN
@@ -88,23 +88,23 @@ class Kind(enum.IntEnum):
     """The kinds of messages between nodes.
 
     The node that connects sends the first group, and the listening node answers with the second. A node
-    ignores kinds that it does not know. The comments describe the body; in them, "ends" are packed 5-tuples.
+    ignores kinds that it does not know. The comments describe the body.
     """
 
     HELLO = 1  # version of the protocol, and the digest of pools
     COPY = 2  # connections to keep a copy of
-    ENDED = 3  # ends of connections that were closed, or whose ports a new one has
-    FIND = 4  # ends of packets that belong to no known connection
+    ENDED = 3  # 5-tuples of connections that were closed, or whose ports a new one has
+    FIND = 4  # 5-tuples of packets that belong to no known connection
     SEND_OURS = 5  # local addresses of this node: send the connections that use them
     PING = 6
     # In both directions: the TCP sequence offsets of the connections in the next message. An older release
     # with version 2 of the protocol may ignore it.
     OFFSETS = 15
-    STALE = 7  # ends of connections whose copies are to go. For members that sent no WELCOME
-    OPENED = 8  # like COPY, for new connections. They replace others with their ends
-    ENDED_BEFORE = 9  # seconds, and ends of connections that are over unless they had a packet since
-    LOST = 10  # ends of entries that the kernel has dropped: copy again those that are in use
-    OVER = 11  # an END, and ends of connections. It replaces ENDED, ENDED_BEFORE and STALE
+    STALE = 7  # 5-tuples of connections whose copies are to go. For members that sent no WELCOME
+    OPENED = 8  # like COPY, for new connections. They replace others with their 5-tuples
+    ENDED_BEFORE = 9  # seconds, and 5-tuples of connections that are over unless they had a packet since
+    LOST = 10  # 5-tuples of entries that the kernel has dropped: copy again those that are in use
+    OVER = 11  # an END, and 5-tuples of connections. It replaces ENDED, ENDED_BEFORE and STALE
     HELD = 12  # connections that this node has, to compare but not to keep
     COMPARE = 13  # send all connections: this node knows of ends that it could not report
     STAMPS = 14  # in both directions: one for each connection in the next message, or one for all
@@ -117,26 +117,26 @@ class Kind(enum.IntEnum):
     OURS_COMPLETE = 18
     PONG = 19
     # Answer to HELLO: this member knows OPENED and ENDED_BEFORE. If there is a body, which has the member's
-    # monotonic time and its time of day, the member also knows stamps.
+    # monotonic time and its time of day, the member also knows timestamps.
     WELCOME = 20
-    REFUSED = 21  # answer to COPY and OPENED: ends of those that are not in the table
+    REFUSED = 21  # answer to COPY and OPENED: 5-tuples of those that are not in the table
     CLOCK = 22  # answer to PING: its time, and that of this node
     BUSY = 23  # this node is alive, but has not reached the next PING yet
 
 
-def encode(kind: Kind, size: int = 0, body: bytes = b"") -> bytes:
-    """Return a message. `size` is the bytes of an address in `body`, but in HELLO the version."""
-    return HEADER.pack(kind, size, len(body)) + body
+def encode(kind: Kind, address_size: int = 0, body: bytes = b"") -> bytes:
+    """Return a message. `address_size` is the bytes of an address in `body`, but in HELLO the version."""
+    return HEADER.pack(kind, address_size, len(body)) + body
 
 
 def encode_records(kind: Kind, records: Iterable[bytes]) -> Iterator[bytes]:
-    """Return messages with these connections or ends."""
-    return (encode(kind, size, body) for size, body in join_records(records))
+    """Return messages with these connections or 5-tuples."""
+    return (encode(kind, address_size, body) for address_size, body in join_records(records))
 
 
 def join_records(records: Iterable[bytes]) -> Iterator[tuple[int, bytes]]:
     """Yield the size of addresses and the body of each message."""
-    return ((size, b"".join(group)) for size, group in group_records(records))
+    return ((address_size, b"".join(group)) for address_size, group in group_records(records))
 
 
 def group_records(records: Iterable[bytes]) -> Iterator[tuple[int, list[bytes]]]:
@@ -158,31 +158,33 @@ def _partition(records: Iterable[bytes], key: Callable[[bytes], int]) -> Iterato
         del rest[:end]
 
 
-def encode_stamps(stamps: Sequence[float], offset: float = 0.0) -> bytes:
-    """Return a STAMPS message. `offset` converts to the receiver's clock. Equal stamps are sent once."""
-    if stamps.count(stamps[0]) == len(stamps):
-        stamps = stamps[:1]
-    return encode(Kind.STAMPS, 0, b"".join(TIME.pack(stamp + offset) for stamp in stamps))
+def encode_timestamps(timestamps: Sequence[float], offset: float = 0.0) -> bytes:
+    """Return a STAMPS message. `offset` converts to the receiver's clock. Equal timestamps are sent once."""
+    if timestamps.count(timestamps[0]) == len(timestamps):
+        timestamps = timestamps[:1]
+    return encode(Kind.STAMPS, 0, b"".join(TIME.pack(timestamp + offset) for timestamp in timestamps))
 
 
-def decode_stamped(size: int, body: bytes, stamps: bytes, offset: float = 0.0) -> dict[Record, float]:
+def decode_with_timestamps(
+    address_size: int, body: bytes, timestamps: bytes, offset: float = 0.0
+) -> dict[Record, float]:
     """Return connections with the times in the body of STAMPS, or with UNKNOWN if there was none. Raise
     struct.error, KeyError, ValueError if the messages are malformed."""
-    times = [stamp - offset for (stamp,) in TIME.iter_unpack(stamps)] or [UNKNOWN]
-    records = decode_records(size, body)
+    times = [timestamp - offset for (timestamp,) in TIME.iter_unpack(timestamps)] or [UNKNOWN]
+    records = decode_records(address_size, body)
     if len(times) == 1:
         return dict.fromkeys(records, times[0])
     return dict(zip(records, times, strict=True))
 
 
-def decode_records(size: int, body: bytes) -> list[Record]:
+def decode_records(address_size: int, body: bytes) -> list[Record]:
     """Raise struct.error, KeyError if the message is malformed."""
-    return split(body, RECORDS[size].size)
+    return split(body, RECORDS[address_size].size)
 
 
-def decode_ends(size: int, body: bytes) -> list[Ends]:
+def decode_tuples(address_size: int, body: bytes) -> list[FiveTuple]:
     """Raise struct.error, KeyError if the message is malformed."""
-    return split(body, ENDS_RECORDS[size].size)
+    return split(body, FIVE_TUPLES[address_size].size)
 
 
 def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
@@ -195,8 +197,8 @@ def encode_addresses(addresses: Iterable[bytes]) -> Iterator[bytes]:
     yield encode(Kind.SEND_OURS, 16, b"".join(by_size[16]))
 
 
-def decode_addresses(size: int, body: bytes) -> set[bytes]:
-    return {body[start : start + size] for start in range(0, len(body), size)}
+def decode_addresses(address_size: int, body: bytes) -> set[bytes]:
+    return {body[start : start + address_size] for start in range(0, len(body), address_size)}
 
 
 @dataclass(frozen=True, slots=True)

@@ -56,16 +56,16 @@ async def read_messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[int
     The timestamps are the body of a STAMPS message that came just before, or empty. Raises ValueError,
     OSError.
     """
-    stamps = b""
+    timestamps = b""
     with contextlib.suppress(asyncio.IncompleteReadError):
         while True:
-            kind, size, length = HEADER.unpack(await reader.readexactly(HEADER.size))
+            kind, address_size, length = HEADER.unpack(await reader.readexactly(HEADER.size))
             if length > 2 * MAX_BODY:  # earlier releases exceed it with IPv6
                 raise ValueError(f"a message of {length} bytes")
             body = await reader.readexactly(length)
             if kind != Kind.STAMPS:
-                yield kind, size, body, stamps
-            stamps = body if kind == Kind.STAMPS else b""
+                yield kind, address_size, body, timestamps
+            timestamps = body if kind == Kind.STAMPS else b""
 
 
 class Peer:
@@ -80,9 +80,9 @@ class Peer:
 
     | this node sends | the member answers | effect |
     |---|---|---|
-    | HELLO | WELCOME | `has_welcomed`, `has_stamps`, and a first `offset` |
+    | HELLO | WELCOME | `has_welcomed`, `has_timestamps`, and a first `clock_offset` |
     | SEND_OURS for each family | OURS ..., OURS_COMPLETE | `has_sent_ours`, after the last answer |
-    | PING every second | CLOCK, PONG | a better `offset`; `is_connected`, `confirmed_at`, `delay` |
+    | PING every second | CLOCK, PONG | a better `clock_offset`; `is_connected`, `confirmed_at`, `delay` |
     """
 
     def __init__(
@@ -102,8 +102,8 @@ class Peer:
         # Which release the member runs. If it has sent WELCOME, it knows OPENED and ENDED_BEFORE. If that
         # message had a body, it also knows the timestamps of connections.
         self.has_welcomed = False
-        self.has_stamps = False
-        self.offset = 0.0  # s by which the member's clock is ahead
+        self.has_timestamps = False
+        self.clock_offset = 0.0  # s by which the member's clock is ahead
         self.away_since = -math.inf  # `confirmed_at` when the last connection was lost
         self.confirmed_at = -math.inf  # the member has processed what we sent until then
         self.delay: float | None = None  # s that the last ping took
@@ -130,7 +130,7 @@ class Peer:
         Until then, an old entry here could take the packets of the next connection with the same ports. A
         release without timestamps never sends its own connections for comparison.
         """
-        is_done = self.has_sent_ours and (self.has_compared or not self.has_stamps)
+        is_done = self.has_sent_ours and (self.has_compared or not self.has_timestamps)
         return is_done or (self.was_tried and not self.is_connected)
 
     def status(self) -> PeerStatus:
@@ -225,7 +225,7 @@ class Peer:
             writer.writelines([encode(Kind.HELLO, VERSION, self._pools), *requests])
             self._writer = writer
             self.has_welcomed = False
-            self.has_stamps = False
+            self.has_timestamps = False
             await self._read(reader, greeted_at)
         finally:
             self._writer = None
@@ -244,9 +244,9 @@ class Peer:
                 message = await anext(messages, None)
             if message is None:
                 return
-            kind, size, body, stamps = message
+            kind, address_size, body, timestamps = message
             if kind in (Kind.FOUND, Kind.OURS, Kind.OFFSETS, Kind.REFUSED):
-                self._on_entries(self, Kind(kind), size, body, stamps)
+                self._on_entries(self, Kind(kind), address_size, body, timestamps)
             elif kind == Kind.OURS_COMPLETE:
                 self._answers_expected -= 1
                 self.has_sent_ours = self.has_sent_ours or not self._answers_expected
@@ -265,10 +265,10 @@ class Peer:
         The estimate assumes that both nodes have the same time of day, unless the answers show otherwise.
         """
         self.has_welcomed = True
-        self.has_stamps = bool(body)
+        self.has_timestamps = bool(body)
         if body:
             answered_at, time_of_day = TIMES.unpack_from(body)
-            self.offset = answered_at - self._clock() + time.time() - time_of_day
+            self.clock_offset = answered_at - self._clock() + time.time() - time_of_day
             self._correct_offset(greeted_at, answered_at)
 
     def _correct_offset(self, sent_at: float, answered_at: float) -> None:
@@ -279,7 +279,7 @@ class Peer:
         """
         lowest = answered_at - self._clock()
         highest = answered_at - sent_at
-        self.offset = min(max(self.offset, lowest), highest)
+        self.clock_offset = min(max(self.clock_offset, lowest), highest)
 
     def _on_pong(self, sent_at: float) -> None:
         """Note that the member has accepted us, and has processed everything that preceded the ping."""

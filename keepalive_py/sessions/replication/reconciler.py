@@ -4,10 +4,9 @@ The server calls it for the members' messages, and the replicator for the kernel
 
 - A *member* is another node of the replication, and a *copy* is an entry for a member's connection that no
   packet has used here.
-- *Ends* are a packed 5-tuple, and `size` is the bytes of an address.
-- A *stamp* is the time at which a connection began. An `End` has the times at which connections ended: it
-  covers those with a stamp up to `earliest`.
-- `offered` are a member's connections with their stamps, and `held` are entries of this node's table.
+- A *timestamp* is the time at which a connection began. An `EndTime` has the times at which connections
+  ended: it covers those with a timestamp up to `earliest`.
+- `offered` are a member's connections with their timestamps.
 - A *foreign* entry has another node's local address.
 
 The methods raise ValueError, KeyError or struct.error for a malformed message.
@@ -21,10 +20,10 @@ from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from keepalive_py.kernel.codecs.conntrack_changes import (
-    Ends,
+    FiveTuple,
     Record,
-    extract_ends,
-    extract_server_ends,
+    extract_client_tuples,
+    extract_server_tuples,
     select_destinations,
 )
 from keepalive_py.sessions.replication import entry_rules
@@ -32,14 +31,14 @@ from keepalive_py.sessions.replication.entry_rules import (
     CLOSED_STATES,
     STATE_BYTE,
     UNKNOWN,
-    End,
+    EndTime,
     Entries,
     Entry,
-    Stamped,
+    TimedRecords,
     is_open,
 )
 from keepalive_py.sessions.replication.expiries import NOTICE_TIME, Expiries
-from keepalive_py.sessions.replication.journal import Journal, Report
+from keepalive_py.sessions.replication.journal import EndReport, Journal
 from keepalive_py.sessions.replication.messages import group_records, join_records
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 from keepalive_py.sessions.replication.table import ConnectionTable
@@ -69,21 +68,23 @@ class Reconciler:
         self.table = table
         self.journal = journal
         # The corrections. The replicator sends and empties them.
-        self.ended: dict[Ends, End] = {}  # connections that have ended, but that a member still has
+        self.ended: dict[FiveTuple, EndTime] = {}  # connections that have ended, but that a member still has
         self.newer: dict[Record, float] = {}  # connections that have taken the ports of a member's entries
-        self.missing: list[Ends] = []  # the server's ends of connections that must be copied again
+        self.to_copy_again: list[FiveTuple] = []
         self.expiries = Expiries()
-        self._local = local
+        self._local_addresses = local
         self._pending = pending
         self._counters = counters
         self._vacated: deque[_Vacated] = deque()
 
     def set_local_addresses(self, local: Collection[bytes]) -> None:
-        self._local = local
+        self._local_addresses = local
 
     # ------------------------------------------------------------ connections of members
 
-    def add(self, size: int, offered: Stamped, *, is_needed: bool = False) -> tuple[int, list[Record]]:
+    def add(
+        self, address_size: int, offered: TimedRecords, *, is_needed: bool = False
+    ) -> tuple[int, list[Record]]:
         """Create copies of a member's connections. Return how many were created, and the refused ones.
 
         `is_needed` means that a packet waits for them. That packet may be the last of its connection, so
@@ -93,53 +94,57 @@ class Reconciler:
         offered = self._exclude_ended(offered, ended_before)
         if self._vacated and not is_needed:
             offered = self._exclude_vacated(offered)
-        taken, refused = self._create(size, offered)
-        created = len(offered) - len(taken) - len(refused)
-        if taken:
-            held = self._find_conflicting(size, taken)
-            changes = self._merge(size, {record: offered[record] for record in taken}, held, keeps=True)
-            still_taken, refused_now = self._create(size, changes.create)
-            failed = still_taken + refused_now
+        conflicts, refused = self._create(address_size, offered)
+        created = len(offered) - len(conflicts) - len(refused)
+        if conflicts:
+            entries = self._find_conflicting(address_size, conflicts)
+            changes = self._merge(
+                address_size, {record: offered[record] for record in conflicts}, entries, keeps=True
+            )
+            remaining_conflicts, refused_now = self._create(address_size, changes.create)
+            failed = remaining_conflicts + refused_now
             created += len(changes.create) - len(failed)
             refused += changes.refused + failed
         self._counters["refused"] += len(refused)
         return created, refused
 
-    def _find_conflicting(self, size: int, taken: list[Record]) -> Entries:
+    def _find_conflicting(self, address_size: int, conflicts: list[Record]) -> Entries:
         """Return the entries with these connections' 5-tuples, on the client's side or else the server's."""
-        held = self.table.find(size, b"".join(extract_ends(taken)), attempts_too=True)
-        not_held = [record for record in taken if record not in held]
-        held |= self.table.find(size, b"".join(extract_server_ends(not_held)), attempts_too=True)
-        return held
+        entries = self.table.find(address_size, b"".join(extract_client_tuples(conflicts)), attempts_too=True)
+        not_found = [record for record in conflicts if record not in entries]
+        entries |= self.table.find(
+            address_size, b"".join(extract_server_tuples(not_found)), attempts_too=True
+        )
+        return entries
 
-    def compare(self, size: int, offered: Stamped) -> None:
+    def compare(self, address_size: int, offered: TimedRecords) -> None:
         """Compare a member's connections with this node's entries, without creating copies."""
         offered = self._exclude_ended(offered, math.inf)
-        held = self.table.find(size, b"".join(extract_ends(offered)), attempts_too=True)
-        if held:
-            self._merge(size, offered, held, keeps=False)
+        entries = self.table.find(address_size, b"".join(extract_client_tuples(offered)), attempts_too=True)
+        if entries:
+            self._merge(address_size, offered, entries, keeps=False)
 
-    def _exclude_ended(self, offered: Stamped, before: float) -> Stamped:
+    def _exclude_ended(self, offered: TimedRecords, before: float) -> TimedRecords:
         """Return `offered` without the connections that the journal knows to have ended `before` that time.
 
         Every offered connection that has ended, also a later one, goes into `self.ended`, so that the members
-        are told. The offered stamps are noted in the journal.
+        are told. The offered timestamps are noted in the journal.
         """
-        all_ends = extract_server_ends(offered)
-        self.journal.note_stamp(all_ends, max(offered.values(), default=UNKNOWN))
-        known_ends = self.journal.look_up(all_ends)
-        if not known_ends:
+        server_tuples = extract_server_tuples(offered)
+        self.journal.note_timestamp(server_tuples, max(offered.values(), default=UNKNOWN))
+        end_times = self.journal.look_up(server_tuples)
+        if not end_times:
             return offered
         current = dict(offered)
-        for ends, (record, stamp) in zip(all_ends, offered.items(), strict=True):
-            end = known_ends.get(ends)
-            if end and is_open(record) and UNKNOWN < stamp <= end.earliest:
-                self.ended[ends] = end
+        for five_tuple, (record, timestamp) in zip(server_tuples, offered.items(), strict=True):
+            end = end_times.get(five_tuple)
+            if end and is_open(record) and UNKNOWN < timestamp <= end.earliest:
+                self.ended[five_tuple] = end
                 if end.latest < before:
                     del current[record]
         return current
 
-    def _exclude_vacated(self, offered: Stamped) -> Stamped:
+    def _exclude_vacated(self, offered: TimedRecords) -> TimedRecords:
         """Leave out the entries that `reopen` has just deleted. A member's stale entry must not take the port
         back before the client's next SYN."""
         self._expire_vacated()
@@ -154,14 +159,16 @@ class Reconciler:
         while self._vacated and self._vacated[0].syn_at < self.table.now() - SYN_RETRY_TIME:
             self._vacated.popleft()
 
-    def _create(self, size: int, copies: Stamped) -> tuple[list[Record], list[Record]]:
-        return self.table.create(size, b"".join(copies), list(copies.values()))
+    def _create(self, address_size: int, copies: TimedRecords) -> tuple[list[Record], list[Record]]:
+        return self.table.create(address_size, b"".join(copies), list(copies.values()))
 
-    def _merge(self, size: int, offered: Stamped, held: Entries, *, keeps: bool) -> entry_rules.Changes:
+    def _merge(
+        self, address_size: int, offered: TimedRecords, entries: Entries, *, keeps: bool
+    ) -> entry_rules.Changes:
         """Apply the result of `entry_rules.merge`, except for `create`, which is left to the caller."""
-        changes = entry_rules.merge(offered, held, self.table.now(), keeps=keeps)
-        self.table.delete(size, b"".join(changes.delete))
-        self.table.prolong(size, b"".join(changes.prolong), list(changes.prolong.values()))
+        changes = entry_rules.merge(offered, entries, self.table.now(), keeps=keeps)
+        self.table.delete(address_size, b"".join(changes.delete))
+        self.table.prolong(address_size, b"".join(changes.prolong), list(changes.prolong.values()))
         self._restamp(changes.restamp)
         self.ended |= changes.ended
         self.newer |= changes.newer
@@ -169,71 +176,75 @@ class Reconciler:
 
     # ------------------------------------------------------------ entries of this node
 
-    def find(self, size: int, ends: bytes) -> Stamped:
+    def find(self, address_size: int, tuples: bytes) -> TimedRecords:
         """Return the connections that a member asks for."""
-        entries = self.table.find(size, ends)
-        self._pending.share(extract_server_ends(entries))
-        return {record: entry.stamp for record, entry in entries.items()}
+        entries = self.table.find(address_size, tuples)
+        self._pending.share(extract_server_tuples(entries))
+        return {record: entry.timestamp for record, entry in entries.items()}
 
-    def find_open(self, ends: Iterable[Ends]) -> Entries:
-        return {record: entry for record, entry in self._look_up(ends).items() if is_open(record)}
+    def find_open(self, tuples: Iterable[FiveTuple]) -> Entries:
+        return {record: entry for record, entry in self._look_up(tuples).items() if is_open(record)}
 
-    def select_current(self, held: Entries) -> Stamped:
+    def select_current(self, entries: Entries) -> TimedRecords:
         """Return the entries to send to the members: those that are old enough and not known to have ended.
 
-        An entry that had a packet after its reported end is alive, and gets a new stamp.
+        An entry that had a packet after its reported end is alive, and gets a new timestamp.
         """
-        current = {record: held[record].stamp for record in self._pending.exclude_new(held)}
-        all_ends = extract_server_ends(current)
-        known_ends = self.journal.look_up(all_ends)
-        if not known_ends:
+        current = {record: entries[record].timestamp for record in self._pending.exclude_new(entries)}
+        server_tuples = extract_server_tuples(current)
+        end_times = self.journal.look_up(server_tuples)
+        if not end_times:
             return current
-        for ends, record in zip(all_ends, list(current), strict=True):
-            end = known_ends.get(ends)
+        for five_tuple, record in zip(server_tuples, list(current), strict=True):
+            end = end_times.get(five_tuple)
             if end and UNKNOWN < current[record] <= end.earliest:
-                if held[record].outlives(end):
-                    current[record] = end.next_stamp
-                    self._restamp({record: end.next_stamp})
+                if entries[record].outlives(end):
+                    current[record] = end.next_timestamp
+                    self._restamp({record: end.next_timestamp})
                 else:
                     del current[record]
-                    self.ended[ends] = end
+                    self.ended[five_tuple] = end
         return current
 
-    def renew(self, size: int, ends: bytes) -> None:
+    def renew(self, address_size: int, tuples: bytes) -> None:
         """Queue the connections that a member has lost for copying, if they are in use here.
 
         Mere copies are not sent, because the nodes would renew each other's copies for ever.
         """
-        entries = self.table.find(size, ends)
-        self.missing += extract_server_ends([record for record in entries if not entries[record].is_copy])
+        entries = self.table.find(address_size, tuples)
+        self.to_copy_again += extract_server_tuples(
+            [record for record in entries if not entries[record].is_copy]
+        )
 
-    def reopen(self, ends: Collection[Ends], at: float) -> None:
+    def reopen(self, tuples: Collection[FiveTuple], at: float) -> None:
         """Handle established entries that a new SYN has hit at the time `at`.
 
-        The kernel leaves such an entry its old start time, so it gets a new stamp. If the entry is foreign,
-        our rules have dropped the SYN, and the entry has to be deleted once it is idle.
+        The kernel leaves such an entry its old start time, so it gets a new timestamp. If the entry is
+        foreign, our rules have dropped the SYN, and the entry has to be deleted once it is idle.
         """
-        foreign = self._select_foreign(ends)
-        self.stamp(set(ends) - foreign, at)
-        held = self._look_up(foreign)
-        idle = {record for record in held if held[record].last_packet <= at - LINGER_TIME}
+        foreign = self._select_foreign(tuples)
+        self.set_timestamp(set(tuples) - foreign, at)
+        entries = self._look_up(foreign)
+        idle = {record for record in entries if entries[record].last_packet <= at - LINGER_TIME}
         if idle:
-            self._delete(extract_server_ends(idle))
+            self._delete(extract_server_tuples(idle))
             self._expire_vacated()
             self._vacated.append(_Vacated(at, idle))
 
-    def stamp(self, ends: Iterable[Ends], at: float) -> None:
+    def set_timestamp(self, tuples: Iterable[FiveTuple], at: float) -> None:
         """Note that these connections have begun at this time."""
-        self._restamp({record: at for record, entry in self.find_open(ends).items() if entry.stamp < at})
+        self._restamp(
+            {record: at for record, entry in self.find_open(tuples).items() if entry.timestamp < at}
+        )
 
-    def _restamp(self, stamped: Stamped) -> None:
-        if stamped:
-            self.journal.note_stamp(extract_server_ends(stamped), max(stamped.values()))
-            self.table.restamp(stamped)
+    def _restamp(self, connections: TimedRecords) -> None:
+        if connections:
+            self.journal.note_timestamp(extract_server_tuples(connections), max(connections.values()))
+            self.table.restamp(connections)
 
     # ------------------------------------------------------------ connections that have ended
 
-    def retire_flows(self) -> Report | None:
+    def retire_idle_udp_flows(self) -> EndReport | None:
         """Replace the UDP entries that are about to expire by copies, and return a report of their end.
 
         The copies last long enough for a member that still uses a flow to correct the report.
@@ -241,22 +252,22 @@ class Reconciler:
         due = self.expiries.take(self.table.now())
         if not due:
             return None
-        held = self._look_up(extract_ends(due))
+        entries = self._look_up(extract_client_tuples(due))
         now = self.table.now()
         idle = {}
-        for record in list(held):
-            if held[record].expiry <= now + NOTICE_TIME:
-                idle[record] = held.pop(record).stamp
-        self.expiries.watch(held)  # a datagram has postponed the expiry of the others
+        for record in list(entries):
+            if entries[record].expiry <= now + NOTICE_TIME:
+                idle[record] = entries.pop(record).timestamp
+        self.expiries.watch(entries)  # a datagram has postponed the expiry of the others
         if not idle:
             return None
-        for size, records in group_records(idle):
-            self.table.delete(size, b"".join(extract_ends(records)))
-            self._create(size, {record: idle[record] for record in records})
-        end = End.after(earliest=max(now, *idle.values()), latest=now + 1)
-        return Report(extract_server_ends(idle), end, is_own=True)
+        for address_size, records in group_records(idle):
+            self.table.delete(address_size, b"".join(extract_client_tuples(records)))
+            self._create(address_size, {record: idle[record] for record in records})
+        end = EndTime.after(earliest=max(now, *idle.values()), latest=now + 1)
+        return EndReport(extract_server_tuples(idle), end, seen_here=True)
 
-    def forget(self, report: Report) -> None:
+    def delete_ended(self, report: EndReport) -> None:
         """Delete the entries of the connections that a report declares ended.
 
         Reading an entry costs more than all other work for its copy. So an entry is deleted unread where no
@@ -268,43 +279,47 @@ class Reconciler:
         - Otherwise all entries are checked.
         """
         end = report.end
-        to_check = report.ends
-        if report.is_certain and report.is_own:
+        to_check = report.tuples
+        if report.is_certain and report.seen_here:
             # The entries with our local addresses are closing, and expire by themselves.
-            to_check = self._select_foreign(report.ends)
-        elif report.is_certain and self.journal.knows_stamps_after(end):
-            ours = select_destinations(report.ends, self._local) if self._local else ()
-            to_check = self.journal.select_reused(report.ends, end).union(ours)
-            self._delete(set(report.ends) - to_check if to_check else report.ends)
+            to_check = self._select_foreign(report.tuples)
+        elif report.is_certain and self.journal.knows_timestamps_after(end):
+            ours = select_destinations(report.tuples, self._local_addresses) if self._local_addresses else ()
+            to_check = self.journal.select_reused(report.tuples, end).union(ours)
+            self._delete(set(report.tuples) - to_check if to_check else report.tuples)
         self._delete_if_ended(to_check, end)
 
-    def _delete_if_ended(self, to_check: Collection[Ends], end: End) -> None:
+    def _delete_if_ended(self, to_check: Collection[FiveTuple], end: EndTime) -> None:
         """Read these entries, and delete those that neither began nor had a packet after `end`."""
-        held = self._look_up(to_check)
+        entries = self._look_up(to_check)
         foreign = self._select_foreign(to_check)
         obsolete = []
-        for ends, (record, entry) in zip(extract_server_ends(held), held.items(), strict=True):
+        for five_tuple, (record, entry) in zip(extract_server_tuples(entries), entries.items(), strict=True):
             # Two kinds of entries stay: a closed one, because it keeps its ports from early reuse, and a
             # half-closed one of this node, because a client may go on sending after the server's FIN.
-            is_spared = record[STATE_BYTE] in CLOSED_STATES or (entry.has_ended and ends not in foreign)
-            if is_spared or entry.stamp > end.earliest:
+            is_spared = record[STATE_BYTE] in CLOSED_STATES or (entry.has_ended and five_tuple not in foreign)
+            if is_spared or entry.timestamp > end.earliest:
                 continue
             if not entry.outlives(end):
-                obsolete.append(ends)
+                obsolete.append(five_tuple)
             elif is_open(record):  # the report is wrong, and the members have deleted their copies
-                self.missing.append(ends)
+                self.to_copy_again.append(five_tuple)
         self._delete(obsolete)
 
-    def _select_foreign(self, ends: Collection[Ends]) -> set[Ends]:
-        """Return those of the server's ends that have another node's local address."""
-        return set(ends).difference(select_destinations(ends, self._local)) if self._local else set()
+    def _select_foreign(self, tuples: Collection[FiveTuple]) -> set[FiveTuple]:
+        """Return the server-side 5-tuples that have another node's local address."""
+        return (
+            set(tuples).difference(select_destinations(tuples, self._local_addresses))
+            if self._local_addresses
+            else set()
+        )
 
-    def _look_up(self, ends: Iterable[Ends]) -> dict[Record, Entry]:
-        held: dict[Record, Entry] = {}
-        for size, body in join_records(ends):
-            held |= self.table.find(size, body)
-        return held
+    def _look_up(self, tuples: Iterable[FiveTuple]) -> dict[Record, Entry]:
+        entries: dict[Record, Entry] = {}
+        for address_size, body in join_records(tuples):
+            entries |= self.table.find(address_size, body)
+        return entries
 
-    def _delete(self, ends: Iterable[Ends]) -> None:
-        for size, body in join_records(ends):
-            self.table.delete(size, body)
+    def _delete(self, tuples: Iterable[FiveTuple]) -> None:
+        for address_size, body in join_records(tuples):
+            self.table.delete(address_size, body)

@@ -10,8 +10,8 @@ Terms:
 
 - The *members* are the other nodes of the replication. The *buddy* is the member that keeps the copies of
   this node's connections.
-- *Ends* are a packed 5-tuple, and a *stamp* is the time at which a connection began.
-- A *report* is the news that some connections have ended, with an `End`: the time of that, as two bounds.
+- A *timestamp* is the time at which a connection began.
+- A *report* is the news that some connections have ended, with an `EndTime`: the time of that, as two bounds.
 """
 
 from __future__ import annotations
@@ -27,10 +27,10 @@ from typing import Final, NamedTuple
 
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel.codecs.conntrack_changes import (
-    Ends,
+    FiveTuple,
     Record,
-    extract_ends,
-    extract_server_ends,
+    extract_client_tuples,
+    extract_server_tuples,
     select_destinations,
 )
 from keepalive_py.net import Protocol
@@ -39,21 +39,21 @@ from keepalive_py.sessions.replication.entry_rules import (
     CLOCK_ERROR,
     PROTOCOL_BYTE,
     TIMEOUT_RESOLUTION,
-    End,
+    EndTime,
     Entries,
-    Stamped,
+    TimedRecords,
     buddy_of,
     is_open,
     keeps_copies,
 )
-from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
+from keepalive_py.sessions.replication.journal import EndReport, Journal, group_reports
 from keepalive_py.sessions.replication.messages import (
     MAX_RECORDS,
     Kind,
     Settings,
     Status,
-    decode_ends,
-    decode_stamped,
+    decode_tuples,
+    decode_with_timestamps,
     encode,
     encode_records,
 )
@@ -92,14 +92,14 @@ class _UnknownResets(NamedTuple):
     """A batch of TCP resets that wait for their connections to be fetched from a member."""
 
     received_at: float
-    sequence_numbers: dict[Ends, int]
+    sequence_numbers: dict[FiveTuple, int]
 
 
 class _Comparison(NamedTuple):
     """The arguments of one run of `Replicator._send_table`."""
 
-    audience: set[Peer]
-    newest: float
+    recipients: set[Peer]
+    max_timestamp: float
     copies_too: bool
 
 
@@ -134,24 +134,24 @@ class Replicator:
         self._journal = journal or Journal()
         local = frozenset(settings.local_addresses)
         self._reconciler = Reconciler(table, self._journal, self._pending, self.counters, local)
-        self._read_at = table.now()
-        self._journal.note_gap(self._read_at)
+        self._events_read_at = table.now()
+        self._journal.note_missed_events(self._events_read_at)
         self._recover_noted_packets()
         self._resets: deque[_UnknownResets] = deque()
-        self._compare = asyncio.Event()
+        self._comparison_requested = asyncio.Event()
         self._server = ReplicationServer(
             settings, listening, self._reconciler, self.counters, self._on_compare, self._on_compared
         )
-        self._virtual = {address for address, _, _ in settings.services}
-        self._copied_at = math.inf
+        self._virtual_addresses = {address for address, _, _ in settings.services}
+        self._full_copy_at = math.inf
         # When an open TCP entry first vanished since a member last answered; see `waits_for_members`.
-        self._lost_at = -math.inf
-        self._refused: set[Ends] = set()  # copies that a member should keep, but has refused
-        self._used = 0
-        self._copies = 0
-        self._must_copy_all = False
-        self._audience: set[Peer] = set()  # the members that the next comparison is for
-        self._copying = Condition()
+        self._entries_lost_at = -math.inf
+        self._refused: set[FiveTuple] = set()  # copies that a member should keep, but has refused
+        self._connection_count = 0
+        self._copy_count = 0
+        self._needs_full_copy = False
+        self._recipients: set[Peer] = set()  # the members that the next comparison is for
+        self._copy_condition = Condition()
         self._peers = [
             Peer(address, settings, connecting, table.now, self._on_entries, self._on_member_change)
             for address in settings.members
@@ -162,17 +162,17 @@ class Replicator:
 
     def _recover_noted_packets(self) -> None:
         """Process the SYNs and ends that our nftables rules have noted before this replicator started."""
-        for ends, at in self._table.read_noted(REOPENED):
-            self._reconciler.reopen([ends], at)
+        for five_tuple, at in self._table.read_noted(REOPENED):
+            self._reconciler.reopen([five_tuple], at)
         # The rules put an end into ENDED while a replicator's heartbeat lasts, and also report it to that
         # replicator. The heartbeat outlasts a dead replicator by HEARTBEAT_TIME, so only the last of these
         # ends can have been missed.
         reported = list(self._table.read_noted(ENDED))
         since = max((at for _, at in reported), default=0) - 2 * HEARTBEAT_TIME
-        missed = [(ends, at) for ends, at in reported if at > since]
+        missed = [(five_tuple, at) for five_tuple, at in reported if at > since]
         missed += self._table.read_noted(RESETS)
-        for ends, at in missed:
-            self._journal.note([ends], End.after(at, at))
+        for five_tuple, at in missed:
+            self._journal.note([five_tuple], EndTime.after(at, at))
 
     async def start(self) -> None:
         """Listen for other members. Raises OSError."""
@@ -194,15 +194,15 @@ class Replicator:
             await self._read_events()
             self._copy(self._pending.take(math.inf), are_new=True)
             for report in self._journal.take(math.inf):
-                self._sender.report_late(report)
+                self._sender.report_to_earlier_releases(report)
                 # The next replicator takes over the journal, and still has to delete the entries. The report
                 # is queued again as a member's, so that it is not sent twice, and as uncertain, so that each
                 # entry is read before its deletion.
-                self._journal.add(report._replace(is_own=False, is_certain=False))
+                self._journal.add(report._replace(seen_here=False, is_certain=False))
         for peer in self._peers:
             peer.close()
         self._server.close()
-        self._copying.forget()
+        self._copy_condition.forget()
         await cancel_and_wait(self._tasks)
 
     def set_pools(self, digest: bytes) -> None:
@@ -214,9 +214,9 @@ class Replicator:
     def set_services(self, settings: Settings) -> None:
         """Take settings that need no restart, after the kernel has their rules."""
         virtual = {address for address, _, _ in settings.services}
-        has_new_address = not virtual <= self._virtual
+        has_new_address = not virtual <= self._virtual_addresses
         self.settings = settings
-        self._virtual = virtual
+        self._virtual_addresses = virtual
         self._reconciler.set_local_addresses(frozenset(settings.local_addresses))
         self._server.set_services(settings)
         self._sender.set_services(settings)
@@ -228,14 +228,14 @@ class Replicator:
     def start_over(self) -> None:
         """Compare all connections with the members, since events or members may have been missed."""
         self._request_full_copy()
-        self._audience.update(self._peers)
-        self._journal.note_gap(self._table.now())
+        self._recipients.update(self._peers)
+        self._journal.note_missed_events(self._table.now())
         self._sender.broadcast([encode(Kind.COMPARE)])
 
     def _request_full_copy(self) -> None:
-        self._copied_at = math.inf
-        self._must_copy_all = True
-        self._compare.set()
+        self._full_copy_at = math.inf
+        self._needs_full_copy = True
+        self._comparison_requested.set()
 
     @property
     def waits_for_members(self) -> bool:
@@ -246,8 +246,8 @@ class Replicator:
         """
         return (
             self._sender.buddy is None
-            and self._lost_at > self._answered_at()
-            and self._lost_at > self._table.now() - FORGET_TIME
+            and self._entries_lost_at > self._answered_at()
+            and self._entries_lost_at > self._table.now() - FORGET_TIME
         )
 
     def _answered_at(self) -> float:
@@ -260,13 +260,13 @@ class Replicator:
         if self._refused:
             must_confirm = math.inf
         else:
-            must_confirm = max(self._copied_at, self._table.now() - SILENCE_LIMIT)
+            must_confirm = max(self._full_copy_at, self._table.now() - SILENCE_LIMIT)
         return Status(
             is_complete=all(peer.has_answered for peer in self._peers),
             buddy="" if buddy is None else buddy.address,
             is_copied=buddy is not None and buddy.confirmed_at >= must_confirm,
-            connections=self._used,
-            copies_held=self._copies,
+            connections=self._connection_count,
+            copies_held=self._copy_count,
             peers={peer.address: peer.status() for peer in self._peers},
             counters=dict(self.counters),
         )
@@ -295,13 +295,13 @@ class Replicator:
 
         Events carry no time. An opening gets the latest possible time, and an end gets an early one. So an
         end applies to the connections of earlier batches, and never to the next use of their ports. For
-        example, with reads at 10.0 s and 10.2 s, the new connections of the second read get the stamp 10.2,
-        and its End covers the stamps up to 10.1.
+        example, with reads at 10.0 s and 10.2 s, the new connections of the second read get the timestamp
+        10.2, and its EndTime covers the timestamps up to 10.1.
         """
-        events, has_overflowed = await self._table.read_events(self._virtual)
-        previous_read = self._read_at
+        events, has_overflowed = await self._table.read_events(self._virtual_addresses)
+        previous_read = self._events_read_at
         now = self._table.now()
-        self._read_at = now
+        self._events_read_at = now
 
         reopened = self._table.read_reopened()
         if reopened:
@@ -310,48 +310,59 @@ class Replicator:
 
         opened = self._pending.update(events.opened, now)
         if opened:
-            self._journal.note_stamp(opened, now)
+            self._journal.note_timestamp(opened, now)
             # Where the ports were in use a moment ago, the kernel's start time may precede the end of that
-            # earlier use. Such an entry gets an explicit stamp.
+            # earlier use. Such an entry gets an explicit timestamp.
             ended = self._journal.look_up(opened)
-            just_ended = (ends for ends, end in ended.items() if end.latest > previous_read - LINGER_TIME)
-            self._reconciler.stamp(just_ended, now)
+            just_ended = (
+                five_tuple for five_tuple, end in ended.items() if end.latest > previous_read - LINGER_TIME
+            )
+            self._reconciler.set_timestamp(just_ended, now)
 
         if any(events):
-            end = End(earliest=previous_read + BATCH_TIME / 2, latest=now + BATCH_TIME / 2)
+            end = EndTime(earliest=previous_read + BATCH_TIME / 2, latest=now + BATCH_TIME / 2)
             self._report_ends(events, end, opened, reopened)
         return has_overflowed
 
-    def _report_ends(self, events: Events, end: End, opened: set[Ends], reopened: list[Ends]) -> None:
+    def _report_ends(
+        self, events: Events, end: EndTime, opened: set[FiveTuple], reopened: list[FiveTuple]
+    ) -> None:
         """Tell the members which connections have ended or were lost in a batch of events."""
         closed = self._pending.drop(events.closed)
         abandoned = self._pending.drop(events.abandoned)
-        reports = [Report(closed, end, is_certain=True, is_own=True), Report(abandoned, end, is_own=True)]
+        reports = [
+            EndReport(closed, end, is_certain=True, seen_here=True),
+            EndReport(abandoned, end, seen_here=True),
+        ]
 
         # Some 5-tuples that a member has may have both begun and ended in this batch. If the entry is still
-        # open, the end came first. Otherwise the connection was brief, and needs an End that covers it.
+        # open, the end came first. Otherwise the connection was brief, and needs an EndTime that covers it.
         begun = opened.union(reopened) if reopened else opened
         begun_and_ended = begun.intersection(chain(closed, abandoned))
         if begun_and_ended:
-            alive = extract_server_ends(self._reconciler.find_open(begun_and_ended))
-            self._reconciler.missing += alive
+            alive = extract_server_tuples(self._reconciler.find_open(begun_and_ended))
+            self._reconciler.to_copy_again += alive
             brief = (begun_and_ended & opened).difference(alive)
-            reports.append(Report(brief, End(end.latest, end.latest), is_own=True))
+            reports.append(EndReport(brief, EndTime(end.latest, end.latest), seen_here=True))
 
-        # An entry that has expired had its last packet one timeout ago, so its End is moved back by that
+        # An entry that has expired had its last packet one timeout ago, so its EndTime is moved back by that
         # time.
         for timeout, expired in events.expired:
-            reports.append(Report(expired, End(end.earliest - timeout, end.latest - timeout), is_own=True))
-        reports = [report for report in reports if report.ends]
+            reports.append(
+                EndReport(expired, EndTime(end.earliest - timeout, end.latest - timeout), seen_here=True)
+            )
+        reports = [report for report in reports if report.tuples]
         if reports:
-            self.counters["ended"] += sum(len(report.ends) for report in reports)
+            self.counters["ended"] += sum(len(report.tuples) for report in reports)
             self._sender.report(reports)
 
         if events.lost:
             self._sender.broadcast(encode_records(Kind.LOST, events.lost))
-        has_lost = any(ends[PROTOCOL_BYTE] == Protocol.TCP for ends in chain(events.lost, events.deleted))
-        if has_lost and self._lost_at < self._answered_at():
-            self._lost_at = self._table.now()
+        has_lost = any(
+            five_tuple[PROTOCOL_BYTE] == Protocol.TCP for five_tuple in chain(events.lost, events.deleted)
+        )
+        if has_lost and self._entries_lost_at < self._answered_at():
+            self._entries_lost_at = self._table.now()
 
     async def _send_changes(self) -> None:
         """Copy the connections that have lasted, correct the members, and delete what has ended."""
@@ -362,23 +373,23 @@ class Replicator:
         self._send_corrections()
 
         for report in self._journal.take(now):
-            self._sender.report_late(report)
-            reconciler.forget(report)
+            self._sender.report_to_earlier_releases(report)
+            reconciler.delete_ended(report)
             if self._table.now() > now + MAX_BUSY_TIME:
                 await asyncio.sleep(0)
 
-        if reconciler.missing:
-            missing = reconciler.missing
-            reconciler.missing = []
-            self._copy_again(missing)
+        if reconciler.to_copy_again:
+            to_copy_again = reconciler.to_copy_again
+            reconciler.to_copy_again = []
+            self._copy_again(to_copy_again)
         self._journal.expire(now, is_member_away=not all(peer.is_connected for peer in self._peers))
 
     def _report_idle_udp_flows(self) -> None:
-        retired = self._reconciler.retire_flows()
+        retired = self._reconciler.retire_idle_udp_flows()
         if retired:
-            self.counters["ended"] += len(retired.ends)
+            self.counters["ended"] += len(retired.tuples)
             self._sender.report([retired])
-            self._sender.broadcast(encode_records(Kind.LOST, retired.ends))
+            self._sender.broadcast(encode_records(Kind.LOST, retired.tuples))
 
     def _send_corrections(self) -> None:
         """Tell the members which of their entries the reconciler has found to be obsolete."""
@@ -389,28 +400,28 @@ class Replicator:
             reconciler.ended = {}
             reconciler.newer = {}
             self._sender.report(group_reports(ended))
-            self._sender.show(newer, self._peers)
+            self._sender.send_for_comparison(newer, self._peers)
 
-    def _copy(self, stamped: Stamped, *, are_new: bool = False) -> None:
-        self.counters["copied"] += len(stamped)
-        if stamped:
-            self._sender.copy(stamped, self._peers, are_new=are_new)
+    def _copy(self, connections: TimedRecords, *, are_new: bool = False) -> None:
+        self.counters["copied"] += len(connections)
+        if connections:
+            self._sender.copy(connections, self._peers, are_new=are_new)
 
-    def _copy_again(self, ends: Iterable[Ends]) -> None:
+    def _copy_again(self, tuples: Iterable[FiveTuple]) -> None:
         """Copy those of the connections that are still open.
 
         A connection with a packet in the last second is sent as new. That matters only for a member whose
-        release has no stamps, on which a new connection replaces any entry with the same ports.
+        release has no timestamps, on which a new connection replaces any entry with the same ports.
         """
-        held = self._reconciler.find_open(ends)
+        entries = self._reconciler.find_open(tuples)
         recently = self._table.now() - TIMEOUT_RESOLUTION - CLOCK_ERROR
         busy = {}
         idle = {}
-        for record, stamp in self._reconciler.select_current(held).items():
-            if held[record].last_packet >= recently:
-                busy[record] = stamp
+        for record, timestamp in self._reconciler.select_current(entries).items():
+            if entries[record].last_packet >= recently:
+                busy[record] = timestamp
             else:
-                idle[record] = stamp
+                idle[record] = timestamp
         self._copy(busy, are_new=True)
         self._copy(idle)
 
@@ -423,14 +434,14 @@ class Replicator:
         self._sender.buddy = None if buddy is None else alive[buddy]
         self._request_full_copy()
         if changed.is_connected:
-            self._audience.add(changed)
+            self._recipients.add(changed)
             self._sender.catch_up(changed)
 
     def _on_compare(self, member: str) -> None:
         """Schedule the comparison that a member has asked for. For an unknown address, all members get it."""
         asking = [peer for peer in self._peers if peer.address == member]
-        self._audience.update(asking or self._peers)
-        self._compare.set()
+        self._recipients.update(asking or self._peers)
+        self._comparison_requested.set()
 
     def _on_compared(self, member: str) -> None:
         for peer in self._peers:
@@ -452,34 +463,34 @@ class Replicator:
         while True:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(min(interval, self._table.timeouts.copy / 3)):
-                    await self._compare.wait()
-            audience, newest, copies_too = self._take_comparison()
+                    await self._comparison_requested.wait()
+            recipients, max_timestamp, copies_too = self._take_comparison()
             started = time.thread_time()
             try:
-                await self._send_table(audience, newest, copies_too=copies_too)
-                self._copying.clear()
+                await self._send_table(recipients, max_timestamp, copies_too=copies_too)
+                self._copy_condition.clear()
             except (KeepaliveError, OSError) as error:
                 problem = Problem(
                     "copies_missing", "cannot copy the connections", "", str(error), "see the log"
                 )
-                self._copying.report(problem, f"Session replication: {error}; trying again")
+                self._copy_condition.report(problem, f"Session replication: {error}; trying again")
                 await asyncio.sleep(1)
-                self._must_copy_all = True
-                self._audience |= audience
-                self._compare.set()
+                self._needs_full_copy = True
+                self._recipients |= recipients
+                self._comparison_requested.set()
             cost = time.thread_time() - started
             interval = max(small_table.after(cost), large_table.after(cost))
             await self._wait_for_backlog()
 
     def _take_comparison(self) -> _Comparison:
         """Return the requested comparison, or else a routine one, and clear the request."""
-        if self._compare.is_set():
-            comparison = _Comparison(self._audience, math.inf, self._must_copy_all)
+        if self._comparison_requested.is_set():
+            comparison = _Comparison(self._recipients, math.inf, self._needs_full_copy)
         else:
-            comparison = _Comparison(set(self._peers), self._table.now() - SETTLE_TIME, self._must_copy_all)
-        self._must_copy_all = False
-        self._audience = set()
-        self._compare.clear()
+            comparison = _Comparison(set(self._peers), self._table.now() - SETTLE_TIME, self._needs_full_copy)
+        self._needs_full_copy = False
+        self._recipients = set()
+        self._comparison_requested.clear()
         return comparison
 
     async def _wait_for_backlog(self) -> None:
@@ -492,8 +503,9 @@ class Replicator:
                 return
             await asyncio.sleep(BACKLOG_POLL_INTERVAL)
 
-    async def _send_table(self, audience: set[Peer], newest: float, *, copies_too: bool) -> None:
-        """Send the entries with stamps up to `newest` to the members in `audience`, and count all entries.
+    async def _send_table(self, recipients: set[Peer], max_timestamp: float, *, copies_too: bool) -> None:
+        """Send the entries with timestamps up to `max_timestamp` to the members in `recipients`, and count
+        all entries.
 
         Without `copies_too`, this node's copies are sent only for comparison, because copies would otherwise
         renew each other for ever.
@@ -501,40 +513,46 @@ class Replicator:
         buddy = self._sender.buddy
         count = 0
         copy_count = 0
-        # Connections with a stamp up to this time have lasted long enough to be copied.
-        lasted = self._table.now() - self.settings.copy_after - 1
-        present = [peer for peer in self._peers if peer in audience and peer.is_connected and peer.has_stamps]
-        async for held in self._table.read_all():
-            ours = select_destinations(held, self._virtual)
+        # Connections with a timestamp up to this time have lasted long enough to be copied.
+        old_enough = self._table.now() - self.settings.copy_after - 1
+        awaiting_completion = [
+            peer for peer in self._peers if peer in recipients and peer.is_connected and peer.has_timestamps
+        ]
+        async for entries in self._table.read_all():
+            ours = select_destinations(entries, self._virtual_addresses)
             count += len(ours)
-            copy_count += sum(held[record].is_copy for record in ours)
-            due = {record: held[record] for record in ours if held[record].stamp <= min(newest, lasted)}
-            if newest > lasted:
+            copy_count += sum(entries[record].is_copy for record in ours)
+            due = {
+                record: entries[record]
+                for record in ours
+                if entries[record].timestamp <= min(max_timestamp, old_enough)
+            }
+            if max_timestamp > old_enough:
                 # Read young entries again: one may have ended since the dump, and nobody would be told.
-                young = [record for record in ours if lasted < held[record].stamp <= newest]
-                due |= self._reconciler.find_open(extract_ends(young))
+                young = [record for record in ours if old_enough < entries[record].timestamp <= max_timestamp]
+                due |= self._reconciler.find_open(extract_client_tuples(young))
             self._reconciler.expiries.watch(due)
-            self._send_entries(due, audience, copies_too=copies_too)
+            self._send_entries(due, recipients, copies_too=copies_too)
             for peer in self._peers:
                 await peer.drain()
-        for peer in present:
+        for peer in awaiting_completion:
             peer.send([encode(Kind.COMPARED)])
-        self._used = count - copy_count
-        self._copies = copy_count
-        # If `_must_copy_all` was set again meanwhile, this run does not count as the full copy.
-        if copies_too and buddy is not None and not self._must_copy_all:
-            self._copied_at = self._table.now()
+        self._connection_count = count - copy_count
+        self._copy_count = copy_count
+        # If `_needs_full_copy` was set again meanwhile, this run does not count as the full copy.
+        if copies_too and buddy is not None and not self._needs_full_copy:
+            self._full_copy_at = self._table.now()
 
-    def _send_entries(self, due: Entries, audience: set[Peer], *, copies_too: bool) -> None:
+    def _send_entries(self, due: Entries, recipients: set[Peer], *, copies_too: bool) -> None:
         to_copy = dict(self._reconciler.select_current(due))
         if not copies_too:
             to_compare = {}
             for record in list(to_copy):
                 if due[record].is_copy:
                     to_compare[record] = to_copy.pop(record)
-            self._sender.show(to_compare, audience)
+            self._sender.send_for_comparison(to_compare, recipients)
         self.counters["copied"] += len(to_copy)
-        self._sender.copy(to_copy, audience, are_new=False)
+        self._sender.copy(to_copy, recipients, are_new=False)
 
     async def _retry_repeatedly(self) -> None:
         """Send refused copies again, unless they have ended. Retries are slow: the cause may persist."""
@@ -546,7 +564,7 @@ class Replicator:
                 with log.guard("copying connections"):
                     self._copy_again(batch)
                 # The buddy has to confirm these copies too before `status` reports all as copied.
-                self._copied_at = max(self._copied_at, self._table.now())
+                self._full_copy_at = max(self._full_copy_at, self._table.now())
 
     # ------------------------------------------------------------ unknown packets
 
@@ -565,43 +583,47 @@ class Replicator:
             self._resets.popleft()
         self._sender.broadcast(encode_records(Kind.FIND, resets))
 
-    def _on_entries(self, peer: Peer, kind: Kind, size: int, body: bytes, stamps: bytes) -> None:
+    def _on_entries(self, peer: Peer, kind: Kind, address_size: int, body: bytes, timestamps: bytes) -> None:
         """Take an answer of a member. Connections that it found are used here from now on. Raises
         ValueError, KeyError if it is malformed."""
         if kind is Kind.OFFSETS:
-            self._table.expect_offsets(size, body)
+            self._table.expect_offsets(address_size, body)
         elif kind is Kind.OURS:
-            self._reconciler.add(size, decode_stamped(size, body, stamps, peer.offset))
+            self._reconciler.add(
+                address_size, decode_with_timestamps(address_size, body, timestamps, peer.clock_offset)
+            )
         elif kind is Kind.REFUSED:
             if body and keeps_copies(body[PROTOCOL_BYTE], is_buddy=peer is self._sender.buddy):
-                self._refused.update(decode_ends(size, body))
+                self._refused.update(decode_tuples(address_size, body))
         else:
-            self._on_found(peer, size, decode_stamped(size, body, stamps, peer.offset))
+            self._on_found(
+                peer, address_size, decode_with_timestamps(address_size, body, timestamps, peer.clock_offset)
+            )
 
-    def _on_found(self, peer: Peer, size: int, fetched: Stamped) -> None:
+    def _on_found(self, peer: Peer, address_size: int, fetched: TimedRecords) -> None:
         """Insert the connections that a member has found for our unknown packets."""
-        created, _ = self._reconciler.add(size, fetched, is_needed=True)
+        created, _ = self._reconciler.add(address_size, fetched, is_needed=True)
         if created:
             self.counters["found"] += created
-            self._journal.note_fetch(extract_server_ends(fetched), self._table.now())
+            self._journal.note_fetch(extract_server_tuples(fetched), self._table.now())
             if peer is not self._sender.buddy:
-                self._copy({record: stamp for record, stamp in fetched.items() if is_open(record)})
+                self._copy({record: timestamp for record, timestamp in fetched.items() if is_open(record)})
             self._repeat_resets(fetched)
         elif self._resets and self._resets[-1].received_at >= self._table.now() - RESET_TIME:
             # Nothing was created, perhaps because a copy has arrived between the reset and this answer.
             # Such a copy still needs the reset. An entry that is in use has rejected the reset already,
             # and would reject it again.
-            held = self._reconciler.find_open(extract_ends(fetched))
-            self._repeat_resets([record for record in held if held[record].is_copy])
+            entries = self._reconciler.find_open(extract_client_tuples(fetched))
+            self._repeat_resets([record for record in entries if entries[record].is_copy])
 
     def _repeat_resets(self, records: Collection[Record]) -> None:
         """Send the recent resets of these connections again, now that conntrack has their entries."""
-        known_ends = {*extract_ends(records), *extract_server_ends(records)}
+        known_tuples = {*extract_client_tuples(records), *extract_server_tuples(records)}
         to_repeat = []
-        for came_at, sequences in self._resets:
-            if came_at >= self._table.now() - RESET_TIME:
-                for ends in sequences.keys() & known_ends:
-                    to_repeat.append((ends, sequences.pop(ends)))
+        for received_at, sequences in self._resets:
+            if received_at >= self._table.now() - RESET_TIME:
+                for five_tuple in sequences.keys() & known_tuples:
+                    to_repeat.append((five_tuple, sequences.pop(five_tuple)))
         try:
             send_resets(to_repeat)
         except OSError as error:

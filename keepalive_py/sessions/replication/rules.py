@@ -2,7 +2,7 @@
 
 The rules tell the replicator about connections in two ways. They *report* a packet by sending it to an nflog
 group. They *note* a packet by adding its 5-tuple to a set with a timeout, which a later replicator can read.
-The *server's ends* are the 5-tuple of the server's packets.
+The *server's 5-tuple* is that of the server's packets.
 
 - Chain `established`: conntrack sends an event when a connection to a service is established, and none for
   other connections. So half-open connections (SYN floods) cause no work. It is a NAT chain, which sees only
@@ -10,7 +10,7 @@ The *server's ends* are the 5-tuple of the server's packets.
 - Chains `from_server` and `from_client`: the server's FIN or RST and the client's RST are reported. These
   reports come many in one message, and long before the entry leaves conntrack. The event of the entry's
   removal is used only for other connections, such as UDP. Both packets are taken at a hook where they have
-  the server's ends.
+  the server's 5-tuple.
 - Chains `note_*` note the end of a connection for a replicator that starts later. The client's RST goes into
   the set RESETS, because an entry that sees only one direction distrusts the RST and stays established. While
   no replicator runs, the server's FIN or RST goes into RESETS too, because its entry expires within seconds.
@@ -76,7 +76,7 @@ HOOKS: Final = {
     "prerouting": Hooks.UNKNOWN_HELD,
 }
 # The names of the sets, by family.
-RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's ends
+RESETS: Final = {family: f"reset{DIGIT[family]}" for family in Family}  # sets of the server's 5-tuple
 ENDED: Final = {family: f"ended{DIGIT[family]}" for family in Family}  # likewise
 REOPENED: Final = {family: f"reopened{DIGIT[family]}" for family in Family}  # likewise
 ASKED: Final = {family: f"asked{DIGIT[family]}" for family in Family}  # sets of segments
@@ -93,7 +93,7 @@ def table(settings: Settings) -> Objects:
     """Return the chains and sets of the table."""
     built = Objects()
     rules = {
-        "established": _virtual(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
+        "established": _for_virtual_addresses(b"", rule.set_number(rule.EVENTS, ASSURED | DESTROY)),
         "from_server": _from_server_chain(),
         "from_client": _from_client_chain(),
         "reopened": _reopened_chain(built, settings),
@@ -101,17 +101,17 @@ def table(settings: Settings) -> Objects:
         "ask": [REPORT_UNKNOWN, rule.DROP],
         "unknown": [],
         "unknown_reset": [],
-        "note_reset": [_add_notes(built, family, name) for family, name in RESETS.items()],
+        "note_reset": [_add_tuple_set(built, family, name) for family, name in RESETS.items()],
         "note_end": [
             rule.load(FAMILY) + rule.is_in("running") + rule.jump("note_reported"),
-            *(_add_notes(built, family, name, is_reply=True) for family, name in RESETS.items()),
+            *(_add_tuple_set(built, family, name, is_reply=True) for family, name in RESETS.items()),
         ],
         "note_reported": [
-            *(_add_notes(built, family, name, is_reply=True) for family, name in ENDED.items()),
+            *(_add_tuple_set(built, family, name, is_reply=True) for family, name in ENDED.items()),
             ACCEPT,
         ],
         # No packet reaches this chain, and the label's value does not matter. The kernel gives entries room
-        # for labels, in which copies keep their stamp, only while some rule sets a label.
+        # for labels, in which copies keep their timestamp, only while some rule sets a label.
         "labels": [rule.store(rule.LABELS, bytes(15) + b"\x80")],
     }
     for family in Family:
@@ -127,20 +127,22 @@ def _from_server_chain() -> list[bytes]:
     """Report the server's FIN or RST. Treat one that conntrack finds invalid as an unknown packet."""
     is_invalid = rule.has_bits(rule.STATE, rule.STATE_INVALID)
     return [
-        _flags(0, among=FIN | RST) + ACCEPT,
-        *_known(TCP + IS_REPLY, rule.log_to(ENDED_GROUP) + NO_EVENTS + rule.jump("note_end")),
-        _flags(RST, among=RST) + is_invalid + rule.jump("unknown_reset"),
-        _flags(FIN, among=FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
+        _tcp_flags(0, among=FIN | RST) + ACCEPT,
+        *_for_established(TCP + IS_REPLY, rule.log_to(ENDED_GROUP) + NO_EVENTS + rule.jump("note_end")),
+        _tcp_flags(RST, among=RST) + is_invalid + rule.jump("unknown_reset"),
+        _tcp_flags(FIN, among=FIN | SYN | RST) + is_invalid + rule.jump("unknown"),  # it makes no entry
     ]
 
 
 def _from_client_chain() -> list[bytes]:
     """Report the client's RST, and a SYN in an established entry."""
     return [
-        _flags(0, among=SYN | RST) + ACCEPT,
+        _tcp_flags(0, among=SYN | RST) + ACCEPT,
         IS_REPLY + ACCEPT,
-        *_known(_flags(RST, among=RST), rule.log_to(RESET_GROUP) + NO_EVENTS + rule.jump("note_reset")),
-        *_known(_flags(SYN, among=SYN), rule.jump("reopened")),
+        *_for_established(
+            _tcp_flags(RST, among=RST), rule.log_to(RESET_GROUP) + NO_EVENTS + rule.jump("note_reset")
+        ),
+        *_for_established(_tcp_flags(SYN, among=SYN), rule.jump("reopened")),
     ]
 
 
@@ -148,7 +150,7 @@ def _reopened_chain(built: Objects, settings: Settings) -> list[bytes]:
     return [
         rule.set_number(rule.EVENTS, PROTOINFO | DESTROY),
         LIMIT + rule.log_to(SYN_GROUP),
-        *(_add_notes(built, family, name) for family, name in REOPENED.items()),
+        *(_add_tuple_set(built, family, name) for family, name in REOPENED.items()),
         *_drop_foreign(settings),
     ]
 
@@ -160,20 +162,20 @@ def _prerouting_chain(built: Objects, settings: Settings) -> list[bytes]:
     cookie_rules = [TCP + is_proxied + REPORT_UNKNOWN, is_proxied + ACCEPT] if settings.proxied else []
     return [
         rule.lacks_bits(rule.STATE, rule.STATE_NEW) + ACCEPT,
-        _flags(SYN, among=SYN | ACK) + ACCEPT,
-        _flags(RST, among=RST) + ACCEPT,
+        _tcp_flags(SYN, among=SYN | ACK) + ACCEPT,
+        _tcp_flags(RST, among=RST) + ACCEPT,
         _add_heartbeat(built, settings.mark),
         *cookie_rules,
         TCP + rule.jump("unknown"),
     ]
 
 
-def _flags(value: int, among: int) -> bytes:
+def _tcp_flags(value: int, among: int) -> bytes:
     """Return a match for TCP packets whose flags, masked with `among`, equal `value`."""
     return TCP + rule.tcp_flags(value, among)
 
 
-def _virtual(match: bytes, action: bytes) -> list[bytes]:
+def _for_virtual_addresses(match: bytes, action: bytes) -> list[bytes]:
     """Return a rule for each family, for the connections to our virtual addresses.
 
     It also matches connections to such an address that are not translated. They are ignored later.
@@ -185,9 +187,9 @@ def _virtual(match: bytes, action: bytes) -> list[bytes]:
     return rules
 
 
-def _known(match: bytes, action: bytes) -> list[bytes]:
-    """Like `_virtual`, but only for connections that have been established."""
-    return _virtual(match + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED), action)
+def _for_established(match: bytes, action: bytes) -> list[bytes]:
+    """Like `_for_virtual_addresses`, but only for connections that have been established."""
+    return _for_virtual_addresses(match + rule.has_bits(rule.STATUS, rule.STATUS_ASSURED), action)
 
 
 def _drop_foreign(settings: Settings) -> list[bytes]:
@@ -209,7 +211,7 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
         for address, protocol, port in settings.services
         if len(address) == LENGTH[family]
     ]
-    of_tcp = [(address, port) for address, protocol, port in services if protocol == Protocol.TCP]
+    tcp_services = [(address, port) for address, protocol, port in services if protocol == Protocol.TCP]
 
     def add_set(prefix: str, keys: list[bytes], *fields: rule.Field) -> bytes:
         """Add a set, and return the match for the TCP packets whose `fields` are in it."""
@@ -218,10 +220,10 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
         built.elements[name] = dict.fromkeys(keys, MEMBER)
         return rule.only(family, Protocol.TCP) + rule.load(*fields) + rule.is_in(name)
 
-    add_set("virtual", [address for address, _, _ in services], destination)  # for `_virtual`
+    add_set("virtual", [address for address, _, _ in services], destination)  # for `_for_virtual_addresses`
     # Each part of a key is padded to four bytes.
-    with_port = [address + port.to_bytes(2) + bytes(2) for address, port in of_tcp if port]
-    without_port = [address for address, port in of_tcp if not port]
+    with_port = [address + port.to_bytes(2) + bytes(2) for address, port in tcp_services if port]
+    without_port = [address for address, port in tcp_services if not port]
     matches = [
         add_set("services", with_port, destination, destination_port),
         add_set("all_ports", without_port, destination),
@@ -232,13 +234,13 @@ def _add_services(built: Objects, family: Family, settings: Settings) -> list[by
     return matches
 
 
-def _add_notes(built: Objects, family: Family, name: str, *, is_reply: bool = False) -> bytes:
-    """Add the set `name`, and return the rule that notes the server's ends of a packet in it."""
+def _add_tuple_set(built: Objects, family: Family, name: str, *, is_reply: bool = False) -> bytes:
+    """Add the set `name`, and return the rule that notes the server's 5-tuple of a packet in it."""
     ends = rule.ENDS[family]
     source, source_port, destination, destination_port = ends
-    of_server = ends if is_reply else (destination, destination_port, source, source_port)
+    server_tuple = ends if is_reply else (destination, destination_port, source, source_port)
     built.sets[name] = Set(ends, flags=objects.SET_DYNAMIC | objects.SET_TIMEOUT, size=MAX_PACKETS)
-    return rule.only(family, Protocol.TCP) + rule.load(*of_server) + rule.keep_in(name, RESET_TIME)
+    return rule.only(family, Protocol.TCP) + rule.load(*server_tuple) + rule.keep_in(name, RESET_TIME)
 
 
 def _add_heartbeat(built: Objects, mark: int) -> bytes:

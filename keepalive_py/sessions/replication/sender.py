@@ -1,25 +1,25 @@
 """Send connections and reports of their end to each member, in the messages that its release knows.
 
-A *member* is another node of the replication. A *stamp* is the time at which a connection began, and a
-*report* says that some connections have ended. Members "without stamps" run a release up to 0.3, and need the
-messages of `earlier_releases`.
+A *member* is another node of the replication. A *timestamp* is the time at which a connection began, and a
+*report* says that some connections have ended. Members "without timestamps" run a release up to 0.3, and need
+the messages of `earlier_releases`.
 """
 
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Sequence
 
-from keepalive_py.kernel.codecs.conntrack_changes import extract_ends
+from keepalive_py.kernel.codecs.conntrack_changes import extract_client_tuples
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, Stamped, keeps_copies
-from keepalive_py.sessions.replication.journal import Journal, Report, group_reports
+from keepalive_py.sessions.replication.entry_rules import PROTOCOL_BYTE, TimedRecords, keeps_copies
+from keepalive_py.sessions.replication.journal import EndReport, Journal, group_reports
 from keepalive_py.sessions.replication.messages import (
     END,
     Kind,
     Settings,
     encode,
     encode_records,
-    encode_stamps,
+    encode_timestamps,
     group_records,
     join_records,
 )
@@ -53,82 +53,94 @@ class Sender:
             for peer in self._peers:
                 peer.send(listed)
 
-    def copy(self, stamped: Stamped, audience: Container[Peer], *, are_new: bool) -> None:
-        """Send connections to the members that keep copies, and for comparison to the others of `audience`.
+    def copy(self, connections: TimedRecords, recipients: Container[Peer], *, are_new: bool) -> None:
+        """Send connections to the members that keep copies, and for comparison to the others of `recipients`.
 
-        On members without stamps, connections that `are_new` replace any entry with the same ports.
+        On members without timestamps, connections that `are_new` replace any entry with the same ports.
         """
-        for size, records in group_records(stamped):
+        for address_size, records in group_records(connections):
             body = b"".join(records)
             protocol = body[PROTOCOL_BYTE]
-            stamps = list(map(stamped.__getitem__, records))
-            offsets = encode_offsets(self._table, self._settings, size, body)
-            for peer in self._select(has_stamps=True):
+            timestamps = list(map(connections.__getitem__, records))
+            offsets = encode_offsets(self._table, self._settings, address_size, body)
+            for peer in self._connected_peers(has_timestamps=True):
                 if keeps_copies(protocol, is_buddy=peer is self.buddy):
-                    peer.send([*offsets, encode_stamps(stamps, peer.offset), encode(Kind.COPY, size, body)])
-                elif peer in audience:
-                    peer.send([encode_stamps(stamps, peer.offset), encode(Kind.HELD, size, body)])
-            for peer in self._select(has_stamps=False):
+                    peer.send(
+                        [
+                            *offsets,
+                            encode_timestamps(timestamps, peer.clock_offset),
+                            encode(Kind.COPY, address_size, body),
+                        ]
+                    )
+                elif peer in recipients:
+                    peer.send(
+                        [
+                            encode_timestamps(timestamps, peer.clock_offset),
+                            encode(Kind.HELD, address_size, body),
+                        ]
+                    )
+            for peer in self._connected_peers(has_timestamps=False):
                 keeps = keeps_copies(protocol, is_buddy=peer is self.buddy)
                 kind = Kind.OPENED if are_new and keeps and peer.has_welcomed else Kind.COPY
                 if are_new and kind is Kind.COPY:  # only OPENED replaces entries, so end them explicitly
-                    peer.send(encode_records(Kind.ENDED, extract_ends(records)))
+                    peer.send(encode_records(Kind.ENDED, extract_client_tuples(records)))
                 if keeps:
-                    peer.send([*offsets, encode(kind, size, body)])
+                    peer.send([*offsets, encode(kind, address_size, body)])
 
-    def show(self, stamped: Stamped, audience: Container[Peer]) -> None:
-        """Send connections to the members in `audience` for comparison only: they create no copies."""
-        for size, records in group_records(stamped):
-            message = encode(Kind.HELD, size, b"".join(records))
-            stamps = [stamped[record] for record in records]
-            for peer in self._select(has_stamps=True):
-                if peer in audience:
-                    peer.send([encode_stamps(stamps, peer.offset), message])
+    def send_for_comparison(self, connections: TimedRecords, recipients: Container[Peer]) -> None:
+        """Send connections to the members in `recipients` for comparison only: they create no copies."""
+        for address_size, records in group_records(connections):
+            message = encode(Kind.HELD, address_size, b"".join(records))
+            timestamps = [connections[record] for record in records]
+            for peer in self._connected_peers(has_timestamps=True):
+                if peer in recipients:
+                    peer.send([encode_timestamps(timestamps, peer.clock_offset), message])
 
-    def report(self, reports: Sequence[Report]) -> None:
+    def report(self, reports: Sequence[EndReport]) -> None:
         """Report ended connections to all members and to this node's journal: any node may have an entry."""
         for report in reports:
             self._journal.add(report)
-        self._send_ends(reports, self._select(has_stamps=True))
+        self._send_reports(reports, self._connected_peers(has_timestamps=True))
 
-    def _send_ends(self, reports: Iterable[Report], peers: Iterable[Peer]) -> None:
+    def _send_reports(self, reports: Iterable[EndReport], peers: Iterable[Peer]) -> None:
         messages: dict[Peer, list[bytes]] = {peer: [] for peer in peers}
         for report in reports:
-            for size, body in join_records(report.ends):
+            for address_size, body in join_records(report.tuples):
                 for peer, queued in messages.items():
-                    end = END.pack(*(time + peer.offset for time in report.end), report.is_certain)
-                    queued.append(encode(Kind.OVER, size, end + body))
+                    end = END.pack(*(time + peer.clock_offset for time in report.end), report.is_certain)
+                    queued.append(encode(Kind.OVER, address_size, end + body))
         for peer, queued in messages.items():
             peer.send(queued)
 
-    def report_late(self, report: Report) -> None:
-        """Send a report of this node to the members without stamps, once it has waited for LINGER_TIME."""
-        if report.is_own:
-            for peer in self._select(has_stamps=False):
-                self._report_without_stamps(peer, report)
+    def report_to_earlier_releases(self, report: EndReport) -> None:
+        """Send a report of this node to the members without timestamps, once it has waited for
+        LINGER_TIME."""
+        if report.seen_here:
+            for peer in self._connected_peers(has_timestamps=False):
+                self._report_without_timestamps(peer, report)
 
     def catch_up(self, peer: Peer) -> None:
         """Make sure that a member learns which connections have ended while it was not connected."""
-        if peer.has_stamps:
+        if peer.has_timestamps:
             # Send the recent reports directly. A copy of such a connection may still be on its way to the
             # member from a third node, and arrive after the comparison.
-            self._send_ends(self._journal.recent(), [peer])
+            self._send_reports(self._journal.queued_own_reports(), [peer])
             peer.send([encode(Kind.COMPARE)])
             return
-        for report in group_reports(self._journal.since(peer.away_since - LINGER_TIME)):
-            self._report_without_stamps(peer, report)
+        for report in group_reports(self._journal.ended_since(peer.away_since - LINGER_TIME)):
+            self._report_without_timestamps(peer, report)
 
-    def _report_without_stamps(self, peer: Peer, report: Report) -> None:
+    def _report_without_timestamps(self, peer: Peer, report: EndReport) -> None:
         """Send a report without the 5-tuples that a later connection has reused."""
-        ends = set(report.ends)
+        tuples = set(report.tuples)
         age = self._table.now() - report.end.latest
-        ends -= self._journal.select_reused(ends, report.end)
+        tuples -= self._journal.select_reused(tuples, report.end)
         peer.send(
             earlier_releases.encode_report(
-                ends, age, is_certain=report.is_certain, has_welcomed=peer.has_welcomed
+                tuples, age, is_certain=report.is_certain, has_welcomed=peer.has_welcomed
             )
         )
 
-    def _select(self, *, has_stamps: bool) -> list[Peer]:
-        """Return the connected members whose release has stamps, or those whose release has none."""
-        return [peer for peer in self._peers if peer.is_connected and peer.has_stamps == has_stamps]
+    def _connected_peers(self, *, has_timestamps: bool) -> list[Peer]:
+        """Return the connected members whose release has timestamps, or those whose release has none."""
+        return [peer for peer in self._peers if peer.is_connected and peer.has_timestamps == has_timestamps]

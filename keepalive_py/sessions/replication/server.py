@@ -1,6 +1,6 @@
 """The listening side of session replication: other members copy their connections here, and ask for ours.
 
-`messages.Kind` describes the requests. `size` is always the bytes of an address.
+`messages.Kind` describes the requests.
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from keepalive_py.errors import KeepaliveError
-from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import decode_flow, extract_server_tuples
 from keepalive_py.net import Protocol
 from keepalive_py.problem import Problem
 from keepalive_py.sessions.replication import earlier_releases
-from keepalive_py.sessions.replication.entry_rules import End, Entries, Stamped
-from keepalive_py.sessions.replication.journal import Report
+from keepalive_py.sessions.replication.entry_rules import EndTime, Entries, TimedRecords
+from keepalive_py.sessions.replication.journal import EndReport
 from keepalive_py.sessions.replication.messages import (
     END,
     TIME,
@@ -28,8 +28,8 @@ from keepalive_py.sessions.replication.messages import (
     Kind,
     Settings,
     decode_addresses,
-    decode_ends,
-    decode_stamped,
+    decode_tuples,
+    decode_with_timestamps,
     encode,
     encode_records,
 )
@@ -69,7 +69,7 @@ class ReplicationServer:
         self._settings = settings
         self._pools = settings.pools
         # By the Condition with which each connection reports that the pools differ.
-        self._greetings: dict[Condition, _Hello] = {}
+        self._hellos: dict[Condition, _Hello] = {}
         self._tls = tls
         self._on_compare = on_compare
         self._on_compared = on_compared
@@ -77,7 +77,7 @@ class ReplicationServer:
         self._counters = counters
         self._server: asyncio.Server | None = None
         self._writers: list[asyncio.StreamWriter] = []
-        self._listing = asyncio.Lock()  # the table is read for one member at a time
+        self._dump_lock = asyncio.Lock()  # the table is read for one member at a time
 
     async def start(self) -> None:
         """Listen for other members. Raises OSError."""
@@ -94,31 +94,33 @@ class ReplicationServer:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         """Answer another member until it disconnects or is silent for IDLE_TIMEOUT."""
         member = writer.get_extra_info("peername")[0]
-        answers: set[asyncio.Task[None]] = set()
+        dump_tasks: set[asyncio.Task[None]] = set()
         pools_differ = Condition()
         self._writers.append(writer)
         clock = asyncio.get_running_loop().time
         answered_at = clock()
         try:
             async with asyncio.timeout(IDLE_TIMEOUT) as timeout:
-                async for kind, size, body, stamps in read_messages(reader):
+                async for kind, address_size, body, timestamps in read_messages(reader):
                     timeout.reschedule(clock() + IDLE_TIMEOUT)
-                    # In HELLO, the field `size` has the version of the protocol.
-                    if kind == Kind.HELLO and not self._check_hello(member, size, body, pools_differ):
+                    # In HELLO, the field `address_size` has the version of the protocol.
+                    if kind == Kind.HELLO and not self._check_hello(member, address_size, body, pools_differ):
                         return
                     # This node sends its table only to its own members. Tell any other node at once that
                     # nothing will come, so that its start does not wait.
                     if kind == Kind.HELLO and member not in self._settings.members:
                         writer.write(encode(Kind.COMPARED))
                     if kind == Kind.SEND_OURS:
-                        addresses = decode_addresses(size, body)
-                        answers.add(asyncio.create_task(self._send_entries_of(addresses, size, writer)))
+                        addresses = decode_addresses(address_size, body)
+                        dump_tasks.add(
+                            asyncio.create_task(self._send_entries_of(addresses, address_size, writer))
+                        )
                     elif kind == Kind.COMPARE:
                         self._on_compare(member)
                     elif kind == Kind.COMPARED:
                         self._on_compared(member)
                     else:
-                        answer = b"".join(self._answer(kind, size, body, stamps))
+                        answer = b"".join(self._answer(kind, address_size, body, timestamps))
                         # The member's ping may be queued behind many messages that need no answer. BUSY shows
                         # the member that this node is alive meanwhile.
                         if answer or clock() > answered_at + PING_INTERVAL:
@@ -136,10 +138,10 @@ class ReplicationServer:
             )
         finally:
             pools_differ.forget()
-            self._greetings.pop(pools_differ, None)
+            self._hellos.pop(pools_differ, None)
             self._writers.remove(writer)
             writer.transport.abort()
-            await cancel_and_wait(answers)
+            await cancel_and_wait(dump_tasks)
 
     def _check_hello(self, member: str, version: int, pools: bytes, condition: Condition) -> bool:
         """Report how a member differs from this node, and return whether it has the same protocol."""
@@ -147,7 +149,7 @@ class ReplicationServer:
             text = f"Session replication: {member} has another version of the protocol ({version})"
             log.frequent_condition("replication_member_lost", text, peer=member)
             return False
-        self._greetings[condition] = _Hello(member, pools)
+        self._hellos[condition] = _Hello(member, pools)
         self._compare_pools(condition)
         return True
 
@@ -157,11 +159,11 @@ class ReplicationServer:
     def set_pools(self, digest: bytes) -> None:
         if digest != self._pools:
             self._pools = digest
-            for condition in self._greetings:
+            for condition in self._hellos:
                 self._compare_pools(condition)
 
     def _compare_pools(self, condition: Condition) -> None:
-        member, pools = self._greetings[condition]
+        member, pools = self._hellos[condition]
         if pools == self._pools:
             condition.clear()
         else:
@@ -174,7 +176,7 @@ class ReplicationServer:
             )
             condition.report(problem, f"{member} {what}", peer=member)
 
-    def _answer(self, kind: int, size: int, body: bytes, stamps: bytes) -> Iterable[bytes]:
+    def _answer(self, kind: int, address_size: int, body: bytes, timestamps: bytes) -> Iterable[bytes]:
         """Process a request, and return the messages that answer it, if any.
 
         Raises ValueError, KeyError, struct.error if the message is malformed.
@@ -185,38 +187,44 @@ class ReplicationServer:
         if kind == Kind.PING:
             return [encode(Kind.CLOCK, 0, body + TIME.pack(now)), encode(Kind.PONG, 0, body)]
         if kind == Kind.FIND:
-            connections = self._reconciler.find(size, body)
+            connections = self._reconciler.find(address_size, body)
             self._counters["answered"] += len(connections)
             return encode_connections(self._reconciler.table, self._settings, Kind.FOUND, connections)
         if kind in (Kind.COPY, Kind.OPENED):
             # OPENED comes from a release without timestamps. That release sends a connection `copy_after`
             # seconds after its start, which gives the timestamp.
             if kind == Kind.OPENED:
-                stamps = TIME.pack(now - self._settings.copy_after)
-            created, refused = self._reconciler.add(size, decode_stamped(size, body, stamps))
+                timestamps = TIME.pack(now - self._settings.copy_after)
+            created, refused = self._reconciler.add(
+                address_size, decode_with_timestamps(address_size, body, timestamps)
+            )
             self._counters["received"] += created
-            return encode_records(Kind.REFUSED, extract_server_ends(refused))
+            return encode_records(Kind.REFUSED, extract_server_tuples(refused))
         if kind == Kind.OFFSETS:
-            self._reconciler.table.expect_offsets(size, body)
+            self._reconciler.table.expect_offsets(address_size, body)
         elif kind == Kind.HELD:
-            self._reconciler.compare(size, decode_stamped(size, body, stamps))
+            self._reconciler.compare(address_size, decode_with_timestamps(address_size, body, timestamps))
         elif kind == Kind.OVER:
             *times, is_certain = END.unpack_from(body)
-            self._reconciler.journal.add(Report(decode_ends(size, body[END.size :]), End(*times), is_certain))
+            self._reconciler.journal.add(
+                EndReport(decode_tuples(address_size, body[END.size :]), EndTime(*times), is_certain)
+            )
         elif kind == Kind.LOST:
-            self._reconciler.renew(size, body)
+            self._reconciler.renew(address_size, body)
         elif kind in earlier_releases.REPORTS:
-            self._reconciler.forget(earlier_releases.decode_report(kind, size, body, now))
+            self._reconciler.delete_ended(earlier_releases.decode_report(kind, address_size, body, now))
         return ()
 
-    async def _send_entries_of(self, addresses: set[bytes], size: int, writer: asyncio.StreamWriter) -> None:
+    async def _send_entries_of(
+        self, addresses: set[bytes], address_size: int, writer: asyncio.StreamWriter
+    ) -> None:
         """Send the connections that use these local addresses, and the flows of UDP. If that fails, the
         member is disconnected, and so asks again."""
         table = self._reconciler.table
         try:
-            async with self._listing:
-                async for held in table.read_all():
-                    records = _select_requested(held, addresses, size)
+            async with self._dump_lock:
+                async for entries in table.read_all():
+                    records = _select_requested(entries, addresses, address_size)
                     writer.writelines(encode_connections(table, self._settings, Kind.OURS, records))
                     await writer.drain()
             writer.write(encode(Kind.OURS_COMPLETE))
@@ -224,12 +232,12 @@ class ReplicationServer:
             writer.transport.abort()
 
 
-def _select_requested(held: Entries, addresses: set[bytes], size: int) -> Stamped:
+def _select_requested(entries: Entries, addresses: set[bytes], address_size: int) -> TimedRecords:
     records = {}
-    for record, entry in held.items():
+    for record, entry in entries.items():
         flow = decode_flow(record)
-        if len(flow.local) != size:
+        if len(flow.local) != address_size:
             continue
         if flow.local in addresses or flow.protocol == Protocol.UDP:
-            records[record] = entry.stamp
+            records[record] = entry.timestamp
     return records

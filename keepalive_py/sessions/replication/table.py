@@ -1,9 +1,9 @@
 """Session replication's access to conntrack: read events and entries, and create or delete copies.
 
 It uses ctnetlink, and the nflog groups to which the nftables rules (`rules`) report packets. A *record* is a
-connection as packed bytes, *ends* are a packed 5-tuple, and `size` is the bytes of an address. A *stamp* is
+connection as packed bytes. A *timestamp* is
 the time at which a connection began. A *copy* is an entry for another node's connection that no packet has
-used here. It has its stamp and its time of expiry in its conntrack labels.
+used here. It has its timestamp and its time of expiry in its conntrack labels.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from keepalive_py.kernel.codecs import conntrack_offsets, nflog
 from keepalive_py.kernel.codecs.columns import split
 from keepalive_py.kernel.codecs.conntrack import ACK_SEEN, CLOSE_INIT, TCP_STATES
 from keepalive_py.kernel.codecs.conntrack_changes import (
-    ENDS_RECORDS,
+    FIVE_TUPLES,
     RECORDS,
-    Ends,
+    FiveTuple,
     Record,
-    extract_ends,
-    extract_server_ends,
+    extract_client_tuples,
+    extract_server_tuples,
     select_destinations,
 )
 from keepalive_py.kernel.codecs.conntrack_entries import Row, decode_entries
@@ -56,7 +56,7 @@ from keepalive_py.sessions.replication.entry_rules import (
     UNKNOWN,
     Entries,
     Entry,
-    Stamped,
+    TimedRecords,
     Timeouts,
 )
 from keepalive_py.sessions.replication.messages import group_records
@@ -94,7 +94,7 @@ class ConnectionTable:
         """Subscribe to the events. Raises OSError."""
         self.timeouts = _read_timeouts()
         # The SYN proxy's sequence offsets that members have sent, kept until `create` makes their entries.
-        self._offsets: dict[Ends, bytes] = {}
+        self._offsets: dict[FiveTuple, bytes] = {}
         self._refusals = Condition()
         self._socket = NetlinkSocket(NETLINK_NETFILTER)
         self._events = NetlinkSocket(
@@ -106,115 +106,126 @@ class ConnectionTable:
         # packets and the resets of unknown connections.
         self.packets = _open_log(rules.UNKNOWN_GROUP, UNKNOWN_DELAY)
         self.resets = _open_log(rules.UNKNOWN_RESET_GROUP, UNKNOWN_DELAY)
-        self._ended = _open_log(rules.ENDED_GROUP, ENDED_DELAY)
-        self._reset = _open_log(rules.RESET_GROUP, ENDED_DELAY)
-        self._syns = _open_log(rules.SYN_GROUP, ENDED_DELAY)
+        self._server_close_log = _open_log(rules.ENDED_GROUP, ENDED_DELAY)
+        self._client_reset_log = _open_log(rules.RESET_GROUP, ENDED_DELAY)
+        self._syn_log = _open_log(rules.SYN_GROUP, ENDED_DELAY)
 
     def close(self) -> None:
-        logs = (self.packets, self.resets, self._ended, self._reset, self._syns)
+        logs = (self.packets, self.resets, self._server_close_log, self._client_reset_log, self._syn_log)
         for channel in (self._socket, self._events, *logs):
             channel.close()
 
     def now(self) -> float:
-        """Return the time on the clock of the stamps, which cannot be set and lasts as long as conntrack."""
+        """Return the time on the clock of the timestamps, which cannot be set and lasts as long as
+        conntrack."""
         return time.monotonic()
 
     def end_reports(self) -> None:
         """Unbind from the nflog groups of ends and SYNs, so that the kernel flushes its buffers."""
-        self._ended.send(nflog.unbind(rules.ENDED_GROUP))
-        self._reset.send(nflog.unbind(rules.RESET_GROUP))
-        self._syns.send(nflog.unbind(rules.SYN_GROUP))
+        self._server_close_log.send(nflog.unbind(rules.ENDED_GROUP))
+        self._client_reset_log.send(nflog.unbind(rules.RESET_GROUP))
+        self._syn_log.send(nflog.unbind(rules.SYN_GROUP))
 
     async def read_events(self, virtual: Container[bytes]) -> tuple[Events, bool]:
         """Return what happened to the connections to these addresses, and whether events were lost. Other
         tasks run in between."""
         opened: list[Record] = []
-        closed: list[Ends] = []
-        abandoned: list[Ends] = []
-        lost: list[Ends] = []
-        deleted: list[Ends] = []
-        expired: list[tuple[int, list[Ends]]] = []
-        by_state = {0: abandoned, ESTABLISHED: lost, DELETED: deleted}  # by the state of a removed entry
-        queues = (self._ended, self._reset, self._events)
+        closed: list[FiveTuple] = []
+        abandoned: list[FiveTuple] = []
+        lost: list[FiveTuple] = []
+        deleted: list[FiveTuple] = []
+        expired: list[tuple[int, list[FiveTuple]]] = []
+        removed_by_state = {
+            0: abandoned,
+            ESTABLISHED: lost,
+            DELETED: deleted,
+        }  # by the state of a removed entry
+        queues = (self._server_close_log, self._client_reset_log, self._events)
         overflows = sum(queue.overflows for queue in queues)
         # The closing packets are read first, so that the events of their connections' opening are queued.
-        async for datagrams in _read_queue(self._ended, LOG_BATCH_SIZE):
-            closed += nflog.decode_ends(datagrams)
-        async for datagrams in _read_queue(self._reset, LOG_BATCH_SIZE):
-            abandoned += nflog.decode_ends(datagrams, reverse=True)
+        async for datagrams in _read_queue(self._server_close_log, LOG_BATCH_SIZE):
+            closed += nflog.decode_tuples(datagrams)
+        async for datagrams in _read_queue(self._client_reset_log, LOG_BATCH_SIZE):
+            abandoned += nflog.decode_tuples(datagrams, reverse=True)
         async for datagrams in _read_queue(self._events, EVENT_BATCH_SIZE):
-            for is_end, state, records in decode_events(datagrams):
-                if not is_end and state in OPEN_STATES:
+            for is_removal, state, records in decode_events(datagrams):
+                if not is_removal and state in OPEN_STATES:
                     opened += select_destinations(records, virtual)
-                elif is_end:
-                    ends = extract_server_ends(select_destinations(records, virtual))
+                elif is_removal:
+                    tuples = extract_server_tuples(select_destinations(records, virtual))
                     if records[0][PROTOCOL_BYTE] == Protocol.UDP:
-                        abandoned += ends
+                        abandoned += tuples
                         # The entry has expired, which also happens on a node from which its flow has moved.
                         # Reporting it as lost makes the member that uses the flow copy it again.
                         if state != DELETED:
-                            lost += ends
-                    elif state in by_state:
-                        by_state[state] += ends
+                            lost += tuples
+                    elif state in removed_by_state:
+                        removed_by_state[state] += tuples
                     else:
-                        expired.append((self.timeouts.tcp.get(state, 0), ends))
+                        expired.append((self.timeouts.tcp.get(state, 0), tuples))
         has_overflowed = sum(queue.overflows for queue in queues) > overflows
         return Events(opened, closed, abandoned, lost, deleted, expired), has_overflowed
 
-    def read_packets(self) -> set[Ends]:
-        """Return the ends of packets that belong to no known connection."""
-        return set(nflog.decode_ends(self.packets.read_batch(LOG_BATCH_SIZE)))
+    def read_packets(self) -> set[FiveTuple]:
+        """Return the 5-tuples of packets that belong to no known connection."""
+        return set(nflog.decode_tuples(self.packets.read_batch(LOG_BATCH_SIZE)))
 
-    def read_reopened(self) -> list[Ends]:
-        """Return the server's ends of established entries that a SYN has passed."""
-        return nflog.decode_ends(self._syns.read_batch(LOG_BATCH_SIZE), reverse=True)
+    def read_reopened(self) -> list[FiveTuple]:
+        """Return the server's 5-tuple of established entries that a SYN has passed."""
+        return nflog.decode_tuples(self._syn_log.read_batch(LOG_BATCH_SIZE), reverse=True)
 
-    def read_resets(self) -> dict[Ends, int]:
+    def read_resets(self) -> dict[FiveTuple, int]:
         """Return the sequence numbers of resets that conntrack has not accepted."""
         return nflog.decode_sequences(self.resets.read_batch(LOG_BATCH_SIZE))
 
-    def read_noted(self, sets: Mapping[Family, str]) -> Iterator[tuple[Ends, float]]:
-        """Yield the server's ends and the time of the packets that the rules have noted in these sets, also
-        while no replicator ran. Raises KernelError, OSError."""
+    def read_noted(self, sets: Mapping[Family, str]) -> Iterator[tuple[FiveTuple, float]]:
+        """Yield the server's 5-tuple and the time of the packets that the rules have noted in these sets,
+        also while no replicator ran. Raises KernelError, OSError."""
         with contextlib.closing(NamedTable(rules.NAME)) as kernel:
             for family, name in sets.items():
-                size = LENGTH[family]
+                address_size = LENGTH[family]
                 oldest = self.now() - rules.RESET_TIME  # when an element that expires now was added
-                key_layout = struct.Struct(f"!{size}sH2x{size}sH2x")  # two addresses with padded ports
+                key_layout = struct.Struct(
+                    f"!{address_size}sH2x{address_size}sH2x"
+                )  # two addresses with padded ports
                 for key, milliseconds_left in kernel.expirations(name):
-                    ends = ENDS_RECORDS[size].pack(Protocol.TCP, *key_layout.unpack(key))
-                    yield ends, oldest + milliseconds_left / 1000
+                    five_tuple = FIVE_TUPLES[address_size].pack(Protocol.TCP, *key_layout.unpack(key))
+                    yield five_tuple, oldest + milliseconds_left / 1000
 
     async def read_all(self) -> AsyncIterator[Entries]:
         """Yield the established connections in batches. Other tasks run in between. Raises KernelError."""
         self.timeouts = _read_timeouts()
-        entries = map(bytes, sessions.entries())
+        raw_entries = map(bytes, sessions.entries())
         asked_at = self.now()
         while True:
-            batch = list(islice(entries, ENTRY_BATCH_SIZE))
+            batch = list(islice(raw_entries, ENTRY_BATCH_SIZE))
             if len(batch) < ENTRY_BATCH_SIZE:
                 break
             read_at = self.now()
-            held = self._describe(decode_entries(batch, OPEN_STATES), asked_at)
-            if held:
-                yield held
-            # `_describe` needs a time that is not after the reading. The kernel fills each datagram in
-            # advance, so the next batch may be as old as `read_at`.
+            entries = self._entries_from_rows(decode_entries(batch, OPEN_STATES), asked_at)
+            if entries:
+                yield entries
+            # `_entries_from_rows` needs a time that is not after the reading. The kernel fills each datagram
+            # in advance, so the next batch may be as old as `read_at`.
             asked_at = read_at
             await asyncio.sleep(0)
-        yield self._describe(decode_entries(batch, OPEN_STATES), asked_at)
+        yield self._entries_from_rows(decode_entries(batch, OPEN_STATES), asked_at)
 
-    def find(self, size: int, ends: bytes, *, attempts_too: bool = False) -> dict[Record, Entry]:
-        """Return the connections to which packets with these concatenated ends belong.
+    def find(self, address_size: int, tuples: bytes, *, attempts_too: bool = False) -> dict[Record, Entry]:
+        """Return the connections to which packets with these concatenated 5-tuples belong.
 
-        `attempts_too` includes entries that were never established. Raises ValueError, KeyError if the ends
-        are malformed.
+        `attempts_too` includes entries that were never established. Raises ValueError, KeyError if the
+        5-tuples are malformed.
         """
-        answers = self._request(partial(changes.find, size=size), ends, ENDS_RECORDS[size].size)
+        answers = self._request(
+            partial(changes.find, size=address_size), tuples, FIVE_TUPLES[address_size].size
+        )
         entries = (answer.payload[NETFILTER.size :] for _, answer in answers if answer.type != NLMSG_ERROR)
-        return self._describe(decode_entries(entries, ALL_STATES, attempts_too=attempts_too), self.now())
+        return self._entries_from_rows(
+            decode_entries(entries, ALL_STATES, attempts_too=attempts_too), self.now()
+        )
 
-    def _describe(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
+    def _entries_from_rows(self, rows: Iterable[Row], now: float) -> dict[Record, Entry]:
         """Turn the kernel's rows into entries: recognise copies, and estimate the times of the others.
 
         An entry is a copy in either of these cases:
@@ -223,58 +234,69 @@ class ConnectionTable:
         - It is established, has seen no ACK, and has no more time left than a copy gets. This finds the
           copies of earlier releases, which have no label.
 
-        The stamp is the first that exists of: the stamp in the label, the kernel's start time, and for TCP
-        the time of the last packet. The connections of earlier releases have no start time.
+        The timestamp is the first that exists of: the timestamp in the label, the kernel's start time, and
+        for TCP the time of the last packet. The connections of earlier releases have no start time.
 
         `now` must not be later than the reading, or a connection's last packet would seem to follow its end.
         """
-        held = {}
+        entries = {}
         timeouts = self.timeouts
-        epoch = self.now() - time.time()  # converts the time of day to the clock of the stamps
+        epoch = self.now() - time.time()  # converts the time of day to the clock of the timestamps
         earliest = now - EXPIRY_ERROR
         latest = self.now() + EXPIRY_ERROR
-        for record, left, client_flags, server_flags, start_ns, label_expiry, label_stamp, is_session in rows:
+        for (
+            record,
+            seconds_left,
+            client_flags,
+            server_flags,
+            start_ns,
+            label_expiry,
+            label_timestamp,
+            is_session,
+        ) in rows:
             state = record[STATE_BYTE]
             is_tcp = record[PROTOCOL_BYTE] == socket.IPPROTO_TCP
-            stamp = label_stamp or UNKNOWN
+            timestamp = label_timestamp or UNKNOWN
             has_ended = state in CLOSED_STATES or (state != ESTABLISHED and bool(server_flags & CLOSE_INIT))
 
-            expires_as_labelled = label_expiry != 0 and earliest < label_expiry - left < latest
+            expires_as_labelled = label_expiry != 0 and earliest < label_expiry - seconds_left < latest
             is_unused = is_session and state == ESTABLISHED and not (client_flags | server_flags) & ACK_SEEN
-            is_copy = expires_as_labelled or (is_unused and left <= timeouts.copy)
+            is_copy = expires_as_labelled or (is_unused and seconds_left <= timeouts.copy)
             if is_copy:
-                held[record] = Entry(stamp, is_copy, UNKNOWN, has_ended)
+                entries[record] = Entry(timestamp, is_copy, UNKNOWN, has_ended)
                 continue
 
-            last_packet = now - timeouts.idle_time(record, left) if is_tcp else math.inf
+            last_packet = now - timeouts.idle_time(record, seconds_left) if is_tcp else math.inf
             # A start in the future means that the time of day was set back.
-            began_here = start_ns > 0 and not label_stamp and epoch + start_ns / 1e9 < latest
+            began_here = start_ns > 0 and not label_timestamp and epoch + start_ns / 1e9 < latest
             if began_here:
-                stamp = epoch + start_ns / 1e9
-            elif stamp == UNKNOWN and is_tcp:
+                timestamp = epoch + start_ns / 1e9
+            elif timestamp == UNKNOWN and is_tcp:
                 # Any time in the connection's life will do: it is later than the previous use of its ports.
-                stamp = last_packet - TIMEOUT_RESOLUTION
+                timestamp = last_packet - TIMEOUT_RESOLUTION
             # Only the expiry of UDP is tracked. An entry that is offloaded to a flowtable shows no timeout.
-            expires_at = math.inf if is_tcp or not left else now + left
+            expires_at = math.inf if is_tcp or not seconds_left else now + seconds_left
             is_attempt = not is_session
-            held[record] = Entry(stamp, is_copy, last_packet, has_ended, is_attempt, expires_at, began_here)
-        return held
+            entries[record] = Entry(
+                timestamp, is_copy, last_packet, has_ended, is_attempt, expires_at, began_here
+            )
+        return entries
 
     def create(
-        self, size: int, records: bytes, stamps: Sequence[float] = ()
+        self, address_size: int, records: bytes, timestamps: Sequence[float] = ()
     ) -> tuple[list[Record], list[Record]]:
         """Create copies of the concatenated `records`, and return two lists of those that failed.
 
         The first list has the connections whose 5-tuple another entry has. The second has those that the
         kernel has refused for another reason. Raises ValueError, KeyError if the records are malformed.
         """
-        length = RECORDS[size].size
+        length = RECORDS[address_size].size
         timeout = self.timeouts.copy
-        create = partial(changes.create, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
-        answers = self._request(create, records, length, stamps)
+        create = partial(changes.create, size=address_size, timeout=timeout, expiry=int(self.now()) + timeout)
+        answers = self._request(create, records, length, timestamps)
         errors = {index: outcome(message).errno for index, message in answers}
         if self._offsets:
-            self._assign_offsets(size, split(records, length), refused=errors)
+            self._assign_offsets(address_size, split(records, length), refused=errors)
         self._report_refusals(set(errors.values()) - {errno.EEXIST})
         failed = {records[index * length : (index + 1) * length]: errors[index] for index in errors}
         taken = [record for record, number in failed.items() if number == errno.EEXIST]
@@ -288,66 +310,75 @@ class ConnectionTable:
             problem = Problem("copies_missing", "cannot keep copies", "Session replication", reason, remedy)
             self._refusals.report(problem, lasts=REFUSAL_TIME)
 
-    def read_offsets(self, size: int, records: Sequence[Record]) -> bytes:
-        """Return the client's ends and the offsets of each of these connections that the SYN proxy opened."""
-        ends = extract_ends(records)
-        answers = self._request(partial(changes.find, size=size), b"".join(ends), ENDS_RECORDS[size].size)
+    def read_offsets(self, address_size: int, records: Sequence[Record]) -> bytes:
+        """Return the client's 5-tuple and the offsets of each of these connections that the SYN proxy
+        opened."""
+        tuples = extract_client_tuples(records)
+        answers = self._request(
+            partial(changes.find, size=address_size), b"".join(tuples), FIVE_TUPLES[address_size].size
+        )
         items = []
         for index, answer in answers:
             if answer.type == NLMSG_ERROR:
                 continue
             offsets = conntrack_offsets.decode(bytes(answer.payload[NETFILTER.size :]))
             if offsets:
-                items.append(ends[index] + offsets)
+                items.append(tuples[index] + offsets)
         return b"".join(items)
 
-    def expect_offsets(self, size: int, body: bytes) -> None:
+    def expect_offsets(self, address_size: int, body: bytes) -> None:
         """Keep a result of `read_offsets` for `create`. Raises struct.error, KeyError if it is malformed."""
         if len(self._offsets) > MAX_EXPECTED:
             self._offsets.clear()
-        length = ENDS_RECORDS[size].size
+        length = FIVE_TUPLES[address_size].size
         for item in split(body, length + conntrack_offsets.OFFSETS.size):
             self._offsets[item[:length]] = item[length:]
 
-    def _assign_offsets(self, size: int, records: Sequence[Record], refused: Container[int]) -> None:
+    def _assign_offsets(self, address_size: int, records: Sequence[Record], refused: Container[int]) -> None:
         """Set the expected offsets in the entries that were just created. An entry that was there before may
         be another connection, and keeps its offsets."""
-        for index, ends in enumerate(extract_ends(records)):
+        for index, five_tuple in enumerate(extract_client_tuples(records)):
             if index in refused:
                 continue
-            offsets = self._offsets.pop(ends, None)
+            offsets = self._offsets.pop(five_tuple, None)
             if offsets:
-                self._socket.send(conntrack_offsets.assign(ends, offsets, size, self._socket.reserve(1)))
+                self._socket.send(
+                    conntrack_offsets.assign(five_tuple, offsets, address_size, self._socket.reserve(1))
+                )
         self._socket.drain()
 
-    def prolong(self, size: int, records: bytes, stamps: Sequence[float]) -> None:
+    def prolong(self, address_size: int, records: bytes, timestamps: Sequence[float]) -> None:
         """Give these copies their full time again."""
         timeout = self.timeouts.copy
-        prolong = partial(changes.prolong, size=size, timeout=timeout, expiry=int(self.now()) + timeout)
+        prolong = partial(
+            changes.prolong, size=address_size, timeout=timeout, expiry=int(self.now()) + timeout
+        )
         # This fails for an entry that has ended meanwhile, or has no room for labels.
-        self._request_ignoring_errors(prolong, records, RECORDS[size].size, stamps)
+        self._request_ignoring_errors(prolong, records, RECORDS[address_size].size, timestamps)
 
-    def restamp(self, stamped: Stamped) -> None:
-        """Write these stamps into the labels of the entries."""
-        for size, records in group_records(stamped):
-            restamp = partial(changes.restamp, size=size)
-            stamps = [stamped[record] for record in records]
-            self._request_ignoring_errors(restamp, b"".join(records), RECORDS[size].size, stamps)
+    def restamp(self, connections: TimedRecords) -> None:
+        """Write these timestamps into the labels of the entries."""
+        for address_size, records in group_records(connections):
+            restamp = partial(changes.restamp, size=address_size)
+            timestamps = [connections[record] for record in records]
+            self._request_ignoring_errors(restamp, b"".join(records), RECORDS[address_size].size, timestamps)
 
-    def delete(self, size: int, ends: bytes) -> None:
-        """Delete the connections to which packets with these ends belong. Raises ValueError, KeyError if the
-        ends are malformed."""
+    def delete(self, address_size: int, tuples: bytes) -> None:
+        """Delete the connections to which packets with these 5-tuples belong. Raises ValueError, KeyError if
+        the 5-tuples are malformed."""
         # This fails for an entry that has ended already.
-        self._request_ignoring_errors(partial(changes.delete, size=size), ends, ENDS_RECORDS[size].size)
+        self._request_ignoring_errors(
+            partial(changes.delete, size=address_size), tuples, FIVE_TUPLES[address_size].size
+        )
 
     def _request_ignoring_errors(
-        self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()
+        self, encode: partial[bytes], records: bytes, length: int, timestamps: Sequence[float] = ()
     ) -> None:
-        for _ in self._request(encode, records, length, stamps):
+        for _ in self._request(encode, records, length, timestamps):
             pass  # the generator sends the requests only while it is consumed
 
     def _request(
-        self, encode: partial[bytes], records: bytes, length: int, stamps: Sequence[float] = ()
+        self, encode: partial[bytes], records: bytes, length: int, timestamps: Sequence[float] = ()
     ) -> Iterator[tuple[int, Message]]:
         """Send a request for each record of `length` bytes, and yield each answer with its record's index.
 
@@ -359,7 +390,7 @@ class ConnectionTable:
             first_index = start // length
             count = len(batch) // length
             first_sequence = self._socket.reserve(count)
-            labels = {"stamps": stamps[first_index : first_index + count]} if stamps else {}
+            labels = {"timestamps": timestamps[first_index : first_index + count]} if timestamps else {}
             self._socket.send(encode(batch, sequence=first_sequence, **labels))
             for message in self._socket.notifications():
                 if message is not None and first_sequence <= message.sequence < first_sequence + count:

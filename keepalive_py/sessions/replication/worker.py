@@ -18,7 +18,7 @@ from keepalive_py.config.blocks.session_replication import PORT
 from keepalive_py.dataclasses import replace
 from keepalive_py.errors import KeepaliveError
 from keepalive_py.kernel import sysctls
-from keepalive_py.kernel.codecs.conntrack_changes import extract_ends, select_destinations
+from keepalive_py.kernel.codecs.conntrack_changes import extract_client_tuples, select_destinations
 from keepalive_py.kernel.heartbeat import Heartbeat
 from keepalive_py.kernel.nft_table import NamedTable
 from keepalive_py.sessions.replication import rules
@@ -33,7 +33,7 @@ from keepalive_py.system.worker import Channel, run_worker
 STATUS_INTERVAL: Final = 0.5  # s
 # A node may see one direction of a connection, so its TCP windows cannot be checked.
 BE_LIBERAL: Final = "netfilter/nf_conntrack_tcp_be_liberal"
-# The start of an entry is the stamp of its connection.
+# The start of an entry is the timestamp of its connection.
 TIMESTAMPS: Final = "netfilter/nf_conntrack_timestamp"
 # IPVS passes its connections to conntrack. This stays enabled, because FULLNAT may have come to need it.
 TRACKING: Final = "ipv4/vs/conntrack"
@@ -156,10 +156,10 @@ async def _supervise(
 async def delete_connections(virtual: Collection[bytes]) -> None:
     """Delete the connections to these addresses. Raises KeepaliveError, OSError."""
     with contextlib.closing(ConnectionTable()) as table:
-        async for held in table.read_all():
-            ends = extract_ends(select_destinations(held, virtual))
-            for size, records in join_records(ends):
-                table.delete(size, records)
+        async for entries in table.read_all():
+            tuples = extract_client_tuples(select_destinations(entries, virtual))
+            for address_size, records in join_records(tuples):
+                table.delete(address_size, records)
 
 
 if __name__ == "__main__":

@@ -3,10 +3,10 @@
 import pytest
 
 from keepalive_py.kernel.codecs.conntrack import ASSURED, SEEN_REPLY, TCP_STATES
-from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS
+from keepalive_py.kernel.codecs.conntrack_changes import FIVE_TUPLES, RECORDS
 from keepalive_py.kernel.codecs.conntrack_usage import Usage
 from keepalive_py.kernel.codecs.nflog import Segment
-from keepalive_py.sessions.log.endings import LOGGED_TIME, NUMBERS, SECOND, Endings, Recent
+from keepalive_py.sessions.log.endings import LOGGED_TIME, PACKET_NUMBER_MODULUS, SECOND, Endings, ExpiringMap
 from keepalive_py.sessions.log.summary import Summary
 from keepalive_py.wire.tcp import FIN
 
@@ -20,7 +20,7 @@ def entry(state, *, start=NOW - SECOND, stop=0, status=SEEN_REPLY | ASSURED, pro
 
 
 def fin(number, time=NOW):
-    return Segment(ENDS_RECORDS[4].pack(6, SERVER, 80, LOCAL, 5000), FIN, number, time)
+    return Segment(FIVE_TUPLES[4].pack(6, SERVER, 80, LOCAL, 5000), FIN, number, time)
 
 
 def words(ended):
@@ -70,15 +70,15 @@ def test_entries_that_go_without_a_closing_packet(removed, expected):
 
 def test_lost_packets_and_entries_are_counted_also_when_the_numbers_begin_again():
     endings = Endings()
-    endings.update([fin(NUMBERS - 1)], [entry("CLOSE")], [], NOW)
-    assert endings.missed == NUMBERS - 1
+    endings.update([fin(PACKET_NUMBER_MODULUS - 1)], [entry("CLOSE")], [], NOW)
+    assert endings.missed == PACKET_NUMBER_MODULUS - 1
     endings.missed = 0
     endings.update([fin(2)], [], [], NOW)
     assert endings.missed == 3
 
 
 def test_what_the_kernel_never_removes_is_forgotten():
-    recent = Recent(LOGGED_TIME)
+    recent = ExpiringMap(LOGGED_TIME)
     recent.age(NOW)
     recent.put("key", True)
     recent.age(NOW + LOGGED_TIME)

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from keepalive_py.kernel.codecs.conntrack_changes import ENDS_RECORDS, RECORDS, Ends, Record
+from keepalive_py.kernel.codecs.conntrack_changes import FIVE_TUPLES, RECORDS, FiveTuple, Record
 from keepalive_py.sessions.replication import journal as journals
-from keepalive_py.sessions.replication.entry_rules import End
-from keepalive_py.sessions.replication.journal import GENERATION_TIME, Journal, Report
+from keepalive_py.sessions.replication.entry_rules import EndTime
+from keepalive_py.sessions.replication.journal import GENERATION_TIME, EndReport, Journal
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 
 
@@ -13,8 +13,8 @@ def entry(port: int) -> Record:
     return RECORDS[4].pack(6, bytes(4), port, bytes(4), 80, bytes(4), port, bytes(4), 80, 3)
 
 
-def ends(port: int) -> Ends:
-    return ENDS_RECORDS[4].pack(6, bytes(4), 80, bytes(4), port)
+def ends(port: int) -> FiveTuple:
+    return FIVE_TUPLES[4].pack(6, bytes(4), 80, bytes(4), port)
 
 
 def test_only_connections_that_last_are_copied() -> None:
@@ -39,7 +39,7 @@ def test_a_member_that_asked_for_a_young_connection_learns_of_its_end() -> None:
 
 
 def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
-    journal, report = Journal(), Report([ends(1)], End(9.8, 10.0))
+    journal, report = Journal(), EndReport([ends(1)], EndTime(9.8, 10.0))
     journal.add(report)
     assert journal.take(10.0 + LINGER_TIME / 2) == []
     assert journal.take(10.0 + LINGER_TIME) == [report]
@@ -48,10 +48,10 @@ def test_copies_are_deleted_when_the_last_packets_have_arrived() -> None:
 
 def test_an_end_is_remembered_until_all_members_have_been_back_for_a_while():
     journal = Journal()
-    journal.note([ends(1)], End(2, 2))
-    journal.note([ends(1)], End(1, 1))
+    journal.note([ends(1)], EndTime(2, 2))
+    journal.note([ends(1)], EndTime(1, 1))
     for step, is_member_away in enumerate((True, True, True, False, False)):
-        assert journal.look_up([ends(1), ends(2)]) == {ends(1): End(2, 2)}
+        assert journal.look_up([ends(1), ends(2)]) == {ends(1): EndTime(2, 2)}
         journal.expire(step * (GENERATION_TIME + 1), is_member_away=is_member_away)
     assert journal.look_up([ends(1)]) == {}
 
@@ -60,18 +60,18 @@ def test_only_the_latest_ends_are_remembered(monkeypatch):
     monkeypatch.setattr(journals, "GENERATION_SIZE", 10)
     journal = Journal()
     for port in range(100):
-        journal.note([ends(port)], End(port, port))
+        journal.note([ends(port)], EndTime(port, port))
     assert list(journal.since(0)) == list(map(ends, range(80, 100)))
 
 
-def test_a_late_end_needs_no_look_at_the_table_until_later_stamps_are_forgotten(monkeypatch):
+def test_a_late_end_needs_no_look_at_the_table_until_later_timestamps_are_forgotten(monkeypatch):
     """Otherwise a node that has fallen behind would get slower."""
     monkeypatch.setattr(journals, "GENERATION_SIZE", 1)
-    journal, end = Journal(), End(2, 2)
+    journal, end = Journal(), EndTime(2, 2)
     for port in (1, 3, 4):
-        journal.note_stamp([ends(port)], port)
+        journal.note_timestamp([ends(port)], port)
     journal.expire(1000, is_member_away=True)
-    assert journal.knows_stamps_after(end)
+    assert journal.knows_timestamps_after(end)
     assert journal.select_reused([ends(1), ends(3), ends(4)], end) == {ends(3), ends(4)}
-    journal.note_stamp([ends(5)], 5)
-    assert not journal.knows_stamps_after(end)
+    journal.note_timestamp([ends(5)], 5)
+    assert not journal.knows_timestamps_after(end)

@@ -64,7 +64,7 @@ def test_pyroute2_reads_what_we_create(each: Flow) -> None:
 
 
 def test_requests_for_different_protocols_are_refused() -> None:
-    records = b"".join(changes.ENDS_RECORDS[4].pack(*each[:5]) for each in FLOWS[:2])
+    records = b"".join(changes.FIVE_TUPLES[4].pack(*each[:5]) for each in FLOWS[:2])
     with pytest.raises(ValueError, match="protocols"):
         changes.delete(records, 4, 1)
 
@@ -93,21 +93,19 @@ def test_no_message_is_longer_than_an_earlier_release_accepts():
 
 @pytest.mark.parametrize("kinds", [2, 3])
 def test_the_servers_ends_of_many_connections(kinds):
-    ends = [changes.ENDS_RECORDS[len(f.client)].pack(f.protocol, *f[7:], *f[5:7]) for f in FLOWS[:kinds]]
-    assert changes.extract_server_ends(RECORDS[:kinds] * 100) == ends * 100
+    ends = [changes.FIVE_TUPLES[len(f.client)].pack(f.protocol, *f[7:], *f[5:7]) for f in FLOWS[:kinds]]
+    assert changes.extract_server_tuples(RECORDS[:kinds] * 100) == ends * 100
 
 
-@pytest.mark.parametrize("stamps", [[1.0, 1.0], [-5.5, float("-inf")]])
-def test_stamps_arrive_as_they_were_sent(stamps):
-    ((_, body),) = parts([messages.encode_stamps(stamps, 7)])
-    assert list(messages.decode_stamped(4, b"".join(RECORDS[:2]), body, 7).values()) == stamps
+@pytest.mark.parametrize("timestamps", [[1.0, 1.0], [-5.5, float("-inf")]])
+def test_timestamps_arrive_as_they_were_sent(timestamps):
+    ((_, body),) = parts([messages.encode_timestamps(timestamps, 7)])
+    assert list(messages.decode_with_timestamps(4, b"".join(RECORDS[:2]), body, 7).values()) == timestamps
 
 
 def test_ends_arrive_as_they_were_sent() -> None:
-    received = parts(messages.encode_records(Kind.FIND, changes.extract_ends(RECORDS)))
-    assert [changes.ENDS_RECORDS[size].unpack(body) for size, body in received] == [
-        each[:5] for each in FLOWS
-    ]
+    received = parts(messages.encode_records(Kind.FIND, changes.extract_client_tuples(RECORDS)))
+    assert [changes.FIVE_TUPLES[size].unpack(body) for size, body in received] == [each[:5] for each in FLOWS]
 
 
 def test_connections_are_selected_by_their_virtual_address() -> None:
@@ -138,10 +136,10 @@ def log(*packets: bytes) -> bytes:
 @pytest.mark.parametrize("packet", [IPV4, IPV4_OPTIONS, IPV6])
 def test_the_ends_of_a_reported_packet(packet: bytes) -> None:
     prefix = bytes(15) if packet == IPV6 else bytes([10, 0, 0])
-    pack = changes.ENDS_RECORDS[len(prefix) + 1].pack
+    pack = changes.FIVE_TUPLES[len(prefix) + 1].pack
     source, destination = (prefix + b"\1", 5), (prefix + b"\2", 6)
-    assert nflog.decode_ends([log(packet)]) == [pack(6, *source, *destination)]
-    assert nflog.decode_ends([log(packet)], reverse=True) == [pack(6, *destination, *source)]
+    assert nflog.decode_tuples([log(packet)]) == [pack(6, *source, *destination)]
+    assert nflog.decode_tuples([log(packet)], reverse=True) == [pack(6, *destination, *source)]
 
 
 WITHOUT_PORTS = [b"", IPV4[:15], IPV4[:9] + b"\1" + IPV4[10:], IPV4[:20], IPV4_OPTIONS[:24]]
@@ -152,13 +150,15 @@ PADDED = [packet.ljust(nflog.COPIED_BYTES, b"x") for packet in PACKETS]
 @given(st.lists(st.lists(st.sampled_from(PACKETS + PADDED), min_size=1)))
 def test_the_ends_of_several_packets(datagrams: list[list[bytes]]) -> None:
     """They are the same whether the packets are alike or not."""
-    alone = [ends for packets in datagrams for packet in packets for ends in nflog.decode_ends([log(packet)])]
-    assert sorted(nflog.decode_ends(log(*packets) for packets in datagrams)) == sorted(alone)
+    alone = [
+        ends for packets in datagrams for packet in packets for ends in nflog.decode_tuples([log(packet)])
+    ]
+    assert sorted(nflog.decode_tuples(log(*packets) for packets in datagrams)) == sorted(alone)
 
 
 @pytest.mark.parametrize("packet", WITHOUT_PORTS)
 def test_a_packet_without_ports_has_no_ends(packet: bytes) -> None:
-    assert nflog.decode_ends([log(packet)]) == []
+    assert nflog.decode_tuples([log(packet)]) == []
 
 
 def test_the_buddies_are_a_ring() -> None:

@@ -23,10 +23,10 @@ from lab.replication_simulation import (
 )
 
 from keepalive_py.dataclasses import replace
-from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_ends, extract_server_ends
+from keepalive_py.kernel.codecs.conntrack_changes import RECORDS, extract_client_tuples, extract_server_tuples
 from keepalive_py.sessions.replication import entry_rules, sender
-from keepalive_py.sessions.replication.entry_rules import UNKNOWN, End
-from keepalive_py.sessions.replication.journal import Journal, Report
+from keepalive_py.sessions.replication.entry_rules import UNKNOWN, EndTime
+from keepalive_py.sessions.replication.journal import EndReport, Journal
 from keepalive_py.sessions.replication.peer import SILENCE_LIMIT, Peer
 from keepalive_py.sessions.replication.pending import LINGER_TIME, PendingChanges
 from keepalive_py.sessions.replication.reconciler import Reconciler
@@ -64,7 +64,7 @@ async def open_one_connection(world):
 def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([record]), "RST")
         await asyncio.sleep(1.8)
         await buddy.stop()
         await asyncio.sleep(0.6)
@@ -81,7 +81,10 @@ def test_a_member_that_returns_at_once_learns_at_once_what_has_ended():
 def test_an_entry_that_is_fetched_after_the_end_waits_for_the_retransmit(end, flag, is_repeated):
     async def history(world):
         owner, _, record = await open_one_connection(world)
-        third, directions = world.nodes[2], [*extract_server_ends([record]), *extract_ends([record])]
+        third, directions = (
+            world.nodes[2],
+            [*extract_server_tuples([record]), *extract_client_tuples([record])],
+        )
         first, second = directions if end == "FIN" else reversed(directions)
         assert owner.kernel.forward(first, end)
         await asyncio.sleep(1.4)
@@ -100,7 +103,7 @@ def test_the_copy_goes_if_its_connection_has_ended_between_two_replicators():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
         await owner.stop()
-        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([record]), "RST")
         await owner.start()
         await asyncio.sleep(LINGER_TIME + 1)
         assert buddy.kernel.all() == []
@@ -114,7 +117,7 @@ def test_the_end_of_a_connection_is_not_repeated_after_the_next_one_was_copied(r
 
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([record]), "RST")
         await asyncio.sleep(rest)
         owner.kernel.open(record[:-1])
         await asyncio.sleep(1)
@@ -132,7 +135,7 @@ def test_the_next_connection_of_a_port_survives_while_old_copies_are_deleted(ten
 
     async def history(world):
         owner, _, record = await open_one_connection(world)
-        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([record]), "RST")
         await asyncio.sleep(0.03)
         owner.replicator.start_over()
         await asyncio.sleep(tenths / 10 - 0.01)
@@ -190,8 +193,8 @@ def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths,
         owner, buddy, record = await open_one_connection(world)
         await (away := buddy if is_restart else owner).stop()
         await asyncio.sleep(tenths / 10)
-        assert owner.kernel.forward(*extract_server_ends([record]))
-        assert buddy.kernel.forward(*extract_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([record]))
+        assert buddy.kernel.forward(*extract_client_tuples([record]), "RST")
         await asyncio.sleep(3 + tenths / 13)
         await away.start()
         await asyncio.sleep(2)
@@ -200,9 +203,9 @@ def test_a_reset_right_after_an_answer_is_told_whenever_a_member_returns(tenths,
     simulate(0, history)
 
 
-@pytest.mark.parametrize("closes_first", [extract_ends, extract_server_ends])
+@pytest.mark.parametrize("closes_first", [extract_client_tuples, extract_server_tuples])
 @pytest.mark.parametrize(("silence", "survives"), [(0, True), (2, True), (5, False)])
-def test_a_copy_without_a_stamp_takes_the_port_of_a_half_closed_connection_only_after_a_silence(
+def test_a_copy_without_a_timestamp_takes_the_port_of_a_half_closed_connection_only_after_a_silence(
     closes_first, silence, survives
 ):
     async def history(world):
@@ -216,12 +219,12 @@ def test_a_copy_without_a_stamp_takes_the_port_of_a_half_closed_connection_only_
         Reconciler(owner.kernel, Journal(), PendingChanges(0.25), Counter(), {owner.local}).add(
             4, {old: UNKNOWN}
         )
-        assert owner.kernel.forward(*extract_ends([record])) == (record if survives else old)[:-1]
+        assert owner.kernel.forward(*extract_client_tuples([record])) == (record if survives else old)[:-1]
 
     simulate(0, history)
 
 
-@pytest.mark.parametrize("ends_by", [extract_ends, extract_server_ends])
+@pytest.mark.parametrize("ends_by", [extract_client_tuples, extract_server_tuples])
 def test_an_end_that_was_never_reported_heals(ends_by):
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
@@ -241,10 +244,10 @@ def test_a_short_connection_that_a_comparison_has_copied_is_forgotten(delay):
         short = RECORDS[4].pack(6, CLIENT, 2001, VIP, 80, owner.local, 2001, bytes((10, 3, 0, 11)), 80, 0)
         await asyncio.sleep(delay)
         owner.kernel.open(short[:-1])
-        owner.replicator._compare.set()
+        owner.replicator._comparison_requested.set()
         await asyncio.sleep(0.03)
         assert len(buddy.kernel.all()) == 2
-        assert owner.kernel.forward(*extract_server_ends([short]), "RST")
+        assert owner.kernel.forward(*extract_server_tuples([short]), "RST")
         await asyncio.sleep(LINGER_TIME + 1)
         assert [entry.translation for entry in buddy.kernel.all()] == [record[:-1]]
 
@@ -259,7 +262,7 @@ def test_a_member_with_a_backlog_does_not_count_as_dead():
         (stream,) = (each for each in buddy.replicator._server._writers if each.ends[1] == owner.address)
         stream.drain = lambda: asyncio.sleep(0.3)  # for each message
         for _ in range(20):
-            owner.replicator._copy_again(extract_server_ends([record]))
+            owner.replicator._copy_again(extract_server_tuples([record]))
         for _ in range(80):
             await asyncio.sleep(0.1)
             assert owner.replicator.status().buddy == buddy.address
@@ -270,10 +273,10 @@ def test_a_member_with_a_backlog_does_not_count_as_dead():
 def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        owner.kernel._events.abandoned.extend(extract_server_ends([record]))  # conntrack has doubted it
+        owner.kernel._events.abandoned.extend(extract_server_tuples([record]))  # conntrack has doubted it
         for _ in range(8):
             await asyncio.sleep(0.5)
-            assert owner.kernel.forward(*extract_ends([record]))
+            assert owner.kernel.forward(*extract_client_tuples([record]))
         for _ in range(30):
             await asyncio.sleep(1)
             assert owner.kernel.all()
@@ -285,7 +288,7 @@ def test_a_busy_connection_outlives_a_forged_reset_and_is_copied_again():
 def test_a_comparison_leaves_the_port_free_for_a_client_that_repeats_its_syn():
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        buddy.kernel.reopened += extract_server_ends([record])
+        buddy.kernel.reopened += extract_server_tuples([record])
         for _ in range(4):
             await asyncio.sleep(0.5)
             owner.replicator.start_over()
@@ -300,11 +303,11 @@ def test_a_comparison_leaves_the_port_free_for_a_client_that_repeats_its_syn():
 def test_a_connection_that_moves_right_after_a_forged_syn_is_fetched():
     async def history(world):
         _, buddy, record = await open_one_connection(world)
-        buddy.kernel.reopened += extract_server_ends([record])
+        buddy.kernel.reopened += extract_server_tuples([record])
         await asyncio.sleep(0.5)
-        assert not buddy.kernel.forward(*extract_ends([record]))
+        assert not buddy.kernel.forward(*extract_client_tuples([record]))
         await asyncio.sleep(0.2)
-        assert buddy.kernel.forward(*extract_ends([record])) == record[:-1]
+        assert buddy.kernel.forward(*extract_client_tuples([record])) == record[:-1]
 
     simulate(0, history)
 
@@ -334,9 +337,9 @@ def test_a_connection_that_has_reset_the_last_one_in_its_handshake_is_copied(end
 def test_a_reset_of_the_client_is_reported_by_a_daemon_that_returns_late(absence):
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        assert buddy.kernel.forward(*extract_server_ends([record]))
+        assert buddy.kernel.forward(*extract_server_tuples([record]))
         await owner.stop()
-        assert owner.kernel.forward(*extract_ends([record]), "RST")
+        assert owner.kernel.forward(*extract_client_tuples([record]), "RST")
         await asyncio.sleep(absence)
         await owner.start()
         await asyncio.sleep(SETTLE_TIME)
@@ -351,9 +354,9 @@ def test_a_reset_is_passed_on_if_a_copy_arrives_before_the_answer_to_its_questio
         (copy,) = buddy.kernel.all()
         world.node_of = lambda _: buddy
         world.users[copy.translation] = Connection(2000, 0)
-        buddy.kernel.delete(4, *extract_ends([record]))
-        assert not buddy.kernel.forward(*extract_ends([record]), "RST")
-        buddy.kernel.create(4, copy.record, [copy.stamp])
+        buddy.kernel.delete(4, *extract_client_tuples([record]))
+        assert not buddy.kernel.forward(*extract_client_tuples([record]), "RST")
+        buddy.kernel.create(4, copy.record, [copy.timestamp])
         await asyncio.sleep(LINGER_TIME + 1)
         assert not [each for node in world.nodes for each in node.kernel.all() if each.state == ESTABLISHED]
 
@@ -365,12 +368,12 @@ def test_a_member_that_has_just_missed_an_end_keeps_no_copy_that_was_on_its_way(
         owner, buddy, record = await open_one_connection(world)
         (copy,) = buddy.kernel.all()
         await buddy.stop()
-        buddy.kernel.delete(4, *extract_ends([record]))
-        assert owner.kernel.forward(*extract_server_ends([record]), "RST")
+        buddy.kernel.delete(4, *extract_client_tuples([record]))
+        assert owner.kernel.forward(*extract_server_tuples([record]), "RST")
         await asyncio.sleep(0.5)
         await buddy.start()
         await asyncio.sleep(1.2)
-        buddy.replicator._reconciler.add(4, {copy.record: copy.stamp})
+        buddy.replicator._reconciler.add(4, {copy.record: copy.timestamp})
         await asyncio.sleep(LINGER_TIME + 1)
         assert buddy.kernel.all() == []
 
@@ -379,7 +382,7 @@ def test_a_member_that_has_just_missed_an_end_keeps_no_copy_that_was_on_its_way(
 
 @pytest.mark.parametrize("is_reopened", [True, False])
 def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reopened_that(is_reopened):
-    """The entry has its old stamp until the next batch of events."""
+    """The entry has its old timestamp until the next batch of events."""
 
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
@@ -398,7 +401,7 @@ def test_a_closed_connection_replaces_an_older_entry_unless_a_syn_has_just_reope
 def test_a_node_that_returns_learns_of_the_next_use_of_a_port_before_it_gets_clients(absence):
     async def history(world):
         owner, buddy, record = await open_one_connection(world)
-        for ends in (*extract_ends([record]), *extract_server_ends([record])):
+        for ends in (*extract_client_tuples([record]), *extract_server_tuples([record])):
             assert owner.kernel.forward(ends, "FIN")
         owner.kernel.all()[0].expires_at = now() + 40  # as with a privileged port
         await owner.stop()
@@ -434,7 +437,7 @@ def test_a_new_node_does_not_wait_for_members_that_do_not_know_it_yet():
     simulate(0, history)
 
 
-def merge_without_stamps(offered, held, now, *, keeps, merge=entry_rules.merge):
+def merge_without_timestamps(offered, held, now, *, keeps, merge=entry_rules.merge):
     return merge(dict.fromkeys(offered, UNKNOWN), held, now, keeps=keeps)
 
 
@@ -442,7 +445,7 @@ MISTAKES = {
     "no member learns of an end": (Sender, "report", lambda *_: None),
     "an end concerns any use of its ports": (Journal, "select_reused", lambda *_: set()),
     "clocks are taken to agree": (Peer, "_correct_offset", lambda *_: None),
-    "a leftover keeps its port": (entry_rules, "merge", merge_without_stamps),
+    "a leftover keeps its port": (entry_rules, "merge", merge_without_timestamps),
     "all members but the buddy get copies": (sender, "keeps_copies", lambda _, is_buddy: not is_buddy),
 }
 
@@ -469,16 +472,21 @@ async def test_the_newer_use_of_a_port_wins_in_any_order(
         RECORDS[4].pack(6, CLIENT, 2000, VIP, 80, local, 2000, bytes((10, 3, 0, server)), 80, ESTABLISHED)
         for server in (11, next_server)
     )
-    messages = [(old, 1.0), (old, End(2, 2)), (new, 3.0), (new, End(4, 4)) if both_end else (old, 1.1)]
+    messages = [
+        (old, 1.0),
+        (old, EndTime(2, 2)),
+        (new, 3.0),
+        (new, EndTime(4, 4)) if both_end else (old, 1.1),
+    ]
     for order in itertools.permutations(messages):
         kernel, journal = Conntrack(), Journal()
         reconciler = Reconciler(kernel, journal, PendingChanges(0.25), Counter(), {local} - {CLIENT})
         for record, time in order:
-            if isinstance(time, End):
-                journal.add(Report(extract_server_ends([record]), time, is_certain))
+            if isinstance(time, EndTime):
+                journal.add(EndReport(extract_server_tuples([record]), time, is_certain))
                 reconciler.forget(*journal.take(math.inf))
             else:
                 assert reconciler.add(4, {record: time})[1] == []
-        assert [(each.record, each.stamp) for each in kernel.all()] == ([] if both_end else [(new, 3.0)]), (
-            order
-        )
+        assert [(each.record, each.timestamp) for each in kernel.all()] == (
+            [] if both_end else [(new, 3.0)]
+        ), order
