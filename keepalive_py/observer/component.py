@@ -104,13 +104,7 @@ class Observer(Component):
             self._watch = Watch(self._source, self._pools, self._rules.wake)
         await self._readings.pause()
         unchanged = self._find_unchanged(config, services)
-        # Build the index of the observed servers: incrementally if only pools have changed, else from
-        # scratch.
-        if services == self._watch.members.services and PoolChange.between(self._config, config):
-            former = {service: vs for service, vs in self._blocks.items() if service not in unchanged}
-            members = await asyncio.to_thread(self._watch.members.after_change, former)
-        else:
-            members = await asyncio.to_thread(Members, services)
+        members = await self._build_members(config, services, unchanged)
         # If no observed service has changed, running probes go on. Otherwise `Watch.configure` ends them.
         if len(unchanged) == len(services) == len(self._watch.members.services):
             self._watch.change_members(members)
@@ -125,6 +119,18 @@ class Observer(Component):
         self._blocks = {service: service.vs for service in services}
         self._alone = None
         self._unobservable = _find_unobservable(config)
+        await self._start_loops()
+
+    async def _build_members(
+        self, config: Config, services: list[ServiceState], unchanged: set[ServiceState]
+    ) -> Members:
+        """Index the observed servers: incrementally if only pools have changed, else from scratch."""
+        if services == self._watch.members.services and PoolChange.between(self._config, config):
+            former = {service: vs for service, vs in self._blocks.items() if service not in unchanged}
+            return await asyncio.to_thread(self._watch.members.after_change, former)
+        return await asyncio.to_thread(Members, services)
+
+    async def _start_loops(self) -> None:
         await self._rules.keep(self._keep_rules, UNOBSERVED, every=STUCK_INTERVAL)
         await self._polls.pause()
         self._polls.start(self._watch.poll, UNOBSERVED, every=0)

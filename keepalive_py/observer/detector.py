@@ -170,7 +170,7 @@ EJECTING_STAGES: Final = (Stage.FAILED, Stage.PAUSED)
 
 
 class Probe(NamedTuple):
-    """An order to try a handshake with a target."""
+    """A request to try a handshake with a target."""
 
     target: Target
     rs: RealServer
@@ -293,16 +293,7 @@ class FailureDetector:
         waiting_before = self._waiting
         self._waiting = waiting
         examinations = self._follow_active_targets(step)
-
-        is_busy = examinations.total() >= BUSY_EXAMINATIONS
-        suspects = []
-        for target, age in waiting.items():
-            # A handshake that is only under way shows in one poll, and not in two.
-            has_waited = target in waiting_before or (is_busy and age >= MIN_SYN_AGE)
-            is_new_suspect = has_waited and target not in self._active
-            has_room = examinations[target.host] < MAX_EXAMINATIONS_PER_HOST
-            if is_new_suspect and has_room and self._has_syn_since_last_probe(target, age, step.now):
-                suspects.append(target)
+        suspects = self._find_suspects(step, waiting_before, examinations)
         room = max(0, MAX_EXAMINATIONS - examinations.total())
         for target in self._sample(suspects)[:room]:
             if self.members.of(target) and self._update_from_counters(step, target).idle > MIN_IDLE_TIME:
@@ -378,6 +369,21 @@ class FailureDetector:
             step.probes.append(self._make_probe(target, attempts=1))  # a lost SYN only delays its return
         return examinations
 
+    def _find_suspects(
+        self, step: Step, waiting_before: Container[Target], examinations: Counter[bytes]
+    ) -> list[Target]:
+        """Return the targets that keep a client waiting, and are not being examined yet."""
+        is_busy = examinations.total() >= BUSY_EXAMINATIONS
+        suspects = []
+        for target, age in self._waiting.items():
+            # A handshake that is only under way shows in one poll, and not in two.
+            has_waited = target in waiting_before or (is_busy and age >= MIN_SYN_AGE)
+            is_new_suspect = has_waited and target not in self._active
+            has_room = examinations[target.host] < MAX_EXAMINATIONS_PER_HOST
+            if is_new_suspect and has_room and self._has_syn_since_last_probe(target, age, step.now):
+                suspects.append(target)
+        return suspects
+
     def _has_syn_since_last_probe(self, target: Target, age_of_syn: float, now: float) -> bool:
         """Return whether a client has come since the last probe, and that probe is not too recent."""
         if target not in self._states:
@@ -439,9 +445,9 @@ class FailureDetector:
             all_silent_at = self._all_silent_at.get(service, -math.inf)
             if fault is Reason.REFUSED or step.now - all_silent_at > NODE_FAULT_TIME:
                 self._on_second_probe_failed(step, target, fault)
-            # All servers of the pool were silent lately, so this node may have had a fault. After such a
-            # fault the servers return one by one, as ARP finds them, and a timeout proves nothing.
             else:
+                # All servers of the pool were silent lately, so this node may have had a fault. After such a
+                # fault the servers return one by one, as ARP finds them, and a timeout proves nothing.
                 self._clear(step, target)
         elif state.stage is Stage.FAILED and fault is not Reason.TIMEOUT:
             state.fault = fault
@@ -570,16 +576,23 @@ class FailureDetector:
         self._eject_failed(step, target, fault, since)
 
         if fault is Reason.TIMEOUT and not self._answers.has_answered(target.host, since=since):
-            for port in self.members.beside(target):
-                if self._has_served_nobody(step, port, since):
-                    self._states[port].advance(Trigger.HOST_SILENT)
-                    self._states[port].ejection_ends_at = step.now + PROBE_ONLY_EJECTION_TIME
-                    self._eject_failed(step, port, fault, since)
+            self._eject_other_ports(step, target, fault, since)
 
         # The host answers at once, so probing its other ports is quick. Those with a waiting client are
         # examined now, without the limits that `on_poll` applies.
         if fault is not Reason.TIMEOUT:
             unanswered |= {other for other in self._waiting if other.host == target.host}
+        self._examine_unanswered(step, unanswered, since)
+
+    def _eject_other_ports(self, step: Step, target: Target, fault: Reason, since: float) -> None:
+        """Eject the other targets of a host that answers nothing, without examining each."""
+        for port in self.members.beside(target):
+            if self._has_served_nobody(step, port, since):
+                self._states[port].advance(Trigger.HOST_SILENT)
+                self._states[port].ejection_ends_at = step.now + PROBE_ONLY_EJECTION_TIME
+                self._eject_failed(step, port, fault, since)
+
+    def _examine_unanswered(self, step: Step, unanswered: set[Target], since: float) -> None:
         for other in sorted(unanswered - self._active.keys(), key=_in_order):
             if other not in self._waiting and self._count_examinations() >= MAX_EXAMINATIONS:
                 continue  # its first client starts the examination

@@ -93,15 +93,7 @@ class KernelSource(Sockets):
         self._namespace = config.global_defs.net_namespace_ipvs
         self._config = config
         if members is not self._members:
-            blocks = [service.vs for service in members.services]
-            with short_switch_interval():
-                if members.services is not self._members.services:  # otherwise only pools have changed
-                    self._observed = await asyncio.to_thread(
-                        lambda: [key for vs in blocks for key in service_keys(vs, config)]
-                    )
-                self._base, self._shape = await asyncio.to_thread(self._build, config, blocks, members.by_way)
-            self._members = members
-            self._released = None
+            await self._rebuild_base(config, members)
         if released != self._released:
             self._wanted = rules.with_released(self._base, released)
             self._released = released
@@ -111,22 +103,38 @@ class KernelSource(Sockets):
             self._reader.codec = self._table.kernel.codec
         # The heartbeat is replaced only after the write. The old rules need the old heartbeat until then, and
         # the write can take seconds.
+        await self._update_heartbeat(config, members)
+
+    async def _rebuild_base(self, config: Config, members: Members) -> None:
+        blocks = [service.vs for service in members.services]
+        with short_switch_interval():
+            if members.services is not self._members.services:  # otherwise only pools have changed
+                self._observed = await asyncio.to_thread(
+                    lambda: [key for vs in blocks for key in service_keys(vs, config)]
+                )
+            self._base, self._shape = await asyncio.to_thread(self._build, config, blocks, members.by_way)
+        self._members = members
+        self._released = None
+
+    async def _update_heartbeat(self, config: Config, members: Members) -> None:
+        """Open or close the heartbeat, and raise KeepaliveError if it does not reach the rules."""
         mark = 1 << config.global_defs.mark_bit
         redispatches = any(service.vs.redispatch for service in members.services)
         if self._heartbeat is not None and (mark != self._mark or not redispatches):
             self._heartbeat.close()
             self._heartbeat = None
-        if redispatches:
-            self._mark = mark
-            self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
-            # Skip the test of the heartbeat. It can repair this table, which would delay the repair of the
-            # services after another program's change.
-            if self._reconciler.is_restoring_services:
-                return
-            is_heard = await self._table.use(partial(_hears, self._heartbeat))
-            # A full conntrack table also drops the heartbeat, and is reported elsewhere.
-            if not (is_heard or is_conntrack_full() or registry.current().overload.is_table_full):
-                raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
+        if not redispatches:
+            return
+        self._mark = mark
+        self._heartbeat = self._heartbeat or Heartbeat(mark, DISCARD_PORT, self._namespace)
+        # Skip the test of the heartbeat. It can repair this table, which would delay the repair of the
+        # services after another program's change.
+        if self._reconciler.is_restoring_services:
+            return
+        is_heard = await self._table.use(partial(_hears, self._heartbeat))
+        # A full conntrack table also drops the heartbeat, and is reported elsewhere.
+        if not (is_heard or is_conntrack_full() or registry.current().overload.is_table_full):
+            raise KeepaliveError("redispatch needs UDP to 127.0.0.1, which is down or filtered")
 
     def _build(
         self, config: Config, blocks: list[VirtualServer], servers: rules.Names
@@ -161,7 +169,7 @@ class KernelSource(Sockets):
         # A SYN sets its server's element to expire after WAIT_TIME, and a completed handshake cuts that to
         # ANSWERED_TIME. An element with more than twice ANSWERED_TIME left, in ms, belongs to an unanswered
         # SYN.
-        answered_ms = 2000 * rules.ANSWERED_TIME
+        answered_ms = 2 * 1000 * rules.ANSWERED_TIME
         for way in self._members.by_way:
             for key, left_ms in self._reader.expirations(f"waiting_{way.name}"):
                 if left_ms > answered_ms:

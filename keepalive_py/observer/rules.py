@@ -33,12 +33,12 @@ port, and a *connection* is that together with the client's.
 | `released` | server | its refusals pass at once |
 | `held`, `passing` | connection | its refusals are dropped while it is in `held`, and pass afterwards |
 
-The suffix `_any` is for servers whose port the client chooses. The prefix `icmp_` is for refusals by ICMP.
 The set `running` is shared by all ways, and has an element while the heartbeat arrives.
 """
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from itertools import product
 from typing import Final, NamedTuple
@@ -87,7 +87,30 @@ ICMP_HEADER: Final = 8  # bytes before the quoted packet
 UNREACHABLE: Final = {Family.INET: (probes.ICMP, 3), Family.INET6: (probes.ICMP6, 1)}
 NEEDS_FRAGMENTS: Final = 4  # a code of ICMP
 
+# Suffixes of the names of sets: whether the server has a port, or the client chooses it.
+FIXED_PORT: Final = ""
+ANY_PORT: Final = "_any"
+# Prefixes of the names of sets: how the server refuses a connection.
+BY_RESET: Final = ""
+BY_ICMP: Final = "icmp_"
+
 Names = Mapping[Way, Collection[bytes]]  # see `targets.names_of`
+
+
+class RequestHook(enum.StrEnum):
+    """Where rules see the packets to a server. The value begins the names of their chains."""
+
+    OUTPUT = "begin"  # IPVS sends requests through it. Our checks and the SYNs of the SYN proxy pass it too
+    FORWARD = "wait"  # with the nftables dataplane
+    LEAVE = "count"  # where the SYN leaves the node, with the nftables dataplane
+
+
+class _ServerSet(NamedTuple):
+    """The observed servers with a fixed port, or those whose clients choose the port."""
+
+    suffix: str
+    match: bytes
+    key: tuple[Field, ...]
 
 
 class Options(NamedTuple):
@@ -128,10 +151,10 @@ def table(
     output = [IS_PLAIN + ACCEPT] if all(way.sees_answers for way in servers) else []
     for way in sorted(servers, key=lambda way: (not way.sees_answers, way.name)):
         rules = _Rules(built, way, servers[way], options)
-        output += rules.requests("begin", waits=True, counts=options.in_ipvs)
+        output += rules.requests(RequestHook.OUTPUT, waits=True, counts=options.in_ipvs)
         if way.sees_answers and not options.in_ipvs:
-            forward += rules.requests("wait", waits=True, counts=False)
-            leave += rules.requests("count", waits=False, counts=True)
+            forward += rules.requests(RequestHook.FORWARD, waits=True, counts=False)
+            leave += rules.requests(RequestHook.LEAVE, waits=False, counts=True)
         if way.sees_answers:
             forward += rules.answers()
     built.sets["running"] = Set((SLOT,), flags=EXPIRING)
@@ -150,10 +173,10 @@ def with_servers(base: Objects, servers: Names) -> Objects | None:
     built = Objects(base.chains, base.sets, dict(base.elements))
     for way, names in servers.items():
         members = _by_suffix(way, names)
-        suffixes = {suffix for suffix in ("", "_any") if f"servers{suffix}_{way.name}" in base.sets}
+        suffixes = {suffix for suffix in (FIXED_PORT, ANY_PORT) if f"servers{suffix}_{way.name}" in base.sets}
         if members.keys() != suffixes:
             return None
-        for prefix, suffix in product(("", "icmp_"), members):
+        for prefix, suffix in product((BY_RESET, BY_ICMP), members):
             name = f"{prefix}servers{suffix}_{way.name}"
             if name in base.sets:
                 built.elements[name] = members[suffix]
@@ -164,8 +187,8 @@ def with_released(base: Objects, released: Iterable[tuple[Way, bytes]]) -> Objec
     """Return the table in which the refusals of these servers pass at once."""
     built = Objects(base.chains, base.sets, dict(base.elements))
     for way, name in released:
-        suffix = "_any" if len(name) == LENGTH[way.family] else ""
-        for prefix in ("", "icmp_"):
+        suffix = ANY_PORT if len(name) == LENGTH[way.family] else FIXED_PORT
+        for prefix in (BY_RESET, BY_ICMP):
             set_name = f"{prefix}released{suffix}_{way.name}"
             if set_name in built.sets:
                 built.elements.setdefault(set_name, {})[name] = MEMBER
@@ -184,7 +207,7 @@ def _note_exempt_clients(built: Objects, services: Iterable[ServiceKey]) -> list
     for kind, name in add_service_sets(built, "exempt", services):
         note = b""
         client = (rule.SOURCE[kind.family], rule.SOURCE_PORT)
-        for prefix, key in (("", client), ("icmp_", client[:1])):
+        for prefix, key in ((BY_RESET, client), (BY_ICMP, client[:1])):
             clients = f"{prefix}exempt_clients{DIGIT[kind.family]}"
             built.sets[clients] = Set(
                 key, flags=EXPIRING, size=MAX_CONNECTIONS, sweep_interval=SWEEP_INTERVAL
@@ -212,13 +235,15 @@ def _count_arrivals(
 
 
 def _by_suffix(way: Way, names: Collection[bytes]) -> dict[str, objects.Elements]:
-    """Return the elements of the sets of servers. "_any" has those without a port."""
+    """Return the elements of the sets of servers. ANY_PORT has those without a port."""
     length = LENGTH[way.family]
     without_port = {name: MEMBER for name in names if len(name) == length}
     with_port = dict.fromkeys(names, MEMBER)
     for name in without_port:
         del with_port[name]
-    return {suffix: members for suffix, members in (("", with_port), ("_any", without_port)) if members}
+    return {
+        suffix: members for suffix, members in ((FIXED_PORT, with_port), (ANY_PORT, without_port)) if members
+    }
 
 
 class _Rules:
@@ -230,15 +255,8 @@ class _Rules:
         self._options = options
         self._names = _by_suffix(way, names)
 
-    def requests(self, step: str, *, waits: bool, counts: bool) -> Iterator[bytes]:
+    def requests(self, hook: RequestHook, *, waits: bool, counts: bool) -> Iterator[bytes]:
         """Yield the rules for packets to a server.
-
-        `step` names the hook for which the rules are meant:
-
-        - "begin": `output`, which IPVS sends requests through. Our checks and the SYNs of the SYN proxy pass
-          it too.
-        - "wait": `forward`, with the nftables dataplane.
-        - "count": where the SYN leaves the node, with the nftables dataplane.
 
         With `waits`, a SYN puts its server into `waiting`. With `counts`, the SYN is counted.
         """
@@ -248,7 +266,7 @@ class _Rules:
         connection = packet.connection
         before = []
         actions = [self._wait(target, WAIT_TIME)] if waits else []
-        if step != "wait" and way.method is not Forwarding.TUN:
+        if hook != RequestHook.FORWARD and way.method is not Forwarding.TUN:
             # Skip this node's own connections: their answers are not forwarded, so the rules would never see
             # them.
             before.append(rule.FROM_THIS_HOST + ACCEPT)
@@ -256,16 +274,10 @@ class _Rules:
             pending = self._set("pending", connection, MAX_CONNECTIONS, SWEEP_INTERVAL)
             before.append(load(*connection) + rule.keep_in(pending, ACK_TIME))
         if counts:
-            known = b""
-            # Count a SYN as `known` only if it has got into `pending`. If that set was full, the answer to
-            # the SYN could not be counted, and the server would seem to ignore it.
-            if way.sees_answers:
-                known = self._is_answered(packet.client[0]) + self._has("pending", connection)
-                known += self._count("known", target)
-            actions.append(self._count("begun", target) + known)
+            actions.append(self._count_syn(packet))
         if not way.sees_answers:
             yield packet.has_flags(ACK, SYN | ACK | RST) + b"".join(self._complete(packet)) + ACCEPT
-        elif step == "begin" and self._options.has_syn_proxy and self._options.redispatches:
+        elif hook == RequestHook.OUTPUT and self._options.has_syn_proxy and self._options.redispatches:
             # The SYN proxy never repeats its SYN, so a refusal of that SYN must pass. Such a SYN is
             # recognized by its acknowledgement number, which has the cookie and is not 0.
             is_proxied = load(rule.ACKNOWLEDGEMENT) + rule.compare(bytes(4), equal=False)
@@ -273,14 +285,23 @@ class _Rules:
         for suffix, is_ours, _ in self._servers(packet):
             rules = before + actions
             # Where clients choose the port, only a port that the server has served can make it a suspect.
-            if suffix:
+            if suffix == ANY_PORT:
                 count = self._count("others", target[:1]) if counts else b""
                 rules.insert(len(before), self._lacks("served", target) + count + ACCEPT)
             if len(rules) == 1:
                 action = rules[0] + ACCEPT
             else:
-                action = self._chain(step + suffix, packet, rules)
+                action = self._chain(hook + suffix, packet, rules)
             yield packet.has_flags(SYN) + is_ours + action
+
+    def _count_syn(self, packet: Packet) -> bytes:
+        known = b""
+        # Count a SYN as `known` only if it has got into `pending`. If that set was full, the answer to the
+        # SYN could not be counted, and the server would seem to ignore it.
+        if self._way.sees_answers:
+            known = self._is_answered(packet.client[0]) + self._has("pending", packet.connection)
+            known += self._count("known", packet.target)
+        return self._count("begun", packet.target) + known
 
     def answers(self) -> Iterator[bytes]:
         """Yield the rules for what a server answers to a SYN."""
@@ -289,25 +310,30 @@ class _Rules:
         packet = Packet(rule.only(family, Protocol.TCP), (server, server_port), (client, client_port))
         done = b"".join(self._complete(packet)) + self._keep("clients", (client,), CLIENT_TIME)
         yield packet.has_flags(SYN | ACK) + done + ACCEPT
+        yield from self._refusals_by_reset(packet)
+        yield from self._refusals_by_icmp(family)
+
+    def _refusals_by_reset(self, packet: Packet) -> Iterator[bytes]:
         # A reset that answers a SYN has the sequence number 0 (RFC 9293, 3.10.7.1).
         is_refusal = packet.has_flags(RST | ACK) + load(rule.SEQUENCE) + rule.compare(bytes(4))
         for suffix, is_ours, name in self._servers(packet):
-            if suffix:
+            if suffix == ANY_PORT:
                 is_ours += self._has("served", packet.target)
-            rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, "", suffix, name)]
+            rules = [self._wait(packet.target, WAIT_TIME), *self._refusal(packet, BY_RESET, suffix, name)]
             yield is_refusal + is_ours + self._chain(f"refuse{suffix}", packet, rules)
 
+    def _refusals_by_icmp(self, family: Family) -> Iterator[bytes]:
         protocol, kind = UNREACHABLE[family]
         is_icmp = rule.only(family) + rule.of_protocol(protocol)
         quoted = _inner(is_icmp, rule.TRANSPORT_HEADER, ICMP_HEADER, family)
         is_error = quoted.match + load(ICMP_TYPE) + rule.compare(bytes([kind]))
         if family is Family.INET:
             is_error += load(ICMP_CODE) + rule.compare(bytes([NEEDS_FRAGMENTS]), equal=False)
-        for suffix, is_ours, name in self._servers(quoted, "icmp_"):
+        for suffix, is_ours, name in self._servers(quoted, BY_ICMP):
             # Let the error pass if the quoted segment is not a SYN. An error may quote too little to show the
             # flags; this rule then does not match, and the error counts as a refusal.
             is_later = load(quoted.flags) + rule.mask(bytes([SYN])) + rule.compare(b"\0") + ACCEPT
-            rules = [is_later, *self._refusal(quoted, "icmp_", suffix, name)]
+            rules = [is_later, *self._refusal(quoted, BY_ICMP, suffix, name)]
             yield is_error + is_ours + self._chain(f"icmp_refuse{suffix}", quoted, rules)
 
     def _refusal(self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]) -> Iterator[bytes]:
@@ -323,36 +349,42 @@ class _Rules:
             # With source NAT the server cannot see who the client is, so every refusal counts.
             yield self._lacks("clients", (client,)) + rule.has_bits(rule.STATUS, rule.STATUS_SNAT) + count
         if self._options.redispatches:
-            released = self._name(f"{prefix}released{suffix}")
-            connection = packet.connection
-            held = f"{prefix}held"
-            passing = f"{prefix}passing"
-            self._built.sets[released] = Set(name)
-            yield load(*name) + rule.is_in(released) + ACCEPT
-            exempt = f"{prefix}exempt_clients{DIGIT[self._way.family]}"
-            if exempt in self._built.sets:
-                client_key = (client,) if prefix else packet.client
-                yield load(*client_key) + rule.is_in(exempt) + ACCEPT
-            yield CONSTANT + rule.is_not_in("running") + ACCEPT
-            # The first refusal of a connection enters it into both sets. `held` expires first. `passing`
-            # stays longer and keeps the connection from being entered again, so the later refusals get
-            # through.
-            note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
-            yield self._lacks(passing, connection) + note
-            yield self._has(held, connection) + rule.DROP
+            yield from self._hold_back(packet, prefix, suffix, name)
 
-    def _servers(self, packet: Packet, prefix: str = "") -> Iterator[tuple[str, bytes, tuple[Field, ...]]]:
-        """Yield one tuple for the servers with a fixed port, and one for those whose clients choose the port.
+    def _hold_back(
+        self, packet: Packet, prefix: str, suffix: str, name: tuple[Field, ...]
+    ) -> Iterator[bytes]:
+        """Yield the rules that drop a refusal for HOLD_TIME.
 
-        A tuple has the suffix of the sets, the expressions that match these servers, and the fields of a
-        server's name.
+        It passes at once if the server is released, the client is exempt, or the heartbeat is missing.
         """
+        client = rule.DESTINATION[self._way.family]
+        released = self._name(f"{prefix}released{suffix}")
+        connection = packet.connection
+        held = f"{prefix}held"
+        passing = f"{prefix}passing"
+        self._built.sets[released] = Set(name)
+        yield load(*name) + rule.is_in(released) + ACCEPT
+        exempt = f"{prefix}exempt_clients{DIGIT[self._way.family]}"
+        if exempt in self._built.sets:
+            client_key = (client,) if prefix == BY_ICMP else packet.client
+            yield load(*client_key) + rule.is_in(exempt) + ACCEPT
+        yield CONSTANT + rule.is_not_in("running") + ACCEPT
+        # The first refusal of a connection enters it into both sets. `held` expires first. `passing`
+        # stays longer and keeps the connection from being entered again, so the later refusals get
+        # through.
+        note = self._keep(passing, connection, PASS_TIME) + self._keep(held, connection, HOLD_TIME)
+        yield self._lacks(passing, connection) + note
+        yield self._has(held, connection) + rule.DROP
+
+    def _servers(self, packet: Packet, prefix: str = "") -> Iterator[_ServerSet]:
+        """Declare and yield the sets of the observed servers."""
         for suffix in sorted(self._names):
             name = self._name(f"{prefix}servers{suffix}")
-            fields = packet.target[:1] if suffix else (packet.target[0], packet.target[-1])
+            fields = packet.target[:1] if suffix == ANY_PORT else (packet.target[0], packet.target[-1])
             self._built.sets.setdefault(name, Set(fields))
             self._built.elements[name] = self._names[suffix]
-            yield suffix, load(*fields) + rule.is_in(name), fields
+            yield _ServerSet(suffix, load(*fields) + rule.is_in(name), fields)
 
     def _complete(self, packet: Packet) -> Iterator[bytes]:
         """Yield the parts of one rule, which completes a pending handshake."""
@@ -365,7 +397,7 @@ class _Rules:
         yield self._wait(target, WAIT_TIME) + self._wait(target, ANSWERED_TIME)
         # `completed` cannot serve as the set of served targets, because a lookup in it would raise its
         # counter.
-        if "_any" in self._names:
+        if ANY_PORT in self._names:
             yield self._keep("served", target, COUNT_TIME)
 
     def _wait(self, target: tuple[Field, ...], seconds: float) -> bytes:

@@ -27,7 +27,10 @@ from keepalive_py.kernel.codecs.nft_frame import encode_endpoint
 from keepalive_py.kernel.codecs.nftables import DIGIT, LENGTH
 from keepalive_py.net import Address, Endpoint, Family
 
-BEYOND_PORTS: Final = b"\xff" * 4  # a port has two bytes, and two zeros after them
+# Parts of a name or of a target's key.
+PADDED_PORT: Final = slice(-4, None)
+PORT: Final = slice(-4, -2)
+BEYOND_PORTS: Final = b"\xff" * 4  # sorts after every padded port
 
 
 class Way(NamedTuple):
@@ -61,7 +64,11 @@ class Way(NamedTuple):
 class Target(NamedTuple):
     """A destination whose handshakes the kernel counts.
 
-    `key` has the server's address, then for DR and TUN the virtual address, and then the port."""
+    The layout of `key`:
+
+        NAT, FULLNAT:  server's address | port | 2 zero bytes
+        DR, TUN:       server's address | virtual address | port | 2 zero bytes
+    """
 
     way: Way
     key: bytes
@@ -80,12 +87,12 @@ class Target(NamedTuple):
 
     @property
     def virtual(self) -> Address | None:
-        packed = self.key[LENGTH[self.way.family] : -4]
+        packed = self.key[LENGTH[self.way.family] : PADDED_PORT.start]
         return ip_address(packed) if packed else None
 
     @property
     def port(self) -> int:
-        return int.from_bytes(self.key[-4:-2])
+        return int.from_bytes(self.key[PORT])
 
     def at(self, rs: RealServer, fallback: Address | None) -> Target | None:
         """Return the target at which another server of the pool, `rs`, would get the same clients.
@@ -192,7 +199,7 @@ class Members:
         virtual = target.virtual
         return [
             (server.service, server)
-            for server in names.get(address + target.key[-4:], ()) + names.get(address, ())
+            for server in names.get(address + target.key[PADDED_PORT], ()) + names.get(address, ())
             if server.service is not None and (virtual is None or _serves(server.service, virtual))
         ]
 
@@ -215,7 +222,7 @@ class Members:
                 if server.service is not None and way.sees_answers:
                     keys.add(name)
                 elif server.service is not None and server.service.vs.endpoint is not None:
-                    keys.add(host + server.service.vs.endpoint.address.packed + name[-4:])
+                    keys.add(host + server.service.vs.endpoint.address.packed + name[PADDED_PORT])
         return [Target(way, key) for key in sorted(keys - {target.key})]
 
 

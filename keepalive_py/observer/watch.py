@@ -140,23 +140,26 @@ class Watch:
         try:
             yield step
         finally:
-            if step.events:
-                events = [event for of_service in step.events.values() for event in of_service]
-                self._pools.on_change(list(step.events), events)
-            for server in step.recovered:
-                self._pools.check_again(server)
-            for probe in step.probes:
-                self._prober.start(probe)
-            for target, waited in step.moves.items():
-                if any(service.vs.redispatch for service, _ in self.members.of(target)):
-                    self._moves[target] = step.now - waited
-                    self._mover.wake()
-            # Prolong the busy period only while clients are being moved. A pool that is wholly dead has
-            # waiting clients for ever, and skipping routine jobs would not help them.
-            if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
-                registry.current().busy_period.prolong()
+            self._carry_out(step)
             if stuck != self._detector.stuck.keys():
                 self._on_stuck()
+
+    def _carry_out(self, step: Step) -> None:
+        if step.events:
+            events = [event for of_service in step.events.values() for event in of_service]
+            self._pools.on_change(list(step.events), events)
+        for server in step.recovered:
+            self._pools.check_again(server)
+        for probe in step.probes:
+            self._prober.start(probe)
+        for target, waited in step.moves.items():
+            if any(service.vs.redispatch for service, _ in self.members.of(target)):
+                self._moves[target] = step.now - waited
+                self._mover.wake()
+        # Prolong the busy period only while clients are being moved. A pool that is wholly dead has
+        # waiting clients for ever, and skipping routine jobs would not help them.
+        if step.moves and self._detector.count_awaited() >= BUSY_TARGETS:
+            registry.current().busy_period.prolong()
 
     async def _move_clients(self) -> None:
         """Move the waiting clients of all queued targets at once, after the ejections are in the table."""
